@@ -28,9 +28,10 @@ from .http.console_pages import ConsolePages
 from .http.event_format import retry_reconnects
 from .http.external import external_response, is_external, mark_external
 from .http.memory import within_budget
-from .http.middleware import measuring, within_quota
+from .http.middleware import measuring, refuse_conditions, within_quota
 from .http.permissions import (
     CA_PATH,
+    KEY_PATH,
     LOGIN_PATH,
     REGISTRY_PATH,
     REST,
@@ -147,6 +148,7 @@ class HttpServer:
                 problems,
                 self._auth_middleware.handle,
                 _refuse_dry_runs,
+                refuse_conditions,
             ],
             client_max_size=self._settings.frame_bytes_max,
         )
@@ -198,6 +200,11 @@ class HttpServer:
         value = "/v1/topics/{topic}/records/{partition}/{offset}/value"
         app.router.add_get(value, through(lambda to: to.records.value))
         app.router.add_post("/v1/topics/{topic}/records", through(lambda to: to.records.writer.produce_all))
+        key = KEY_PATH.replace("{key}", "{key:[^/]*}")  # by default, aiohttp takes no braces
+        app.router.add_get(key, through(lambda to: to.keys.get_key))
+        app.router.add_put(key, through(lambda to: to.keys.put_key))
+        app.router.add_delete(key, through(lambda to: to.keys.delete_key))
+        app.router.add_get(f"{key}/history", through(lambda to: to.keys.key_history))
         for method, path in REST:
             app.router.add_route(method, path, through(_by_the_table))
         self._add_registry(app)

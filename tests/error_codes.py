@@ -145,6 +145,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "No coordinator confirmed a transaction's commit.",
         "Begin the next transaction with this id, then check whether the records are there.",
     ),
+    "CONFLICT": (
+        "The key's newest record is not the one that the condition names. Nothing was stored.",
+        "Read the key again, and decide anew.",
+    ),
     "CONNECT-FAILED": ("No node responded.", "Start the cluster, or use the HTTP port (7080)."),
     "CONNECTOR-EXISTS": ("The workers have a connector of this name.", "Change it, or use another name."),
     "CONNECTION-LOST BROKER-NOT-AVAILABLE NOT-CONTROLLER OFFSET-NOT-AVAILABLE": (
@@ -321,6 +325,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "without its remote store; or a leader is missing.",
         "`hint` names the remedy.",
     ),
+    "NO-SUCH-KEY": ("The key has no record, or its newest one is a tombstone.", "To wait for a value, add `wait_s`."),
     "NO-SUCH-RECORD": (
         "The partition has no record at this offset: it was deleted, compacted, or not written yet.",
         "Read the partition: `GET /v1/topics/{topic}/records?partition=0`.",

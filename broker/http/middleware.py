@@ -7,7 +7,7 @@ from contextvars import ContextVar
 from typing import NamedTuple
 
 import msgspec
-from aiohttp import web
+from aiohttp import hdrs, web
 from aiohttp.typedefs import Handler, Middleware
 
 from ottla.raft.metadata.image import CONSUME, PRODUCE
@@ -16,6 +16,7 @@ from ..api.dispatch import Api
 from ..metrics.request_metrics import RequestMetrics, status_error
 from ..metrics.request_timing import RequestTiming, current_timing
 from ..security.access import ANONYMOUS, Caller
+from .permissions import KEY_PATH
 from .problem import CLIENT_LEFT, CONTENT_TYPE, problem
 
 NOT_MEASURED = ("/internal/", "/health/")
@@ -84,7 +85,11 @@ _QUOTAS: Mapping[tuple[str, str], str] = {
     ("POST", "/v1/topics/{topic}/records"): PRODUCE,
     ("POST", "/v1/transactions"): PRODUCE,
     ("POST", _QUEUE): PRODUCE,
+    ("PUT", KEY_PATH): PRODUCE,
+    ("DELETE", KEY_PATH): PRODUCE,
     ("GET", "/v1/topics/{topic}/records"): CONSUME,
+    ("GET", KEY_PATH): CONSUME,
+    ("GET", f"{KEY_PATH}/history"): CONSUME,
     ("POST", f"{_QUEUE}/groups/{{group}}/leases"): CONSUME,
 }
 _pause: ContextVar[Callable[[int], Awaitable[None]] | None] = ContextVar("pause", default=None)
@@ -130,3 +135,14 @@ def _refusal(name: str, user: str, wait_s: int) -> web.Response:
     )
     response.headers["Retry-After"] = str(wait_s)
     return response
+
+
+@web.middleware
+async def refuse_conditions(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Refuse a condition in a request that would write its records whether it holds or not."""
+    if request.method == "POST" and (hdrs.IF_MATCH in request.headers or hdrs.IF_NONE_MATCH in request.headers):
+        resource = request.match_info.route.resource
+        if resource is not None and _QUOTAS.get((request.method, resource.canonical)) == PRODUCE:
+            detail = f"POST {request.path} supports neither If-Match nor If-None-Match; nothing was written"
+            return problem(400, "OTTLA-INVALID-REQUEST", detail, hint=f"For a condition, use PUT {KEY_PATH}.")
+    return await handler(request)

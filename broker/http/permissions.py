@@ -36,6 +36,7 @@ LOGIN_PATH, CA_PATH = "/v1/login", "/v1/ca"
 WORKER_CERTIFICATES_PATH = "/v1/worker-certificates"
 CHANGE_ACCESS = ("/v1/security", "/v1/users", "/v1/tokens", "/v1/acls")
 """The beginnings of the paths with which users, tokens and permissions are changed."""
+KEY_PATH = "/v1/topics/{topic}/keys/{key}"
 _QUEUE = "/v1/queues/{topic}/groups/{group}"
 _CONNECTOR = "/v1/connectors/{connector}"
 
@@ -64,6 +65,8 @@ ROUTES: Mapping[tuple[str, str], RouteProtection | ClusterPermission] = {
     ("GET", "/v1/topics/{topic}/records"): RouteProtection.IN_CALLERS_NAME,
     ("POST", "/v1/topics/{topic}/records"): RouteProtection.IN_CALLERS_NAME,
     ("GET", "/v1/topics/{topic}/records/{partition}/{offset}/value"): RouteProtection.IN_CALLERS_NAME,
+    **{(method, KEY_PATH): RouteProtection.IN_CALLERS_NAME for method in ("GET", "PUT", "DELETE")},
+    ("GET", f"{KEY_PATH}/history"): RouteProtection.IN_CALLERS_NAME,
     ("GET", "/v1/groups"): RouteProtection.IN_CALLERS_NAME,
     ("GET", "/v1/groups/{group}"): RouteProtection.IN_CALLERS_NAME,
     ("GET", "/v1/transactions"): RouteProtection.IN_CALLERS_NAME,
@@ -149,6 +152,8 @@ DELIVERING: Mapping[tuple[str, str], tuple[ResourceType, ...]] = {
     ("GET", "/v1/topics/{topic}/records"): ("topic",),
     ("GET", "/v1/topics/{topic}/records/{partition}/{offset}/value"): ("topic",),
     ("GET", "/v1/topics/{topic}/search"): ("topic",),
+    ("GET", KEY_PATH): ("topic",),
+    ("GET", f"{KEY_PATH}/history"): ("topic",),
     ("POST", f"{_QUEUE}/leases"): ("topic", "group"),
 }
 """Requests that deliver records. They end when the caller loses ``read`` for one of these resources in their path.

@@ -60,7 +60,7 @@ class RecordWriter:
                 f"this node belongs to cluster {self._cluster_id}, not to {cluster}",
                 hint="Use - as the cluster id.",
             )
-        records = await _read(request)
+        records = await read_outgoing(request)
         if isinstance(records, web.Response):
             return records
         results = await self._send(request.match_info["topic"], records)
@@ -83,7 +83,7 @@ class RecordWriter:
 
     async def produce_all(self, request: web.Request) -> web.Response:
         """Write records, and return the position of each. If some fail, return a problem that has all results."""
-        records = await _read(request)
+        records = await read_outgoing(request)
         if isinstance(records, web.Response):
             return records
         results = await self._send(request.match_info["topic"], records)
@@ -143,7 +143,7 @@ def refuse_other_types(request: web.Request) -> web.Response | None:
     )
 
 
-async def _read(request: web.Request) -> list[Outgoing] | web.Response:
+async def read_outgoing(request: web.Request) -> list[Outgoing] | web.Response:
     """Return the records in the body, or a problem."""
     if (refused := refuse_other_types(request)) is not None:
         return refused

@@ -5,8 +5,9 @@ import binascii
 import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
-from typing import Any, NamedTuple, cast, get_args
+from typing import Any, NamedTuple, TypeVar, cast, get_args
 
+import msgspec
 from aiohttp import web
 
 from ottla.client.client import Client
@@ -19,6 +20,8 @@ from ottla.protocol.offsets import EARLIEST, LATEST
 
 from .memory import DecodedBatches
 from .record_json import DataType
+
+T = TypeVar("T")
 
 GROUP_MAX = 255
 READ_LIMIT_MAX = 10_000
@@ -68,11 +71,22 @@ def read_options(request: web.Request, now_ms: int) -> ReadOptions:
         group=_group(query),
         limit=whole(query["limit"], "limit", READ_LIMIT_MAX, smallest=1) if "limit" in query else None,
         partition=whole(query["partition"], "partition", PARTITION_MAX) if "partition" in query else None,
-        kind=_kind(query.get("type")),
+        kind=data_type(query.get("type")),
         isolation=_isolation(query.get("isolation", ISOLATIONS[0])),
         cut=whole(query["cut"], "cut", CUT_MAX, smallest=1) if "cut" in query else None,
         skip_unreadable=_flag(query.get("skip_unreadable", "false"), "skip_unreadable"),
     )
+
+
+def typed_query(request: web.Request, kind: type[T]) -> T:
+    """Return the parameters as a struct. Raises ValueError."""
+    repeated = next((name for name in request.query if len(request.query.getall(name)) > 1), None)
+    if repeated is not None:
+        raise ValueError(f"the parameter {repeated[:50]} is given twice")
+    try:
+        return msgspec.convert(dict(request.query), kind, strict=False)
+    except msgspec.MsgspecError as error:
+        raise ValueError(str(error)) from error
 
 
 def _flag(text: str, name: str) -> bool:
@@ -87,7 +101,8 @@ def _isolation(text: str) -> str:
     return text
 
 
-def _kind(text: str | None) -> DataType | None:
+def data_type(text: str | None) -> DataType | None:
+    """Return the parameter ``type``. Raises ValueError."""
     if text is not None and text.upper() not in get_args(DataType):
         raise ValueError(f"type is {text[:50]!r}, not JSON, STRING or BINARY")
     return None if text is None else cast("DataType", text.upper())

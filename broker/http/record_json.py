@@ -88,7 +88,7 @@ class RecordBody(msgspec.Struct, forbid_unknown_fields=True):
     headers: list[HeaderBody] = []
     timestamp: int | float | str | None = None  # milliseconds, or RFC 3339
     topic: str | None = None
-    offset: msgspec.Raw = msgspec.Raw(b"null")
+    offset: msgspec.Raw = msgspec.field(default_factory=msgspec.Raw)
 
 
 class Outgoing(NamedTuple):

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from ..share.share_partition import SharePartition
     from .dead_letters import DeadLetterWriter
     from .groups import GroupHandlers
+    from .keys import KeyHandlers
     from .queues import QueueHandlers
     from .records import RecordHandlers
     from .rest.context import NodeContext, RestContext
@@ -74,6 +75,7 @@ class UserHandlers:
     rest: "RestContext"
     schemas: "SchemaHandlers"
     dead_letters: "DeadLetterWriter"
+    keys: "KeyHandlers"
     uses: int = 0
 
     async def close(self) -> None:
@@ -203,6 +205,7 @@ class SdkHandlers:
 
         from .dead_letters import DeadLetterWriter
         from .groups import GroupHandlers
+        from .keys import KeyHandlers
         from .produce import TransactionWriter
         from .queues import QueueHandlers
         from .records import RecordHandlers
@@ -233,6 +236,7 @@ class SdkHandlers:
             rest,
             SchemaHandlers(records.client, own.cluster_id, self.known_schema),
             DeadLetterWriter(records.client),
+            KeyHandlers(records.client, records.producer),
         )
 
 
@@ -241,6 +245,7 @@ def _load() -> None:
     from . import (
         dead_letters,  # noqa: F401
         groups,  # noqa: F401
+        keys,  # noqa: F401
         queues,  # noqa: F401
         records,  # noqa: F401
         schemas,  # noqa: F401

@@ -114,8 +114,9 @@ PHASE_BUCKETS_S = (0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0)
 """The exported buckets. They are few, since each type of request has a histogram for each phase."""
 LONG_POLLS = frozenset(
     {
-        *("fetch", "share_fetch", "take_jobs", "join_group", "sync_group"),
+        *("fetch", "share_fetch", "take_jobs", "read_keys", "join_group", "sync_group"),
         *("GET:/v1/topics/{topic}/records", "POST:/v1/queues/{topic}/groups/{group}/leases"),
+        "GET:/v1/topics/{topic}/keys/{key}",
     }
 )
 """Requests that wait for records or other members by design. Their remote time does not make them slow."""

@@ -29,6 +29,7 @@ async function readInFull({ topic, partition, offset }, signal) {
 
 function Coverage({ search, find, partition }) {
   const scope = partition === '' ? 'the topic' : `partition ${partition}`;
+  if (isComplete(search) && search.byIndex) return html`<p>The search is complete: it used the key index of ${scope}.</p>`;
   if (isComplete(search)) return html`<p>The search is complete: it read all ${counted(search.searched)} of ${scope}.</p>`;
   if (search?.more === null) return html`<p>The search read all ${counted(search.searched)} of ${scope}.</p>`;
   if (search) return html`<p class="note">The search is not complete: it read the newest ${counted(search.searched)} of ${scope}. Older records may match too.</p>`;

@@ -204,7 +204,7 @@ export function Records({ topic, partitions, query, setQuery }) {
       <${Action} refusal=${ofReading} disabled=${found.length === 0} onClick=${() => setDownload({ records: found, search: search.state, find, partition })}>Download<//>
       <${Action} refusal=${refusal} class="main" onClick=${() => setProducing({})}>Produce<//></div>
     <${Problem} error=${error || search.error} />
-    ${find && html`<div class="tools centered"><span class="soft" role="status">${search.state ? `${whole(search.state.found.length)} found in ${counted(search.state.searched)}${search.state.backTo === null ? '' : `, back to ${new Date(search.state.backTo).toLocaleString()}`}` : `In the records below`}</span>
+    ${find && html`<div class="tools centered"><span class="soft" role="status">${search.state ? `${whole(search.state.found.length)} found ${search.state.byIndex ? 'with the key index' : `in ${counted(search.state.searched)}`}${search.state.backTo === null ? '' : `, back to ${new Date(search.state.backTo).toLocaleString()}`}` : `In the records below`}</span>
       ${search.state?.busy ? html`<button onClick=${search.stop}>Stop</button>` : search.state?.more !== null && html`<${Action} refusal=${ofReading} onClick=${() => search.run()}>${search.state ? 'Search older records' : 'Search the whole topic'}<//>
         ${search.state && html`<${Action} refusal=${ofReading} onClick=${() => search.run(MANY)}>Search for ${whole(MANY)} more<//>`}`}</div>`}
     <${Undecoded} search=${search.state} />

@@ -24,7 +24,7 @@ export function useSearch(topic, partition, find) {
   };
   const run = async (wanted = ENOUGH) => {
     const mine = new AbortController();
-    let { found, searched, more, undecoded, example } = state || { found: [], searched: 0, more: '', undecoded: 0, example: null };
+    let { found, searched, more, undecoded, example, byIndex } = state || { found: [], searched: 0, more: '', undecoded: 0, example: null };
     const enough = found.length + wanted;
     running.current = mine;
     setError(null);
@@ -38,7 +38,8 @@ export function useSearch(topic, partition, find) {
         more = response.more;
         undecoded += response.undecoded;
         example ??= response.undecoded_example;
-        setState((last) => ({ found, searched, more, undecoded, example, busy: more !== null, backTo: response.back_to ?? last.backTo }));
+        byIndex ||= response.by_index;
+        setState((last) => ({ found, searched, more, undecoded, example, byIndex, busy: more !== null, backTo: response.back_to ?? last.backTo }));
       } while (more !== null && found.length < enough);
       setState((last) => ({ ...last, busy: false }));
     } catch (failed) { if (failed.name !== 'AbortError') { setError(failed); stop(); } }

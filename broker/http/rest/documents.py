@@ -241,6 +241,29 @@ class Done(msgspec.Struct):
     done: bool
 
 
+class SettingsChanged(Done, omit_defaults=True):
+    """The same for the settings of a topic. ``warning`` is present if retention undermines a new key index."""
+
+    warning: str | None = None
+
+
+class RecordPosition(msgspec.Struct):
+    """Where a record is stored, and its time."""
+
+    topic: str
+    partition: int
+    offset: int
+    timestamp: int
+
+
+class ShownRecord(RecordPosition):
+    """A record. Its key, its value and the values of its headers have a ``type`` and ``data``."""
+
+    key: dict[str, Any]
+    value: dict[str, Any]
+    headers: list[dict[str, Any]]
+
+
 # --- Groups -----------------------------------------------------------------------------------------------------------
 
 

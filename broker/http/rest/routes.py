@@ -7,8 +7,12 @@ from typing import Any, NamedTuple
 import msgspec
 from aiohttp import web
 
+from ..keys import KeyHandlers, KeyHistory, KeyHistoryQuery, KeyQuery, KeyWriteQuery
 from ..memory import read_body
+from ..permissions import KEY_PATH
 from ..problem import problem
+from ..read_options import typed_query
+from ..record_json import RecordBody
 from . import applications, clients, cluster, connectors, mirrors, search, security, topics
 from .applications import ApplicationList, ApplicationState
 from .clients import ClientList, MetricsOfClient, ReportingList
@@ -33,8 +37,11 @@ from .documents import (
     MorePartitions,
     NewTopic,
     OffsetMoves,
+    RecordPosition,
     SeekTo,
     SettingChanges,
+    SettingsChanged,
+    ShownRecord,
     TopicList,
     TopicState,
 )
@@ -65,7 +72,7 @@ class Route(NamedTuple):
 
     method: str
     path: str
-    handler: Callable[..., Awaitable[msgspec.Struct]]
+    handler: Callable[..., Awaitable[Any]]
     query: type[msgspec.Struct]
     body: type[msgspec.Struct] | None
     response: type[msgspec.Struct]
@@ -87,7 +94,7 @@ TABLE: tuple[Route, ...] = (
     Route("POST", "/v1/topics", topics.create_topic, Nothing, NewTopic, TopicState),
     Route("GET", TOPIC, topics.show_topic, Nothing, None, TopicState),
     Route("DELETE", TOPIC, topics.delete_topic, DryRun, None, Done),
-    Route("PATCH", f"{TOPIC}/configs", topics.change_settings, DryRun, SettingChanges, Done),
+    Route("PATCH", f"{TOPIC}/configs", topics.change_settings, DryRun, SettingChanges, SettingsChanged),
     Route("POST", f"{TOPIC}/partitions", topics.add_partitions, Nothing, MorePartitions, TopicState),
     Route("GET", f"{TOPIC}/search", search.search, SearchQuery, None, Found),
     Route("GET", "/v1/group-lags", topics.list_group_lags, Nothing, None, GroupLags),
@@ -142,6 +149,14 @@ TABLE: tuple[Route, ...] = (
     Route("DELETE", "/v1/quotas", security.remove_quota, security.OfWhom, None, Done),
 )
 BY_ROUTE = {(route.method, route.path): route for route in TABLE}
+KEY_ROUTES = (
+    Route("GET", KEY_PATH, KeyHandlers.get_key, KeyQuery, None, ShownRecord),
+    Route("PUT", KEY_PATH, KeyHandlers.put_key, KeyWriteQuery, RecordBody, RecordPosition),
+    Route("DELETE", KEY_PATH, KeyHandlers.delete_key, KeyWriteQuery, None, RecordPosition),
+    Route("GET", f"{KEY_PATH}/history", KeyHandlers.key_history, KeyHistoryQuery, None, KeyHistory),
+)
+"""These are only described here. Their handlers need the headers, and so get the whole request."""
+_CONDITIONS = [{"name": name, "in": "header", "schema": {"type": "string"}} for name in ("If-Match", "If-None-Match")]
 
 
 def document() -> dict[str, Any]:
@@ -149,14 +164,14 @@ def document() -> dict[str, Any]:
     from .documents import Problem
 
     types: set[type[msgspec.Struct]] = {Problem}
-    for route in TABLE:
+    for route in (*TABLE, *KEY_ROUTES):
         types |= {each for each in (route.query, route.body, route.response) if each is not None}
     ordered = sorted(types, key=lambda each: each.__name__)
     schemas, components = msgspec.json.schema_components(ordered, ref_template="#/components/schemas/{name}")
     reference = dict(zip(ordered, schemas, strict=True))
     failed = {"description": "An error", "content": {"application/problem+json": {"schema": reference[Problem]}}}
     paths: dict[str, dict[str, Any]] = {}
-    for route in TABLE:
+    for route in (*TABLE, *KEY_ROUTES):
         named = [part[1:-1] for part in route.path.split("/") if part.startswith("{")]
         parameters = [{"name": name, "in": "path", "required": True, "schema": {"type": "string"}} for name in named]
         query = components[route.query.__name__].get("properties", {})
@@ -164,7 +179,7 @@ def document() -> dict[str, Any]:
         operation: dict[str, Any] = {
             "summary": route.summary,
             "operationId": route.handler.__name__,
-            "parameters": parameters,
+            "parameters": parameters + _CONDITIONS * (route.path == KEY_PATH),
             "responses": {
                 "200": {
                     "description": "The answer",
@@ -203,11 +218,7 @@ async def handle(context: RestContext, request: web.Request) -> web.Response:
         return _json(request, msgspec.json.encode(document()))
     route = BY_ROUTE["GET" if request.method == "HEAD" else request.method, resource.canonical]
     try:
-        repeated = next((name for name in request.query if len(request.query.getall(name)) > 1), None)
-        if repeated is not None:
-            raise ValueError(f"the parameter {repeated[:50]} is given twice")
-        query = msgspec.convert(dict(request.query), route.query, strict=False)
-        given: list[msgspec.Struct] = [query]
+        given: list[msgspec.Struct] = [typed_query(request, route.query)]
         if route.body is not None:
             if (request.content_length or 0) > BODY_BYTES_MAX:
                 return problem(413, "OTTLA-INVALID-REQUEST", f"the body has more than {BODY_BYTES_MAX} bytes")

@@ -2,6 +2,7 @@
 
 The caller continues with ``more``, so a node keeps no state of a search, and stops soon after its caller does.
 Keys and values with a schema are searched as JSON. Those that cannot be decoded are searched as stored, and counted.
+With ``key=`` in a topic with a key index, it reads only that key's records after its first window.
 """
 
 import asyncio
@@ -17,9 +18,13 @@ from typing import Any
 
 import msgspec
 
-from ottla.client.cluster.metadata import Cluster
+from ottla.client.client import Client
+from ottla.client.consume.reader import Decoding
 from ottla.client.consumer import Consumer, ConsumerRecord
+from ottla.client.errors import OttlaError
 from ottla.log.batch.batch_format import RECORD_HEADERS_MAX
+from ottla.protocol.key_hash import key_partition
+from ottla.protocol.keys import is_indexed
 
 from ..memory import DecodedBatches, request_memory
 from ..record_json import shorten, show_record
@@ -62,10 +67,13 @@ def _unescaped(escapes: re.Match[str]) -> str:
 class Terms:
     """All terms of a search. ``texts`` are those that may be anywhere.
 
-    ``names`` has what precedes the = of the other terms.
+    ``names`` has what precedes the = of the other terms, and ``key`` the value of a ``key=``.
     """
 
-    def __init__(self, tests: list[RecordPredicate], texts: list[TextTerm], names: list[str]) -> None:
+    def __init__(
+        self, tests: list[RecordPredicate], texts: list[TextTerm], names: list[str], key: bytes | None
+    ) -> None:
+        self.key = key
         self._tests = tests
         self._texts = texts
         self.reads_keys = bool(texts) or "key" in names
@@ -87,6 +95,7 @@ def read_terms(find: str) -> Terms:
     """Return the terms of a search. Raises ValueError."""
     text, at, tests, texts = find.strip(), 0, list[RecordPredicate](), list[TextTerm]()
     names: list[str] = []
+    key = None
     if not text or len(text) > FIND_MAX:
         raise ValueError(f"find has {len(text)} characters, not 1 to {FIND_MAX}")
     while at < len(text):
@@ -99,8 +108,9 @@ def read_terms(find: str) -> Terms:
             texts.append(TextTerm(wanted))
         else:
             names.append(term[1])
+            key = wanted.encode() if term[1] == "key" else key
         at = term.end() + len(text[term.end() :]) - len(text[term.end() :].lstrip())
-    return Terms(tests, texts, names)
+    return Terms(tests, texts, names, key)
 
 
 def _unquoted(text: str) -> str:
@@ -172,6 +182,7 @@ READING: dict[str, Any] = {
 }
 PARTITIONS_MAX = 300
 FOUND_MAX = 500
+KEY_PAGE_RECORDS, KEY_TIMEOUT_S = 200, 1.0
 
 
 class SearchQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
@@ -198,6 +209,7 @@ class Found(msgspec.Struct):
 
     ``more`` continues the search. It is null at the beginning of the topic. ``unreadable`` counts skipped records.
     ``undecoded`` counts records that were searched only as stored bytes, and ``undecoded_example`` is one of them.
+    ``by_index`` means that the key index has let it skip the records of other keys.
     """
 
     records: list[dict[str, Any]]
@@ -207,6 +219,7 @@ class Found(msgspec.Struct):
     unreadable: int = 0
     undecoded: int = 0
     undecoded_example: UndecodedRecord | None = None
+    by_index: bool = False
 
 
 async def search(context: RestContext, query: SearchQuery, *, topic: str) -> Found:
@@ -224,7 +237,7 @@ async def search(context: RestContext, query: SearchQuery, *, topic: str) -> Fou
         await stack.enter_async_context(consumer)
         if len(consumer.partitions) > PARTITIONS_MAX:
             raise ValueError(f"{topic} has more than {PARTITIONS_MAX} partitions: search one with partition=0")
-        run = _Search(consumer, client.cluster, topic, terms, query.cut)
+        run = _Search(consumer, client, topic, terms, query.cut)
         run.begins, run.ends = await consumer.beginning_offsets(), await consumer.end_offsets()
         if query.more:
             run.ends |= _read_more(query.more, run.ends)
@@ -237,7 +250,8 @@ async def search(context: RestContext, query: SearchQuery, *, topic: str) -> Fou
     total.found.sort(key=lambda record: (-record.timestamp_ms, record.partition, -record.offset))
     more = ",".join(f"{number}:{end}" for number, end in run.ends.items()) if run.is_open else None
     records = [show_record(record, "STRING") for record in total.found]
-    return Found(records, total.searched, total.back_to, more, unreadable, total.undecoded, total.undecoded_example)
+    undecoded = total.undecoded, total.undecoded_example
+    return Found(records, total.searched, total.back_to, more, unreadable, *undecoded, run.has_used_index)
 
 
 def _read_more(text: str, ends: dict[int, int]) -> dict[int, int]:
@@ -286,9 +300,14 @@ class _Result:
 class _Search:
     """A search in progress. The records before ``ends`` have not been read yet."""
 
-    def __init__(self, consumer: Consumer, cluster: Cluster, topic: str, terms: Terms, cut: int) -> None:
+    def __init__(self, consumer: Consumer, client: Client, topic: str, terms: Terms, cut: int) -> None:
         self._consumer = consumer
-        self._keys, self._values = SearchDecoder(cluster, topic), SearchDecoder(cluster, topic)
+        self._keys, self._values = SearchDecoder(client.cluster, topic), SearchDecoder(client.cluster, topic)
+        self._client, known = client, client.cluster.known_topic(topic)
+        self._partitions = len(known.partitions) if known is not None and is_indexed(known.configs) else 0
+        self._indexed_key = terms.key if self._partitions else None
+        self._span: int | None = None  # the offsets that the next lookup covers; None before the first window
+        self.has_used_index = False
         self._terms = terms
         self._cut = cut
         self._window = WINDOW_RECORDS
@@ -304,6 +323,39 @@ class _Search:
         return any(end > self.begins[number] for number, end in self.ends.items())
 
     async def scan_older(self) -> None:
+        """Search some records before the ends.
+
+        The first window is always read. If it has keys with a schema, ``key=`` names their JSON, which no index has.
+        """
+        if self._indexed_key is None or self._span is None:
+            await self._read_window()
+            self._span = max(self.ends.values())
+            return
+        try:
+            await self._look_up(self._indexed_key, self._span)
+        except OttlaError:  # such as an index that is still being built; reading everything finds the same records
+            self._indexed_key = None
+
+    async def _look_up(self, key: bytes, span: int) -> None:
+        """Search the key's records in the last ``span`` offsets, or halve that if they are more than a page."""
+        number = key_partition(key, self._partitions)
+        end = self.ends.get(number, 0)
+        start = max(self.begins.get(number, 0), end - span)
+        page = partial(self._client.key_calls.page, self._consumer.topic, key, Decoding())
+        records, following = await page(start, KEY_PAGE_RECORDS, KEY_TIMEOUT_S)
+        if following is not None and following < end:
+            self._span = (end - start) // 2
+            return
+        window, self._resumed_s = _Result(), self._work_clock()
+        for record in (each for each in records if each.offset < end):
+            await self._scan([record], window)
+            await self._throttle()
+        window.headers = sum(len(record.headers) for record in window.found)
+        self.total.add(window)
+        self.ends = {each: start if each == number else begin for each, begin in self.begins.items()}
+        self._span, self.has_used_index = 2 * span, True
+
+    async def _read_window(self) -> None:
         """Read a window before the ends. Its size follows the size of the records, and the time to decode them."""
         of_each = max(1, self._window // len(self.ends))
         starts = {number: max(self.begins[number], end - of_each) for number, end in self.ends.items()}
@@ -348,6 +400,8 @@ class _Search:
             if self._terms.may_fit(keys, values, headers):
                 window.found += [shorten(record, self._cut) for record in records if self._terms(record)]
             return True
+        if not self.has_used_index and has_schema_id(keys):
+            self._indexed_key = None
         for record in records:
             began_s = self._work_clock()
             if self._terms(await self._searched_form(record, window)):

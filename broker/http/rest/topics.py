@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from ottla.client.admin import PartitionDescription
+from ottla.client.administration.configs import new_index_warning
 from ottla.client.administration.offset_targets import SetTo
 from ottla.common.scheduling import in_turns, map_in_turns
 from ottla.common.streams_topics import application_of
@@ -29,6 +30,7 @@ from .documents import (
     SeekTo,
     Setting,
     SettingChanges,
+    SettingsChanged,
     TopicList,
     TopicRow,
     TopicState,
@@ -159,10 +161,11 @@ async def delete_topic(context: RestContext, query: DryRun, *, topic: str) -> Do
     return Done(not query.dry_run)
 
 
-async def change_settings(context: RestContext, query: DryRun, body: SettingChanges, *, topic: str) -> Done:
+async def change_settings(context: RestContext, query: DryRun, body: SettingChanges, *, topic: str) -> SettingsChanged:
     """Change settings of a topic."""
     await (await context.admin()).alter_topic_config(topic, body.configs, validate_only=query.dry_run)
-    return Done(not query.dry_run)
+    warning = await new_index_warning((await context.client()).cluster, topic, body.configs)
+    return SettingsChanged(not query.dry_run, warning)
 
 
 async def add_partitions(context: RestContext, query: Nothing, body: MorePartitions, *, topic: str) -> TopicState:

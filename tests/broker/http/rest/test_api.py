@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from ottla.broker.http.permissions import REST
-from ottla.broker.http.rest.routes import BY_ROUTE, document
+from ottla.broker.http.rest.routes import BY_ROUTE, KEY_ROUTES, document
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 
@@ -104,5 +104,8 @@ def test_the_document_describes_every_request(servers: LocalCluster) -> None:
     found = ask(servers, "/openapi.json")
     assert found == json.loads(json.dumps(document()))
     validate(found)
-    assert {(method.upper(), path) for path, item in found["paths"].items() for method in item} == set(BY_ROUTE)
+    assert {(method.upper(), path) for path, item in found["paths"].items() for method in item} == {
+        *BY_ROUTE,
+        *(route[:2] for route in KEY_ROUTES),
+    }
     assert set(REST) == {("GET", "/openapi.json"), *BY_ROUTE}

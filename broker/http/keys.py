@@ -1,0 +1,234 @@
+"""A key of a topic with ``key.index`` as a resource, with the conditional requests of RFC 9110.
+
+An entity tag has the offset of the key's newest record, and the topic's id: a topic that is created again under the
+same name has other records at the same offsets.
+"""
+
+import re
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Annotated, Any, NamedTuple
+from urllib.parse import unquote_to_bytes
+
+import msgspec
+from aiohttp import hdrs, web
+
+from ottla.client.client import Client
+from ottla.client.consume.reader import Decoding
+from ottla.client.errors import Conflict, OttlaError
+from ottla.client.keys import NEW, After, conditional_batch
+from ottla.client.producer import Producer, RecordMetadata
+from ottla.client.records import ConsumerRecord
+from ottla.client.schemas.readable import Readable
+from ottla.log.model import TopicId
+from ottla.protocol.key_hash import key_partition
+from ottla.protocol.keys import HISTORY_PAGE_MAX
+
+from .memory import request_memory
+from .problem import problem
+from .produce import JSON, position, read_outgoing
+from .read_options import OFFSET_MAX, data_type, typed_query
+from .record_json import Outgoing, show_record
+from .records import LARGE_READ_BYTES, READ_LIMIT_DEFAULT, SMALL_READ_BYTES
+
+TIMEOUT_S, WAIT_S_MAX = 30.0, 60
+_TAG = r'(?:W/)?"[^"\x00-\x20\x7f]*"'
+_TAGS = re.compile(rf"[ \t,]*(?:{_TAG}[ \t]*(?:,[ \t,]*|$))+")
+_ANY = ["*"]
+
+
+class KeyQuery(msgspec.Struct, forbid_unknown_fields=True):
+    """``wait_s`` is how long to wait if the key has no value. ``type`` is STRING or BINARY, as for other reads."""
+
+    wait_s: Annotated[float, msgspec.Meta(ge=0, le=WAIT_S_MAX)] = 0.0
+    type: str | None = None
+
+
+class KeyHistoryQuery(msgspec.Struct, forbid_unknown_fields=True):
+    """Up to ``limit`` records from the offset ``from`` on. ``type`` is STRING or BINARY, as for other reads."""
+
+    start: Annotated[int, msgspec.Meta(ge=0, le=OFFSET_MAX)] = msgspec.field(default=0, name="from")
+    limit: Annotated[int, msgspec.Meta(ge=1, le=HISTORY_PAGE_MAX)] = READ_LIMIT_DEFAULT
+    type: str | None = None
+
+
+class KeyWriteQuery(msgspec.Struct, forbid_unknown_fields=True):
+    """A write has no parameters."""
+
+
+class KeyHistory(msgspec.Struct):
+    """``next`` is the ``from`` of the next page, or null at the end. ``etag`` belongs to the last of ``records``."""
+
+    records: list[dict[str, Any]]
+    next: int | None
+    etag: str | None
+
+
+class _Page(NamedTuple):
+    records: list[ConsumerRecord]
+    next_offset: int | None
+    tag: str | None
+
+
+class KeyHandlers:
+    """The handlers of the requests for one key. They raise OttlaError."""
+
+    def __init__(self, client: Callable[[], Awaitable[Client]], producer: Callable[[], Awaitable[Producer]]) -> None:
+        self._client = client
+        self._producer = producer
+
+    async def get_key(self, request: web.Request) -> web.Response:
+        """Return the newest record of a key, with its ETag."""
+        try:
+            key, query = _key(request), typed_query(request, KeyQuery)
+            kind, match, none_match = data_type(query.type), *_conditions(request)
+        except ValueError as error:
+            raise _invalid(str(error)) from error
+        client, topic = await self._client(), request.match_info["topic"]
+
+        async def respond() -> web.Response:
+            records, _, tag = await _read(client, topic, key, None, 1, is_raw=kind == "BINARY")
+            if tag is None or records[0].value is None:
+                return problem(404, "OTTLA-NO-SUCH-KEY", f"this key has no value in {topic}")
+            if match not in (None, _ANY) and tag not in (match or ()):
+                return _tagged(problem(412, Conflict.code, "the key has another ETag"), tag)
+            if none_match == _ANY or {tag, f"W/{tag}"} & set(none_match or ()):
+                return _tagged(web.Response(status=304), tag)
+            return _tagged(_json(show_record(records[0], kind)), tag)
+
+        if query.wait_s:  # without a reservation, which would make other requests wait as long
+            await client.get(topic, key, wait_s=query.wait_s)
+        return await request_memory().read(SMALL_READ_BYTES, respond)
+
+    async def key_history(self, request: web.Request) -> web.Response:
+        """Return a page of a key's records, oldest first."""
+        try:
+            key, query = _key(request), typed_query(request, KeyHistoryQuery)
+            kind = data_type(query.type)
+        except ValueError as error:
+            raise _invalid(str(error)) from error
+        read = partial(_read, await self._client(), request.match_info["topic"], key, query.start, query.limit)
+
+        async def respond() -> web.Response:
+            records, next_offset, tag = await read(is_raw=kind == "BINARY")
+            return _json(KeyHistory([show_record(record, kind) for record in records], next_offset, tag))
+
+        return await request_memory().read(LARGE_READ_BYTES, respond)
+
+    async def put_key(self, request: web.Request) -> web.Response:
+        """Append a record to a key, if the condition in If-Match or If-None-Match holds."""
+        records = await read_outgoing(request)
+        if isinstance(records, web.Response):
+            return records
+        if len(records) > 1 or records[0].value is None:
+            raise _invalid("the body must be one record with a value; for a tombstone, use DELETE")
+        return await self._write(request, records[0])
+
+    async def delete_key(self, request: web.Request) -> web.Response:
+        """Append a tombstone to a key, if the condition in If-Match holds."""
+        return await self._write(request, Outgoing(None, None, [], None, None))
+
+    async def _write(self, request: web.Request, record: Outgoing) -> web.Response:
+        try:
+            key, _, match, none_match = _key(request), typed_query(request, KeyWriteQuery), *_conditions(request)
+        except ValueError as error:
+            raise _invalid(str(error)) from error
+        if match == _ANY or none_match not in (None, _ANY) or (match and none_match):
+            raise _invalid("a write takes either If-Match with entity tags, or If-None-Match: *")
+        client = await self._client()
+        topic = await client.cluster.current_topic(request.match_info["topic"])
+        assert topic.topic_id is not None
+        if record.key not in (None, key) or record.partition not in (None, key_partition(key, len(topic.partitions))):
+            raise _invalid("the body has another key or partition than the path; leave them out")
+        record = record._replace(key=key, partition=None)
+        try:
+            if match or none_match:
+                expected = _offsets(match, topic.topic_id) if match else {NEW}
+                stored = await _append_if(client, topic.name, topic.topic_id, record, set[After](expected))
+            else:
+                stored = await (await self._producer()).send(topic.name, *record)
+        except Conflict as conflict:
+            found = "no record" if conflict.offset is None else f"its newest record at offset {conflict.offset}"
+            refusal = problem(412, conflict.code, f"the key has {found}; nothing was written", offset=conflict.offset)
+            return refusal if conflict.offset is None else _tagged(refusal, _tag(topic.topic_id, conflict.offset))
+        assert stored.offset is not None  # the producer waits for all in-sync replicas
+        return _tagged(_json(position(stored)), _tag(topic.topic_id, stored.offset))
+
+
+async def _read(client: Client, name: str, key: bytes, start: int | None, limit: int, *, is_raw: bool) -> _Page:
+    cluster = client.cluster
+    decoding = Decoding() if is_raw else Decoding(Readable().bound(cluster, "key"), Readable().bound(cluster, "value"))
+    while True:
+        topic_id = (await cluster.topic(name)).topic_id
+        records, next_offset = await client.key_calls.page(name, key, decoding, start, limit, TIMEOUT_S)
+        if topic_id is not None and topic_id == (await cluster.topic(name)).topic_id:  # otherwise it was replaced
+            request_memory().grow(3 * sum(len(record.value or b"") for record in records))  # also as text and as body
+            return _Page(records, next_offset, _tag(topic_id, records[-1].offset) if records else None)
+
+
+async def _append_if(
+    client: Client, name: str, topic_id: TopicId, record: Outgoing, expected: set[After]
+) -> RecordMetadata:
+    """Append a record if one of these conditions holds. Raises Conflict.
+
+    Without any, it tries an offset that no record has: the conflict tells the key's offset without a read.
+    """
+    batch = await conditional_batch([(name, *record)], NEW, "none", client.cluster.clock.now_ms())
+    after = expected.pop() if expected else OFFSET_MAX
+    while True:
+        try:
+            batch = batch._replace(after=after if isinstance(after, int) else None, topic_id=topic_id)
+            partition, offset, append_ms = await client.key_calls.append(batch, TIMEOUT_S)
+            return RecordMetadata(name, partition, offset, append_ms or batch.records.timestamps()[0])
+        except Conflict as conflict:
+            if conflict.offset is None or conflict.offset not in expected:
+                raise
+            expected.remove(after := conflict.offset)
+
+
+def _key(request: web.Request) -> bytes:
+    """Return the bytes of the key in the path, /v1/topics/TOPIC/keys/KEY, which need not be UTF-8."""
+    if not (text := request.rel_url.raw_path.split("/")[5]):
+        raise ValueError("the key in the path is empty")
+    if re.search("%(?![0-9a-fA-F]{2})", text):
+        raise ValueError("the key in the path is not percent-encoded; write %25 for a percent sign")
+    return unquote_to_bytes(text.encode(errors="surrogateescape"))
+
+
+def _conditions(request: web.Request) -> tuple[list[str] | None, list[str] | None]:
+    return _tags(request, hdrs.IF_MATCH), _tags(request, hdrs.IF_NONE_MATCH)
+
+
+def _tags(request: web.Request, header: str) -> list[str] | None:
+    """Return the entity tags in all lines of a header. aiohttp's parser would ignore what it cannot read."""
+    if header not in request.headers:
+        return None
+    if (text := ",".join(request.headers.getall(header)).strip()) == "*":
+        return _ANY
+    if not _TAGS.fullmatch(text):
+        raise ValueError(f"{header} is {text[:80]!r}, not * or a list of entity tags, each with its double quotes")
+    return re.findall(_TAG, text)
+
+
+def _tag(topic_id: TopicId, offset: int) -> str:
+    return f'"{offset}:{topic_id}"'
+
+
+def _offsets(tags: list[str], topic_id: TopicId) -> set[int]:
+    """Return the offsets in this topic that tags name. A weak tag never matches in If-Match."""
+    own = re.compile(rf'"(0|[1-9][0-9]{{0,17}}):{re.escape(topic_id)}"')
+    return {int(found[1]) for found in map(own.fullmatch, tags) if found}
+
+
+def _tagged(response: web.Response, tag: str) -> web.Response:
+    response.headers[hdrs.ETAG] = tag
+    response.headers[hdrs.CACHE_CONTROL] = "no-store"
+    return response
+
+
+def _json(document: object) -> web.Response:
+    return web.Response(body=msgspec.json.encode(document), content_type=JSON)
+
+
+def _invalid(detail: str) -> OttlaError:
+    return OttlaError(detail, hint="See docs/reference/http.md.", code="OTTLA-INVALID-REQUEST")
