@@ -33,7 +33,7 @@ from .manage.transaction_commands import transaction_app
 from .mirror.commands import mirror_app
 from .options import DEFAULT_SERVERS, OutputOption, Servers, Watch, examples, interval, seconds
 from .output import Output
-from .records.commands import bench_app, consume_command, produce_command
+from .records.commands import bench_app, consume_command, get_command, produce_command
 from .remote.commands import remote_app
 from .schemas.commands import schema_app
 from .security.commands import (
@@ -178,6 +178,11 @@ def _add_records(app: typer.Typer) -> None:
         help="Print the records of topics up to their current end. With -f, also wait for more.",
         epilog=examples("ottla consume greetings -f", "ottla consume greetings --from @-1h -o '%T %k %v'"),
     )(consume_command)
+    app.command(
+        "get",
+        help="Print the newest record of a key, or its history. The topic needs key.index.",
+        epilog=examples("ottla get ledger ann", "ottla get ledger ann --history -o json"),
+    )(get_command)
     app.command(
         "sql",
         help="Query topics with DuckDB's SQL. DESCRIBE TOPIC shows the columns. This needs the extra `tables`.",

@@ -1,4 +1,4 @@
-"""The options of `ottla produce`, `ottla consume` and `ottla bench`."""
+"""The options of `ottla produce`, `ottla consume`, `ottla get` and `ottla bench`."""
 
 from enum import StrEnum
 from typing import Annotated
@@ -43,6 +43,17 @@ AcksOption = Annotated[
     typer.Option("--acks", help="Wait until all in-sync replicas have a record, only the leader (1), or none (0)."),
 ]
 CodecOption = Annotated[CompressionChoice, typer.Option("--compression", help="Compression of the batches.")]
+ShapeOption = Annotated[
+    str,
+    typer.Option(
+        "-o",
+        "--output",
+        metavar="value|json|FORMAT",
+        help="Print the values, JSON objects, or lines in a FORMAT with %k for the key, %v value, %o offset, "
+        "%p partition, %t topic, %T timestamp, %h headers.",
+    ),
+]
+RawOption = Annotated[bool, typer.Option("--raw", help="Print records with a schema as they are stored, not as JSON.")]
 
 
 def produce_command(
@@ -123,16 +134,7 @@ def consume_command(
         str | None,
         typer.Option("--to", metavar="start|end|OFFSET|@TIME", help="Stop before this record. Default: end"),
     ] = None,
-    shape: Annotated[
-        str,
-        typer.Option(
-            "-o",
-            "--output",
-            metavar="value|json|FORMAT",
-            help="Print the values, JSON objects, or lines in a FORMAT with %k for the key, %v value, %o offset, "
-            "%p partition, %t topic, %T timestamp, %h headers.",
-        ),
-    ] = "value",
+    shape: ShapeOption = "value",
     rack: Annotated[
         str,
         typer.Option("--rack", envvar="OTTLA_CLIENT_RACK", help="Your rack. Records are read from a replica there."),
@@ -158,9 +160,7 @@ def consume_command(
         Isolation,
         typer.Option("--isolation", help="Print only records of committed transactions, or all records at once."),
     ] = Isolation.read_committed,
-    raw: Annotated[
-        bool, typer.Option("--raw", help="Print records with a schema as they are stored, not as JSON.")
-    ] = False,
+    raw: RawOption = False,
     skip_unreadable: Annotated[
         bool, typer.Option("--skip-unreadable", help="Skip batches that cannot be decoded, with a warning.")
     ] = False,
@@ -172,6 +172,20 @@ def consume_command(
     named = topics or []
     options = ConsumeOptions(named, limit, partitions or [], start, end, follow, shape, rack, group, pattern)
     consume(servers, options._replace(isolation=isolation.value, raw=raw, skip_unreadable=skip_unreadable))
+
+
+def get_command(
+    topic: Topic,
+    key: Annotated[str, typer.Argument(metavar="KEY", help="The key, as text.", show_default=False)],
+    history: Annotated[bool, typer.Option("--history", help="Print all records of the key, oldest first.")] = False,
+    shape: ShapeOption = "value",
+    raw: RawOption = False,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    """`ottla get`: print the records of one key."""
+    from .get import get
+
+    get(servers, topic, key, shape, history=history, raw=raw)
 
 
 def bench_app() -> typer.Typer:

@@ -1,0 +1,39 @@
+"""`ottla get`: prints the newest record of one key, or its history."""
+
+import sys
+from typing import TYPE_CHECKING, Any
+
+from ottla.common.command_errors import NotFound
+
+from ..sdk import with_client
+from .record_text import record_formatter, typed_bytes
+
+if TYPE_CHECKING:
+    from ottla.client.client import Client
+
+PAGE_RECORDS = 200
+
+
+def get(servers: str, topic: str, key: str, shape: str, *, history: bool, raw: bool) -> None:
+    """Print the records as `ottla consume` does. Raises NotFound if there is nothing to print."""
+    from ottla.client.schemas.readable import Readable
+
+    show, wanted = record_formatter(shape), typed_bytes(key)
+    kind: Any = bytes if raw else Readable()
+
+    async def print_newest(client: "Client") -> bool:
+        if (record := await client.get(topic, wanted, value=kind)) is not None:
+            sys.stdout.buffer.write(show(record))
+        return record is not None
+
+    async def print_history(client: "Client") -> bool:
+        start = 0
+        while records := await client.history(topic, wanted, start=start, limit=PAGE_RECORDS, value=kind):
+            sys.stdout.buffer.write(b"".join(map(show, records)))
+            start = records[-1].offset + 1
+        return start > 0
+
+    if not with_client(servers, print_history if history else print_newest):
+        hint = "" if history else "If it was deleted, --history may show its earlier records."
+        raise NotFound(f"the key {key!r:.100} has no {'records' if history else 'value'} in {topic}", hint=hint)
+    sys.stdout.buffer.flush()
