@@ -27,6 +27,7 @@ from ottla.backup.restored_topics import CONCURRENCY, count_machines
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.common.messages import counted, each_of, some_of
 from ottla.log.model import TopicIdPartition
+from ottla.protocol.keys import KEY_INDEX, is_indexed
 from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.mirror_state import NO_EPOCH, Divergence, MirrorState, Notice, PartitionStatus, Rewind, TopicStatus
 from ottla.protocol.mirrors import MIRROR_WRITER, OriginChange, TopicOrigin
@@ -361,6 +362,9 @@ class TopicFollower:
                 await self._create(name, count, topic.replication_factor, configs)
                 return
             if len(local.partitions) < count:
+                if is_indexed(present):  # the source has grown without its index, which it may have again by now
+                    await admin.alter_topic_config(name, {KEY_INDEX: None})
+                    present = {key: value for key, value in present.items() if key != KEY_INDEX}
                 await admin.grow_topic(name, count)
             elif len(local.partitions) > count:
                 remedy = f"Add partitions in the source, or delete it here: ottla topic rm TOPIC. {EXCLUDE}"
