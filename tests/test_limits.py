@@ -46,6 +46,7 @@ CONSTANTS = {
     "characters of a schema": "broker.coordinator.schemas.requests.TEXT_MAX",
     "records in one HTTP request": "broker.http.record_json.RECORDS_MAX",
     "partitions of one HTTP search": "broker.http.rest.search.PARTITIONS_MAX",
+    "records in a page of a key's history over HTTP": "protocol.keys.HISTORY_PAGE_MAX",
     "tasks of a connector": "connect.workers.properties.TASKS_MAX",
     "groups of a node whose lag is measured": "broker.http.group_metrics.GROUPS_MAX",
     "partitions of these groups together": "broker.http.group_metrics.OFFSETS_MAX",
