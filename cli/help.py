@@ -10,7 +10,7 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 
 TASKS = {
-    "Get started": ("dev", "topic", "produce", "consume", "sql"),
+    "Get started": ("dev", "topic", "produce", "consume", "get", "sql"),
     "Build applications": ("group", "queue", "txn", "schema", "streams", "connect"),
     "Monitor a cluster": ("status", "health", "doctor", "top", "bench"),
     "Run a cluster": ("start", "node", "config", "partition", "rebalance", "quota", "upgrade", "generate"),
