@@ -12,7 +12,7 @@ have removed it. ``lookups.py`` checks that.
 | the log is truncated, or is opened  | the tail goes, and so do the runs whose last leader epoch it has not     |
 | a run is damaged                    | it goes with all that follows, and these records are indexed again       |
 | retention or compaction halve a log | a new index is built beside this one, and then replaces it               |
-| the log moves to another directory  | everything is indexed again                                              |
+| the log moves, or the topic grew    | everything is indexed again                                              |
 
 Invariants:
 
@@ -157,7 +157,7 @@ class KeyIndex:
         self._tail = bytearray()  # entries in the order of their offsets
         self._tail_start, self._tail_log_bytes, self._misplaced = self.end, 0, -1
         self._unfinished: tuple[RecordBatch, Iterator[Piece]] | None = None  # the batch that contains ``end``
-        self._seen = replica.log.cuts, replica.log.moves
+        self._seen = self._log_state()
         self._version = 0
         self._step_left = 0  # the records that the current step may still decode
         self._work: dict[str, asyncio.Task[None]] = {}  # by its kind, of which a merge and a rebuild are one
@@ -275,7 +275,7 @@ class KeyIndex:
     @property
     def is_behind(self) -> bool:
         """Whether the log has changed since ``reach``."""
-        return not self._covers(None) or self._seen != (self.replica.log.cuts, self.replica.log.moves)
+        return not self._covers(None) or self._seen != self._log_state()
 
     async def reach(self, end: int | None, until_s: float) -> None:
         """Index the records below ``end``, or all. Does not yield if they are few and cached. Raises ApiError."""
@@ -301,11 +301,15 @@ class KeyIndex:
                 is_admitted = False
                 await self._read_on()
 
+    def _log_state(self) -> tuple[int, int, int]:
+        own = self.replica.log
+        return own.cuts, own.moves, own.config.key_partitions
+
     def _follow_log(self) -> None:
         """Drop what a truncation, a move or a deletion has made invalid."""
         own = self.replica.log
-        if self._seen != (own.cuts, own.moves):
-            has_moved, self._seen = self._seen[1] != own.moves, (own.cuts, own.moves)
+        if self._seen != (state := self._log_state()):
+            has_moved, self._seen = self._seen[1] != own.moves, state
             self._keep([] if has_moved else self._matching(self._runs))
         elif self.end < own.log_start_offset:
             self._keep([])
@@ -315,6 +319,8 @@ class KeyIndex:
         own, chains = self.replica.log, dict[int, list[KeyRun]]()  # the best one from each offset on
         for run in sorted(runs, key=lambda run: run.extent.start, reverse=True):
             start, end, epoch = run.extent[:3]
+            if run.extent.partitions != own.config.key_partitions:
+                continue  # this node has missed that the index was off while the topic grew, so keys have moved
             if own.log_start_offset < end <= own.log_end_offset and own.epoch_of(Offset(end - 1)) == epoch:
                 found, first = [run, *chains.get(end, ())], max(start, own.log_start_offset)
                 chains[first] = max(chains.get(first, found), found, key=lambda each: (each[-1].extent.end, -len(each)))
@@ -477,7 +483,8 @@ class KeyIndex:
         if self.end == self._tail_start:
             return
         entries, epoch = len(tail) // ENTRY.size, -1 if epoch is None else epoch
-        extent = RunExtent(self._tail_start, self.end, epoch, entries, self._tail_log_bytes, self._misplaced)
+        summary = self._tail_log_bytes, self._misplaced, self._seen[2]
+        extent = RunExtent(self._tail_start, self.end, epoch, entries, *summary)
         if (run := await self._write((sorted(split_entries(each)) for each in [tail]), extent)) is not None:
             self._runs = [*self._runs, run]
             del self._tail[: len(tail)]

@@ -4,7 +4,7 @@
     block    | up to BLOCK_ENTRIES entries | crc: u32 |
     entry    | digest of the key: 16 bytes | offset: i64 | flags: u8 |
     footer   | version: u8 | start: i64 | end: i64 | leader epoch: i32 | entries: i64 | log bytes: i64 |
-               misplaced: i64 | crc: u32 |
+               misplaced: i64 | partitions: i32 | crc: u32 |
 
 Integers are big-endian, so entries sort as bytes. Each CRC also covers the file's name and its own position, so a
 block at the wrong place is damage too. The footer is written last, which makes an unfinished file invalid.
@@ -36,7 +36,7 @@ BLOCKS_AT_ONCE = 32
 """A merge reads so many blocks of each run in one step."""
 
 _CRC = struct.Struct(">I")
-_FOOTER = struct.Struct(">Bqqiqqq")
+_FOOTER = struct.Struct(">Bqqiqqqi")
 _BLOCK_BYTES = BLOCK_ENTRIES * ENTRY.size + _CRC.size
 _ONE_ENTRY = struct.Struct(f"{ENTRY.size}s")
 
@@ -56,7 +56,7 @@ class RunExtent(NamedTuple):
     """The offsets from ``start`` to before ``end``, which had ``log_bytes`` in the log.
 
     ``leader_epoch`` is that of the last one. Two logs that have the same epoch there are equal up to it. ``misplaced``
-    is the last offset whose key belongs to another partition, or -1.
+    is the last offset whose key belongs to another of the topic's ``partitions``, or -1.
     """
 
     start: Offset
@@ -65,6 +65,7 @@ class RunExtent(NamedTuple):
     entries: int
     log_bytes: int
     misplaced: int
+    partitions: int
 
 
 class KeyRun(NamedTuple):

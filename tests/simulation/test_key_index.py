@@ -223,6 +223,26 @@ def test_it_is_turned_on_and_off_for_an_existing_topic() -> None:
     play(story, config={"segment.bytes": 2000})
 
 
+def test_a_node_that_was_down_while_the_topic_grew_finds_the_keys_that_moved() -> None:
+    async def story(scene: Scene) -> None:
+        admin, absent = scene.client.admin, scene.members[2]
+        await fill(scene, range(8))
+        async with scene.client.producer() as producer:
+            for _ in range(20):  # this key stays, so only the runs have keys that move
+                await producer.send("t", b"", key=b"k3")
+        await asyncio.sleep(2)
+        await scene.nodes(lambda: scene.cluster.kill(absent.host))
+        await admin.alter_topic_config("t", {"key.index": None})
+        await admin.grow_topic("t", 2)
+        await admin.alter_topic_config("t", {"key.index": True})
+        await scene.nodes(lambda: scene.cluster.start(absent.host))
+        await scene.cluster.until(scene.cluster.in_sync, "in sync")
+        await asyncio.sleep(2)
+        assert [parts(member).key_indexes.misplaced_topics() for member in scene.members] == [["t"]] * 3
+
+    play(story, config=INDEXED, ends_equal=False)
+
+
 def test_a_backlog_of_many_turns_is_indexed() -> None:
     async def story(scene: Scene) -> None:
         await fill(scene, range(30))
