@@ -40,6 +40,7 @@ from .group.commits import OffsetAndMetadata, commit_in_transaction
 from .group.partitions import Consumed
 from .group_consumer import GroupConsumer
 from .interrupts import hide_sdk_frames
+from .keys import NO_CONDITIONS
 from .limits import SECONDS_MAX
 from .produce.encoding import EncodedColumns, HeadersLike, OutgoingColumns, RecordEncoding
 from .produce.options import ProducerOptions, with_delivery
@@ -259,9 +260,11 @@ class Transaction(SendsColumns[K, V]):
         if the record cannot be stored. After any error or cancellation the transaction can only be aborted. A
         condition (``after``) raises ConfigError.
         """
+        if after is not None:
+            raise ConfigError(NO_CONDITIONS, hint="Send it with a producer.")
         opened, producer = self._running()
         sending = producer.send(
-            topic, value, key, headers, partition, timestamp_ms, delay_s=delay_s, deliver_at=deliver_at, after=after
+            topic, value, key, headers, partition, timestamp_ms, delay_s=delay_s, deliver_at=deliver_at
         )
         return await self._await_part(opened, sending)
 

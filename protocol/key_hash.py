@@ -2,7 +2,7 @@
 
 import struct
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from ottla.common.compiled import IS_COMPILED
 
@@ -40,6 +40,8 @@ def key_partition(key: bytes, partition_count: int) -> int:
 
 def partitions_for_keys(keys: Collection[bytes], partition_count: int) -> dict[bytes, int]:
     """Return what ``key_partition`` returns for each of these keys, in a tenth of the time if interpreted."""
+    if IS_COMPILED or len(keys) < TOGETHER_MIN:
+        return {key: key_partition(key, partition_count) for key in keys}
     by_size: defaultdict[int, list[bytes]] = defaultdict(list)
     if len(set(map(len, keys))) == 1:
         by_size[len(next(iter(keys)))] = list(keys)
@@ -48,11 +50,17 @@ def partitions_for_keys(keys: Collection[bytes], partition_count: int) -> dict[b
             by_size[len(key)].append(key)
     found: dict[bytes, int] = {}
     for size, some in by_size.items():
-        if not IS_COMPILED and size and len(some) >= TOGETHER_MIN:
+        if size and len(some) >= TOGETHER_MIN:
             found.update(zip(some, [number % partition_count for number in _positive_hashes(some, size)], strict=True))
         else:
             found.update((key, key_partition(key, partition_count)) for key in some)
     return found
+
+
+def misplaced_keys(keys: Iterable[bytes | None], partition: int, partition_count: int) -> dict[bytes, int]:
+    """Return the keys that do not belong to this partition, each with its own."""
+    homes = partitions_for_keys({key for key in keys if key is not None}, partition_count)
+    return {key: home for key, home in homes.items() if home != partition}
 
 
 def _positive_hashes(keys: Sequence[bytes], size: int) -> Sequence[int]:

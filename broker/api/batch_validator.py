@@ -30,7 +30,7 @@ from ottla.log.errors import CorruptBatch, DecompressionLimitExceeded, InvalidBa
 from ottla.log.model import Buffer
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import MAX_FRAME_BYTES
-from ottla.protocol.key_hash import partitions_for_keys
+from ottla.protocol.key_hash import misplaced_keys
 from ottla.raft.metadata.image import Operation, ResourceType
 
 from ..errors import ApiError
@@ -340,8 +340,7 @@ class BatchValidator:
 def _check_partition(batch: RecordBatch, partition: int, partitions: int) -> None:
     """Raise InvalidBatch if a key belongs to another partition, where a lookup would not find this record."""
     for piece in decoded_pieces(batch):
-        homes = partitions_for_keys({key for key in piece.columns.keys if key is not None}, partitions)
-        if wrong := set(homes.values()) - {partition}:
+        if wrong := misplaced_keys(piece.columns.keys, partition, partitions).values():
             raise InvalidBatch(
                 "INVALID_RECORD",
                 f"the topic has key.index, and a key in partition {partition} belongs to partition {min(wrong)}. "

@@ -290,16 +290,20 @@ class KeysApi:
         served = self._served(topic_id, wanted.partition)
         replica = served.replica
         check_epoch(replica, wanted.leader_epoch)
-        batch, key = await self._validated(replica, data)
-        last = None if _is_stored(replica, batch) else await self._finder(served, key, until_s).last()
+        batch, key, flags = await self._validated(replica, data)
+        finder = self._finder(served, key, until_s)
+        last = None if _is_stored(replica, batch) else await finder.last()
         self._check(served)
         is_refused = not _holds(wanted.after, last) or batch.producer_id in self._refused_retries
         if is_refused and not _is_stored(replica, batch):  # another attempt may have been stored during that await
             self._note_refused(wanted, batch)
             conflict = KeyResult(offset=None if last is None else last.offset, is_conflict=True)
             return _Pending(served, 0 if last is None else last.offset + 1, conflict)
+        end = replica.log.log_end_offset
         stored = replica.append(batch, need_all=True, allow_unknown_producer=True)
         replica.traffic.batches += 1
+        if replica.log.log_end_offset == end + 1:
+            served.index.add_appended(finder.digest, IndexEntry(end, flags), batch.size_bytes)
         result = KeyResult(offset=stored.base_offset, log_append_time_ms=stored.log_append_time_ms)
         return _Pending(served, stored.last_offset + 1, result, len(data))
 
@@ -309,8 +313,8 @@ class KeysApi:
             if len(self._refused_retries) > REFUSED_RETRIES_MAX:
                 del self._refused_retries[next(iter(self._refused_retries))]
 
-    async def _validated(self, replica: Replica, data: memoryview) -> tuple[RecordBatch, bytes]:
-        """Return a batch as it is stored, and its key."""
+    async def _validated(self, replica: Replica, data: memoryview) -> tuple[RecordBatch, bytes, int]:
+        """Return a batch as it is stored, its key, and the index's flags for its last record."""
         source = BatchSource()  # the first batch of a source is always validated
         outcome = self.validator.admit(replica, data, source, self._clock.now_ms())
         if outcome is None:
@@ -321,13 +325,13 @@ class KeysApi:
             raise outcome
         if outcome.is_transactional or outcome.producer_id is None or outcome.base_sequence is None:
             raise ApiError(ErrorCode.INVALID_REQUEST, "a condition needs an idempotent producer without a transaction")
-        keys = set[bytes | None]()
-        for piece in decoded_pieces(outcome):
-            keys.update(piece.columns.keys)
-            if len(keys) > 1 or None in keys:
+        keys: set[bytes | None] = set()
+        for columns, _ in decoded_pieces(outcome):
+            keys.update(columns.keys)
+            if len(keys) != 1 or None in keys:
                 raise ApiError(ErrorCode.INVALID_RECORD, "the records under one condition need one and the same key")
-            await self._turns.admit(piece.columns.offsets.__len__)
-        return outcome, keys.pop() or b""
+            await self._turns.admit(columns.offsets.__len__)
+        return outcome, keys.pop() or b"", TOMBSTONE if columns.values[-1] is None else 0
 
 
 def _holds(after: int | None, last: IndexEntry | None) -> bool:

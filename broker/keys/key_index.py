@@ -24,7 +24,7 @@ Invariants:
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -60,7 +60,7 @@ from ottla.log.segment.key_runs import (
     write_run,
 )
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.key_hash import partitions_for_keys
+from ottla.protocol.key_hash import misplaced_keys
 
 from ..errors import ApiError
 from ..replication.replica import Replica
@@ -84,7 +84,7 @@ MERGED_MIN = 4
 STALE_BYTES_MIN = 4 << 20
 OPEN_RUNS_MAX = 32
 PIECES_PER_CALL = 8
-RETRY_S, LONG_S = 1.0, 86_400.0
+WAIT_S_MIN, RETRY_S, LONG_S = 0.001, 1.0, 86_400.0
 
 
 @dataclass(slots=True)
@@ -211,7 +211,8 @@ class KeyIndex:
             return (find(),) if self._covers(end) else None
 
         while True:
-            await self.reach(end, until_s)
+            if self._is_closed or not self._covers(end):
+                await self.reach(end, until_s)
             with suppress(DamagedRun):  # the run is gone now
                 if (found := await self.replica.loader.read(attempt)) is not None:
                     return found[0]
@@ -286,7 +287,7 @@ class KeyIndex:
             self._follow_log()
             if self._covers(end):
                 return
-            if (left_s := until_s - clock.monotonic()) < 0:
+            if (left_s := until_s - clock.monotonic()) < WAIT_S_MIN:
                 state = f"has reached offset {self.end} of {self.replica.log.log_end_offset}"
                 cause = f" ({self.problem})" if self.problem else ""
                 raise ApiError(ErrorCode.OFFSET_NOT_AVAILABLE, f"the key index of {self.replica.name} {state}{cause}")
@@ -401,19 +402,23 @@ class KeyIndex:
         self.end = max(first, piece.next_offset)
         self._context.indexed_records += len(entries)
         self._count(1 + len(columns.offsets) + sum(map(len, columns.headers)))
-        if (partitions := self.replica.log.config.key_partitions) > 1:
-            self._note_misplaced(columns.keys, columns.offsets, partitions)
+        partitions = self.replica.log.config.key_partitions
+        if partitions > 1 and (wrong := misplaced_keys(columns.keys, self.replica.partition, partitions)):
+            self._note_misplaced(max(at for key, at in zip(columns.keys, columns.offsets, strict=True) if key in wrong))
         if self._waiters:
             self._wake(self._waiters.keys() & {entry[0] for entry in entries})
 
-    def _note_misplaced(self, keys: Sequence[bytes | None], offsets: Sequence[int], partitions: int) -> None:
-        homes, own = partitions_for_keys({key for key in keys if key is not None}, partitions), self.replica.partition
-        if any(home != own for home in homes.values()):
-            was_known = self.misplaced is not None
-            wrong = (at for key, at in zip(keys, offsets, strict=True) if key is not None and homes[key] != own)
-            self._misplaced = max(wrong)
-            if not was_known:
-                log.error("key_index.misplaced", partition=str(self.replica.name), offset=self._misplaced)
+    def add_appended(self, digest: bytes, entry: IndexEntry, size: int) -> None:
+        """Index the batch of one record that was just appended, so that the next condition need not read it."""
+        if entry.offset == self.end and not self._waiters and self._tail_share() < 1:
+            self._tail += ENTRY.pack(digest, *entry)
+            self.end, self._tail_log_bytes = Offset(self.end + 1), self._tail_log_bytes + size
+            self._context.indexed_records += 1
+
+    def _note_misplaced(self, offset: int) -> None:
+        if self.misplaced is None:
+            log.error("key_index.misplaced", partition=str(self.replica.name), offset=offset)
+        self._misplaced = offset
 
     def _wake(self, digests: Iterable[bytes]) -> None:
         for digest in sorted(digests):

@@ -24,8 +24,10 @@ from ottla.protocol.keys import HISTORY_PAGE_MAX, KeyRecord
 
 from ..errors import ApiError
 from ..replication.replica import Replica
-from .key_index import BATCH_COST, KeyIndex
+from .key_index import KeyIndex
 
+READ_COST = 100
+"""What a candidate counts as before it is read, so that a turn of the event loop reads a limited number."""
 IsDecided = Callable[[Replica, OpenTransaction], Awaitable[bool]]
 """Returns whether the coordinator has decided how a transaction ends. Raises ApiError."""
 
@@ -54,7 +56,7 @@ class KeyFinder:
     """The lookups of one key for one request, which wait until ``until_s`` at most. Methods raise ApiError."""
 
     def __init__(self, index: KeyIndex, key: bytes, is_decided: IsDecided, turns: TurnLimit, until_s: float) -> None:
-        self._digest = digest_of(key)
+        self.digest = digest_of(key)
         self._index = index
         self._replica = index.replica
         self._key = key
@@ -66,7 +68,7 @@ class KeyFinder:
     async def newest(self) -> KeyRecord | None:
         """Return the newest visible record."""
         below: int = self._replica.log.log_end_offset
-        while (entry := await self._index.before(self._digest, below, self._until_s)) is not None:
+        while (entry := await self._index.before(self.digest, below, self._until_s)) is not None:
             if (found := await self._candidate(entry)) is not None and not await self._is_invisible(found):
                 return found.record
             below = entry.offset
@@ -79,7 +81,7 @@ class KeyFinder:
         its next conditional append would ignore them. So no record is returned that follows one of these.
         """
         end, records, size, is_behind_open = self._replica.log.log_end_offset, list[KeyRecord](), 0, False
-        entries = await self._index.between(self._digest, range(start, end), HISTORY_PAGE_MAX, self._until_s)
+        entries = await self._index.between(self.digest, range(start, end), HISTORY_PAGE_MAX, self._until_s)
         for entry in entries:
             if records and (len(records) >= limit or size >= bytes_max) and not is_behind_open:
                 return HistoryPage(records, size, entry.offset)
@@ -107,14 +109,14 @@ class KeyFinder:
         could make each decision wrong, so this raises a retriable error.
         """
         own = self._replica.log
-        top = await self._index.before(self._digest, None, self._until_s)
+        top = await self._index.before(self.digest, None, self._until_s)
         if top is None or not (
             top.flags & TRANSACTIONAL or top.offset < own.empty_batches_end or own.open_transactions()
         ):
             return top  # fast path: neither an abort nor compaction can have removed it
         while True:
             last, checked = await self._last_decided(top), top
-            if (top := await self._index.before(self._digest, None, self._until_s)) == checked:
+            if (top := await self._index.before(self.digest, None, self._until_s)) == checked:
                 return last
 
     async def _last_decided(self, entry: IndexEntry | None) -> IndexEntry | None:
@@ -125,7 +127,7 @@ class KeyFinder:
                 if found.transaction is not None:
                     raise self._undecided()
                 last = last or entry
-            entry = await self._index.before(self._digest, entry.offset, self._until_s)
+            entry = await self._index.before(self.digest, entry.offset, self._until_s)
         return last
 
     def _undecided(self) -> ApiError:
@@ -145,7 +147,7 @@ class KeyFinder:
 
     async def _candidate(self, entry: IndexEntry) -> _Candidate | None:
         """Return the record of an entry, or None if it is aborted or gone."""
-        await self._turns.admit()
+        await self._turns.admit(lambda: READ_COST)
         try:
             return await self._replica.loader.read(self._read, entry.offset)
         except (CorruptBatch, CorruptLog) as error:
@@ -181,6 +183,6 @@ class KeyFinder:
         if batch is None or batch.is_control or batch.base_offset > offset:
             return None
         batch.verify_crc()
-        self._turns.count(BATCH_COST + batch.record_count // 4)
+        self._turns.count(1 + batch.record_count // 4)
         self._decoded = next(((batch, each) for each in decoded_pieces(batch) if each.next_offset > offset), None)
         return self._decoded
