@@ -5,6 +5,7 @@ import os
 import runpy
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -85,6 +86,15 @@ def test_ordered_calls_repeat_only_what_was_running_at_a_kill(servers, tmp_path)
     for customer in range(30):
         calls = [int(line.split()[-1]) for line in lines if line.startswith(f"customer-{customer} ")]
         assert (calls, set(calls)) == (sorted(calls), set(range(10)))
+
+
+def test_two_programs_with_eight_writers_overdraw_no_account(servers, tmp_path):
+    assert len((EXAMPLES / "accounts.py").read_text().splitlines()) <= 35
+    with ThreadPoolExecutor() as pool:
+        outputs = list(pool.map(lambda _: output_of("accounts.py", servers, tmp_path), range(2)))
+    assert outputs == [[f"account-{number} 10" for number in range(10)]] * 2
+    with ottla_sync.connect(servers) as client, client.consumer("ledger", value=int) as consumer:
+        assert sorted(record.value for record in consumer.read_to_end()) == [-30] * 30 + [100] * 10
 
 
 def test_the_analysis_sums_the_newest_sales(servers, tmp_path):
