@@ -17,7 +17,7 @@ Values of the queue's operations; keys and values are ints, and a value is sent 
 Values of the metadata's: ``create`` and ``alter``, which raises it: ``{"topic": name, "config": int}``; ``delete``:
 ``{"topic": name}``; ``list``: ``{"current": bool}``, which ends as ``{name: config, ...}``, all the topics there are.
 
-Those of groups: checkers/group.py; of users and permissions: checkers/access.py.
+Those of groups: checkers/group.py; of users and permissions: checkers/access.py; of keys: checkers/keys.py.
 """
 
 from collections.abc import Callable, Iterable

@@ -12,7 +12,7 @@ from ottla.log.environment.storage import Storage
 from ottla.log.partition.partition_log import PartitionLog
 from tests.simulation.crashing_storage import CrashingStorage
 
-BESIDE = (".index", ".timeindex", ".snapshot", "leader-epoch-checkpoint")
+BESIDE = (".index", ".timeindex", ".snapshot", ".keys", "leader-epoch-checkpoint")
 OF_THE_DIRECTORY = ("-offset-checkpoint", ".kafka_cleanshutdown")
 HEADER_BYTES = 61
 NOT_COVERED = (*range(8), *range(12, 16))

@@ -15,6 +15,7 @@ from tests.simulation.invariants import (
     transactions_ended,
 )
 from tests.simulation.planted import PLANTED
+from tests.simulation.small_key_indexes import small_key_indexes
 from tests.simulation.world import Outcome, SimulatedCluster, simulate
 
 from . import tiering
@@ -84,7 +85,11 @@ def run_seed(seed: int, config: Config, acts: Sequence[Act] | None = None) -> Li
     if planted is not None:
         planted.__enter__()
     try:
-        with armed(story.hit), tiering.scaled_down() if config.remote else contextlib.nullcontext():
+        with (
+            armed(story.hit),
+            small_key_indexes(),
+            tiering.scaled_down() if config.remote else contextlib.nullcontext(),
+        ):
             outcome = simulate(
                 seed,
                 story.live,

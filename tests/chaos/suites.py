@@ -23,6 +23,7 @@ SUITES: dict[str, list[list[str]]] = {
     "smoke": [
         ["selftest", "--operations", "1000", "--injections", "4", "--valid", "8"],
         *(["run", "--workload", name, "--seeds", "0:5", "--time", "60", "--jobs", "2"] for name in WORKLOADS),
+        ["run", "--workload", "keys", "--seeds", "0:3", "--time", "15", "--jobs", "2"],
         ["run", "--workload", "group", "--seeds", "0:3", "--time", "30", "--jobs", "2"],
         ["run", "--nemesis", ROT, "--seeds", "0:2", "--time", "30", "--jobs", "2"],
         ["run", "--workload", "compact", "--nemesis", CLEANING, "--seeds", "0:2", "--time", "30", "--jobs", "2"],
@@ -37,6 +38,7 @@ SUITES: dict[str, list[list[str]]] = {
         *(["run", "--workload", name, "--seeds", "1000:1017", "--time", "60", "--jobs", "2"] for name in WORKLOADS[1:]),
         ["run", "--workload", "flush", "--seeds", "1000:1010", "--time", "60", "--jobs", "2"],
         ["run", "--workload", "ordered-jobs", "--seeds", "1000:1008", "--time", "30", "--jobs", "2"],
+        ["run", "--workload", "keys", "--seeds", "1000:1015", "--time", "30", "--jobs", "2"],
         ["run", "--workload", "group", "--seeds", "1000:1008", "--time", "60", "--jobs", "2"],
         ["run", "--nemesis", ROT, "--seeds", "1000:1010", "--time", "40", "--jobs", "2"],
         *(
@@ -55,6 +57,7 @@ SUITES: dict[str, list[list[str]]] = {
         *(["run", "--workload", name, "--seeds", "0:50", "--time", "60", "--jobs", "2"] for name in WORKLOADS[1:]),
         ["run", "--workload", "flush", "--seeds", "0:50", "--time", "60", "--jobs", "2"],
         ["run", "--workload", "ordered-jobs", "--seeds", "0:199", "--time", "30", "--jobs", "2"],
+        ["run", "--workload", "keys", "--seeds", "0:200", "--time", "30", "--jobs", "2"],
         ["run", "--workload", "group", "--seeds", "0:40", "--time", "60", "--jobs", "2"],
         ["run", "--nemesis", ROT, "--seeds", "0:60", "--time", "60", "--jobs", "2"],
         *(
@@ -70,6 +73,7 @@ SUITES: dict[str, list[list[str]]] = {
         ["run", "--backend", "proc", "--seeds", "3", "--time", "600"],
         ["run", "--backend", "proc", "--seeds", "4", "--time", "120", "--nodes", "5"],
         ["run", "--backend", "proc", "--workload", "group", "--seeds", "3", "--time", "120"],
+        ["run", "--backend", "proc", "--workload", "keys", "--seeds", "3", "--time", "120"],
     ],
     "groups": [  # two hours
         ["run", "--workload", "group", "--seeds", "0:100", "--time", "600", "--jobs", "2"],

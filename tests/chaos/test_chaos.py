@@ -89,6 +89,12 @@ def test_compaction_removes_no_committed_value_and_shows_no_aborted_one() -> Non
     assert lived.verdict.valid is True, (lived.verdict.bad_error_types, lived.verdict.invalid_because)
 
 
+@pytest.mark.long
+def test_reads_by_key_and_conditions_hold_while_leaders_change() -> None:
+    lived = run_seed(1, Config(workload="keys", seconds=8.0, nemeses=("replaced-leader", "kill")))
+    assert lived.verdict.valid is True, (lived.verdict.bad_error_types, lived.verdict.invalid_because)
+
+
 def test_a_run_without_faults_holds() -> None:
     lived = run_seed(0, SHORT, CALM)
     assert lived.verdict.valid is True

@@ -18,7 +18,7 @@ FIRST_ACK_S_MAX = 5.0
 UNSEEN_S_MAX = {"sim": 10.0, "proc": 20.0}
 OK_SHARE_MIN = 0.5
 NS = 1_000_000_000
-UNCOUNTED_F = frozenset(("crash", "debug", "settle", "old-commit", "commit", "fetch", "beat"))
+UNCOUNTED_F = frozenset(("crash", "debug", "settle", "old-commit", "commit", "fetch", "beat", "key-trim"))
 """These never end as ok, or need not. Of a group's requests, each attempt is an operation."""
 
 

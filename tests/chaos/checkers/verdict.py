@@ -19,6 +19,7 @@ from .findings import Findings, Found
 from .group import GROUP_F, check_group, lack_of_group_progress
 from .idem import check_idempotence
 from .jobs import JOBS_F, check_jobs
+from .keys import KEYS_F, check_keys
 from .liveness import Recovery, check_recovery, lack_of_progress
 from .meta import META_F, check_meta
 from .queue import QueueResult, check_queue, outcomes_of
@@ -28,7 +29,7 @@ from .txn_offsets import COMMITTED_F, check_txn_offsets
 
 VERDICT_FILE = "verdict.json"
 INVALID = "INVALID"
-OTHERS_F = META_F | COMPACT_F | DELETION_F | GROUP_F | COPY_F | CALCULATED_F | COMMITTED_F | JOBS_F | ACCESS_F
+OTHERS_F = META_F | COMPACT_F | DELETION_F | GROUP_F | COPY_F | CALCULATED_F | COMMITTED_F | JOBS_F | ACCESS_F | KEYS_F
 """Operations that are judged by other checkers than those of queues."""
 ACKNOWLEDGED_F = frozenset(("put", "put-one", "add", "original", "number", "job-send", "access-write"))
 
@@ -100,6 +101,8 @@ def judge(
     findings.merge(check_jobs(job_ops))
     access_ops = [op for op in ops if op.f in ACCESS_F]
     findings.merge(check_access(access_ops, faults))
+    key_ops = [op for op in ops if op.f in KEYS_F]
+    findings.merge(check_keys(key_ops))
     committed_ops = [op for op in ops if op.f in COMMITTED_F]
     findings.merge(check_txn_offsets(op for op in ops if op.f == "txn" or op.f in COMMITTED_F))
     group_ops = [op for op in ops if op.f in GROUP_F]
@@ -115,10 +118,11 @@ def judge(
     if facts.workload == "group":
         reasons += lack_of_group_progress(group_ops)
     others = [*meta_ops, *compact_ops, *deletion_ops, *group_ops, *copy_ops, *calculated_ops, *committed_ops, *job_ops]
-    others += access_ops
+    others += [*access_ops, *key_ops]
     result.outcomes |= outcomes_of((pair.begin.f, pair.type) for pair in paired(others))
     result.ops += sum(op.type == "invoke" for op in others)
     result.acked += sum(op.type == "ok" and op.f in ACKNOWLEDGED_F for op in others)
+    result.acked += sum(op.value.get("conflict") is False for op in key_ops)
     return _verdict(result, findings, recovery, reasons, faults, facts)
 
 

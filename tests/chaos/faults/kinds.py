@@ -81,10 +81,22 @@ TRANSACTION_KINDS: dict[str, Kind] = {
 QUEUE_KINDS: dict[str, Kind] = {"held-job": queues.held_job}
 """The faults that aim at queues."""
 
+KEY_KINDS: dict[str, Kind] = {"replaced-leader": leaders.replaced_leader}
+"""The faults that aim at reads by key."""
+
 CLIENT_KINDS: dict[str, Kind] = {"client-cut": clients.client_cut}
 """The faults that nodes do not notice. A group's workload includes them, and others choose them by name."""
 
-ALL_KINDS = {**KINDS, **DURABLE_KINDS, **ROT_KINDS, **GROUP_KINDS, **TRANSACTION_KINDS, **QUEUE_KINDS, **CLIENT_KINDS}
+ALL_KINDS = {
+    **KINDS,
+    **DURABLE_KINDS,
+    **ROT_KINDS,
+    **GROUP_KINDS,
+    **TRANSACTION_KINDS,
+    **QUEUE_KINDS,
+    **KEY_KINDS,
+    **CLIENT_KINDS,
+}
 
 AIMED_KINDS: dict[str, AimedKind] = {"failpoint": failpoint.die_at, "held-request": transactions.hold}
 """The faults that accept an aim after an ``@``."""

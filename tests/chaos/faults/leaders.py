@@ -55,3 +55,12 @@ async def frozen_view(nemesis: Nemesis) -> bool:
     await nemesis.arena.resume(host)
     await nemesis.wait(0.5, 5)
     return done
+
+
+async def replaced_leader(nemesis: Nemesis) -> bool:
+    """Isolate a partition's leader until its successor has worked for a few seconds. Clients still reach both."""
+    place = await nemesis.arena.some_place(nemesis.rng)
+    host = nemesis.aim(place.leader if place is not None and place.leader is not None else await nemesis.anybody())
+    await nemesis.isolate(host)
+    await nemesis.wait(7, 9)
+    return await nemesis.arena.heal() > 0

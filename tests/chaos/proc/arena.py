@@ -15,7 +15,7 @@ from ottla.protocol.metadata import MetadataResponse, PartitionMetadata
 
 from ..arena import Pair, Place
 from ..coordinated import coordinated
-from ..faults.kinds import GROUP_KINDS, KINDS
+from ..faults.kinds import GROUP_KINDS, KEY_KINDS, KINDS
 from ..members import administer, undrain_all
 from .host import PORT, RESERVE_BYTES, Host, faketime_library
 from .network import Network
@@ -49,7 +49,7 @@ class ProcessArena:
     ``effects``: how often each elementary fault changed something; ``died_at``: failpoints at which a node died.
     """
 
-    able = frozenset({**KINDS, **GROUP_KINDS}) - IMPOSSIBLE - (frozenset() if faketime_library() else {"clock"})
+    able = frozenset(KINDS | GROUP_KINDS | KEY_KINDS) - IMPOSSIBLE - (frozenset() if faketime_library() else {"clock"})
 
     def __init__(
         self,

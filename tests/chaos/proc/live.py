@@ -101,8 +101,10 @@ class Life:
         await arena.until_whole(WHOLE_S_MAX)
         await asyncio.sleep(SETTLE_S)
         await asyncio.gather(*(arena.stop(host) for host in arena.hosts))
+        compacted = getattr(workload, "compacted", ())  # each replica cleans these at its own time
         for host in arena.hosts:
-            self._dumps += dump_node(host, arena.member(host).data)
+            dumps = dump_node(host, arena.member(host).data)
+            self._dumps += [dump for dump in dumps if dump.partition.rpartition("-")[0] not in compacted]
         assert self._dumps or config.workload == "meta", "no replica was found in the nodes' files"
 
     async def _read_back(self) -> None:

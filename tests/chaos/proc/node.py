@@ -2,7 +2,7 @@
 
 It runs the product's own command line and its own Node. Around it are only the parts that a test must reach: orders on
 standard input (fault_control.py), failpoints, and outgoing connections from the node's own address, so that a packet
-shows its sender. With OTTLA_BUG=NAME, it has a bug of tests.simulation.planted.
+shows its sender. Its key indexes have small runs. With OTTLA_BUG=NAME, it has a bug of tests.simulation.planted.
 """
 
 import asyncio
@@ -22,6 +22,7 @@ from ottla.broker.node import Node
 from ottla.cli.main import main
 from tests.chaos.failpoints import armed
 from tests.simulation.planted import PLANTED
+from tests.simulation.small_key_indexes import small_key_indexes
 
 from .fault_control import FaultControl, FaultyStorage
 
@@ -56,7 +57,7 @@ def serve(arguments: list[str]) -> None:
     come_from(arguments[arguments.index("--http") + 1].rpartition(":")[0])
     run.Node = partial(Node, storage=FaultyStorage(fault_control))  # type: ignore[misc, assignment]
     fault_control.listen()
-    with armed(fault_control.hit), PLANTED[bug]() if bug else contextlib.nullcontext():
+    with armed(fault_control.hit), small_key_indexes(), PLANTED[bug]() if bug else contextlib.nullcontext():
         main(["start", *arguments])
 
 

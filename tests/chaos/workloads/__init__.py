@@ -13,6 +13,7 @@ from .flush import FlushWorkload
 from .group import GroupWorkload
 from .idem import IdemWorkload
 from .jobs import JobsWorkload, OrderedJobsWorkload
+from .keys import KeysWorkload
 from .meta import MetaWorkload
 from .queue import QueueWorkload
 from .remake import RemakeFlushWorkload, RemakeWorkload
@@ -36,5 +37,6 @@ WORKLOADS: dict[str, Callable[[Stage], Workload]] = {
     "streams": StreamsWorkload,
     "jobs": JobsWorkload,
     "ordered-jobs": OrderedJobsWorkload,
+    "keys": KeysWorkload,
     "access": AccessWorkload,
 }
