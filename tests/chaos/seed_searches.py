@@ -273,6 +273,16 @@ SEARCHES: dict[str, SeedSearch] = {
     **{bug: SeedSearch("kill", test=f"tests/simulation/test_mirrored_{test}") for bug, test in MIRRORED_TESTS.items()},
     **TXN_SEARCHES,
     **QUEUE_SEARCHES,
+    "stale_leader_reads_keys": SeedSearch(
+        "replaced-leader", workload="keys", seconds=10.0, seed=1, found_by="not-linearizable"
+    ),
+    "retry_conflicts_with_itself": SeedSearch(
+        "kill,partition", workload="keys", seconds=10.0, seed=0, found_by="not-linearizable, refused-write, wrong-sum"
+    ),
+    "condition_sees_only_committed": SeedSearch(
+        "pause", workload="keys", seconds=10.0, seed=0, found_by="condition-ignored, not-linearizable"
+    ),
+    "key_index_survives_truncation": SeedSearch("comeback", workload="keys", seed=1, found_by="history-differs"),
     "permission_is_remembered": SeedSearch(
         "kill,rolling", workload="access", seed=0, found_by="refused-in-vain", median=1.0
     ),

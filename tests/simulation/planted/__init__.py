@@ -8,6 +8,7 @@ from .balancing import BALANCING
 from .base import Bug
 from .cleaning import CLEANING
 from .groups import GROUPS
+from .keys import KEYS
 from .log import LOG
 from .membership import MEMBERSHIP
 from .metadata import METADATA
@@ -32,6 +33,7 @@ BUGS: dict[str, Bug] = {
     **GROUPS,
     **TRANSACTIONS,
     **QUEUES,
+    **KEYS,
     **SECURITY,
     **TIERING,
     **MIRRORED_TOPICS,
