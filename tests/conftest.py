@@ -32,6 +32,7 @@ for _variable in (
     "OPENSEARCH",
     "AZURITE",
     "KUBERNETES",
+    "PORCUPINE",
 ):  # nodes and commands refuse unknown variables that begin with OTTLA_
     if f"OTTLA_{_variable}" in os.environ:
         os.environ[f"TESTS_{_variable}"] = os.environ.pop(f"OTTLA_{_variable}")
