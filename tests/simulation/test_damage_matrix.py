@@ -17,6 +17,7 @@ LONG = (
     Run("clean", "logs/P/N.log middle", "delete"),
     Run("clean", "logs/P/N.txnindex middle", "delete"),
     Run("clean", "logs/P/N.timeindex middle", "cut-between"),
+    Run("clean", "logs/P/ID.N.keys first", "flip"),
     Run("clean", "logs/P/partition.metadata", "flip"),
     Run("clean", "logs/recovery-point-offset-checkpoint", "cut"),
     Run("clean", "logs/meta.properties", "flip"),

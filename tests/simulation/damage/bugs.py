@@ -4,6 +4,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any
 
+from ottla.broker.keys.key_index import KeyIndex
 from ottla.broker.replication.damaged_replicas import DamagedReplicas
 from ottla.broker.replication.replica_manager import ReplicaManager
 from ottla.log.directory.manager import LogManager
@@ -56,6 +57,10 @@ PLANTED: dict[str, tuple[Callable[[], AbstractContextManager[Any]], Run]] = {
     "lost_log_starts_ignored": (
         put(LogManager, "lacks_log_starts", False),
         Run("last", "logs/log-start-offset-checkpoint", "delete"),
+    ),
+    "key_runs_have_gaps": (
+        put(KeyIndex, "_matching", lambda index, runs: sorted(runs, key=lambda run: run.extent.start)),
+        Run("clean", "logs/P/ID.N.keys first", "delete"),
     ),
     "damaged_raft_log_stays": (
         put_at("ottla.broker.node.check_quorum_files", lambda directory, formed: None),

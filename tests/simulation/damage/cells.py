@@ -9,8 +9,9 @@ from ottla.client.client import Client
 from ottla.protocol.message import AUDIT_TOPIC, INTERNAL_TOPICS
 
 from ..invariants import check_equal_logs
+from ..small_key_indexes import small_key_indexes
 from ..world import Member, Outcome, SimulatedCluster, Violation, simulate
-from .files import GROUPS, HARMS, KINDS, WHOLE_SEGMENT, choose, harmed
+from .files import GROUPS, HARMS, KEY_RUN, KINDS, WHOLE_SEGMENT, choose, harmed
 from .scene import (
     ROOT,
     SETTINGS,
@@ -49,6 +50,8 @@ class Run(NamedTuple):
     @property
     def needs_scrub(self) -> bool:
         """Whether a start may miss the harm. Otherwise the victim leads before the scrub too."""
+        if self.kind.startswith(KEY_RUN):  # each lookup checks what it reads
+            return False
         return self.harm in ("flip", "older") or (self.harm.startswith("cut") and ".timeindex" in self.kind)
 
     def changes(self) -> dict[str, dict[str, bytes | None]]:
@@ -111,7 +114,8 @@ def run_cells(run: Run) -> Outcome:
         _compare(_last_values(scene.seen["compacted, read_committed"]), table, "after a compaction")
         return was_refused
 
-    return simulate(run.seed, story, settings=SETTINGS, remote=True)
+    with small_key_indexes():
+        return simulate(run.seed, story, settings=SETTINGS, remote=True)
 
 
 def _apply(victim: Member, files: dict[str, bytes | None]) -> None:

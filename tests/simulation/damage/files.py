@@ -8,6 +8,7 @@ from re import fullmatch, sub
 from ottla.log.batch.records import batches_in
 
 from ..crashing_storage import CrashingStorage
+from ..small_key_indexes import BLOCK_BYTES
 
 Files = dict[str, bytes]
 """Content by path, relative to the data directory."""
@@ -20,8 +21,10 @@ WHOLE_SEGMENT, WHOLE_PARTITION, WHOLE_RAFT = "logs/P/N.*", "logs/P/*", "raft/*"
 GROUPS = (*(f"{WHOLE_SEGMENT} {place}" for place in PLACES), WHOLE_PARTITION, WHOLE_RAFT)
 """Files that are lost together. They are only deleted."""
 
+KEY_RUN = "logs/P/ID.N.keys"
 KINDS = (
     *(f"logs/P/N.{suffix} {place}" for suffix in OF_SEGMENTS for place in PLACES),
+    *(f"{KEY_RUN} {place}" for place in PLACES),
     "logs/P/N.*.deleted",
     "logs/P/leader-epoch-checkpoint",
     "logs/P/partition.metadata",
@@ -46,7 +49,7 @@ KINDS = (
     "metadata-at-level-N.snapshot",
     "ballast",
 )
-"""The kinds that simulated nodes have. P stands for a partition, and N for a number."""
+"""The kinds that simulated nodes have. P stands for a partition, ID for its topic's id, and N for a number."""
 
 REAL_KINDS = ("lock", "login-required", "tls/ca.pem", "tls/node.pem")
 """The kinds that only real nodes have (tests/processes/test_damaged_files.py)."""
@@ -59,6 +62,8 @@ def kind_of(name: str) -> str:
     """Return the kind of a file, without its place."""
     if name.endswith(".deleted"):
         return "logs/P/N.*.deleted"
+    if name.endswith(".keys"):
+        return KEY_RUN
     return sub(r"\d+", "N", sub(r"^logs/[^/]+/", "logs/P/", name))
 
 
@@ -104,7 +109,7 @@ def read_files(storage: CrashingStorage, root: Path, below: str = "") -> Files:
 
 # --- harms ------------------------------------------------------------------------------------------------------------
 
-ENTRY_BYTES = {".index": 8, ".timeindex": 12, ".txnindex": 34}
+ENTRY_BYTES = {".index": 8, ".timeindex": 12, ".txnindex": 34, ".keys": BLOCK_BYTES}
 
 
 def _cut_between(name: str, data: bytes, rng: Random) -> bytes:

@@ -18,7 +18,8 @@ from ottla.raft.metadata.image import Partition
 
 from ..crashing_storage import CrashingStorage
 from ..patches import EPOCH_S
-from ..world import CLIENT, SimulatedCluster, simulate
+from ..small_key_indexes import small_key_indexes
+from ..world import CLIENT, SimulatedCluster, Violation, simulate
 from .files import read_files
 
 T = TypeVar("T")
@@ -49,10 +50,16 @@ SETTINGS = {
 }
 SMALL = {"internal.segment.bytes": 1_100, "index.interval.bytes": 150}
 LOCAL = SMALL | {"retention.ms": -1, "remote.storage.enable": "false"}
+INDEXED = LOCAL | {"key.index": True}
+KEYS = {
+    "compacted": [b"%d" % number for number in range(40)] + [b"t0", b"t1"],
+    "transactional": [b"t%d" % number for number in range(10)],
+}
+"""The keys that are looked up in each topic with an index. Some have no record."""
 TOPICS: dict[str, dict[str, Any]] = {
     "plain": LOCAL | {"flush": "ack"},
-    "compacted": LOCAL | {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": 0.01, "delete.retention.ms": 0},
-    "transactional": LOCAL,
+    "compacted": INDEXED | {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": 0.01, "delete.retention.ms": 0},
+    "transactional": INDEXED,
     "tiered": SMALL | {"retention.ms": -1, "local.retention.bytes": 3_000},
 }
 TIMES_MS = [int(EPOCH_S * 1000) + 900_000 + 1_000 * (number * 7 % 23) + 300 * number for number in range(60)]
@@ -115,11 +122,31 @@ async def observe(client: Client) -> dict[str, Any]:
         seen[f"{topic}, start and end"] = partition.start_offset, partition.end_offset
     for topic in TOPICS:
         seen[f"{topic}, by time"] = [await admin.offsets_for_time(topic, at) for at in sorted(TIMES_MS)[3::7]]
+    for topic in KEYS:
+        seen[f"{topic}, by key"] = await _histories(client, topic, seen[f"{topic}, read_committed"])
     seen["group"] = [(await admin.describe_group(f"group-{number}")).partitions for number in range(3)]
     seen["queue"] = (await admin.describe_queue("plain", "workers")).waiting
     seen["transactions"] = [(each.transactional_id, each.state) for each in (await admin.list_transactions())[0]]
     seen["subjects"] = await ask_registry(client.cluster, "GET", "subjects")
     return seen
+
+
+async def _histories(client: Client, topic: str, records: list[ReadRecord]) -> list[Any]:
+    """Return each key's history. Raises Violation unless it agrees with ``get``, and with a consumer's records.
+
+    Those end before the open transaction, but a history also has the committed records after its beginning.
+    """
+    histories = await asyncio.gather(*(client.history(topic, key) for key in KEYS[topic]))
+    newest = await asyncio.gather(*(client.get(topic, key) for key in KEYS[topic]))
+    for key, history, last in zip(KEYS[topic], histories, newest, strict=True):
+        found = [
+            (each.offset, each.key, each.value, each.timestamp_ms) for each in history if each.offset <= records[-1][0]
+        ]
+        if found != [each for each in records if each[1] == key]:
+            raise Violation(f"the history of {key!r} in {topic} is not what a consumer reads: {found}")
+        if last != (history[-1] if history and history[-1].value is not None else None):
+            raise Violation(f"the newest record of {key!r} in {topic} is not the last of its history: {last}")
+    return histories
 
 
 async def let_victim_lead(cluster: SimulatedCluster) -> None:
@@ -262,7 +289,8 @@ def scene_of(stop: str) -> Scene:
         scene.objects, scene.ended_s = cluster.store.objects, cluster.loop.now
         assert not cluster.violations
 
-    with mock.patch("ottla.broker.server.coordinators.PARTITIONS", 1):  # of __share_group_state; the others stay empty
+    # The other partitions of __share_group_state would stay empty.
+    with mock.patch("ottla.broker.server.coordinators.PARTITIONS", 1), small_key_indexes():
         outcome = simulate(1, story, settings=SETTINGS, remote=True)
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
     return scene
