@@ -232,7 +232,7 @@ def test_a_path_is_closed_to_strangers_and_to_users_without_permissions(
     secured: Secured, method: str, path: str
 ) -> None:
     names = {"topic": "secret", "group": "g", "id": "t", "partition": "0", "producer": "1", "cluster": "-"}
-    names |= {"connector": "c", "application": "a", "instance": "i", "mirror": "m"}
+    names |= {"connector": "c", "application": "a", "instance": "i", "mirror": "m", "key": "k"}
     names |= {"fact": "id", "node": "1", "offset": "0", "rest": "/secret-value", "user": "x", "token": "t"}
     body = None if method == "GET" else BODIES.get(path, {"value": {"data": 1}})
     there = path.format(**names) + QUERIES.get((method, path), "")
