@@ -103,7 +103,7 @@ class _Served(NamedTuple):
 
     replica: Replica
     leader: PartitionLeader
-    index: KeyIndex
+    index: KeyIndex  # type: ignore[assignment]
 
 
 class _Pending(NamedTuple):

@@ -484,10 +484,10 @@ class KeyIndex:
 
     async def _flush(self) -> None:
         self._follow_log()
-        tail, epoch = bytes(self._tail), self.replica.log.epoch_of(Offset(self.end - 1))
+        tail, known = bytes(self._tail), self.replica.log.epoch_of(Offset(self.end - 1))
         if self.end == self._tail_start:
             return
-        entries, epoch = len(tail) // ENTRY.size, -1 if epoch is None else epoch
+        entries, epoch = len(tail) // ENTRY.size, -1 if known is None else known
         summary = self._tail_log_bytes, self._misplaced, self._seen[2]
         extent = RunExtent(self._tail_start, self.end, epoch, entries, *summary)
         if (run := await self._write((sorted(split_entries(each)) for each in [tail]), extent)) is not None:
