@@ -244,7 +244,7 @@ class Admin(GroupAdmin, SecurityAdmin):
     async def alter_topic_config(self, name: str, config: Mapping[str, object], *, validate_only: bool = False) -> None:
         """Change configs of a topic. Either all changes apply or none. A value of None unsets a config.
 
-        It logs a warning if ``key.index`` is turned on while retention deletes records.
+        If ``key.index`` is turned on, it logs a warning about retention and partitioners.
         Raises ConfigError, TopicNotFound, RequestFailed.
         """
         await alter_configs(self._cluster, topic=name, broker=None, changes=config, validate_only=validate_only)

@@ -7,6 +7,7 @@ from functools import lru_cache, partial
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, overload
+from uuid import UUID
 
 from .cluster.bulk_loading import without_collector
 
@@ -56,6 +57,8 @@ PRODUCER_ARGUMENTS = ("key", "value", "interceptors")
 TRANSACTION_ARGUMENTS = ("transactional_id", "consumer", "timeout_s", *PRODUCER_ARGUMENTS)
 GROUP_MAX = 255
 CODECS_MAX = 64
+KEY_TYPES = (str, bytes, int, float, UUID)
+"""Keys whose encoding follows from their type. Any other may be JSON, or have a schema."""
 CONSUMER_ARGUMENTS = ("topic", "group", "start", "pattern", "partitions", "key", "value", "on_error", "interceptors")
 KeyKind = TypeExpression[K] | Codec[K] | NeedsCluster[K]
 ValueKind = TypeExpression[V] | Codec[V] | NeedsCluster[V]
@@ -453,7 +456,7 @@ class Client:
         """Return the newest record of a key, or None if it has none or was deleted. The topic needs ``key.index``.
 
         It sees every write that was acknowledged before the call. If there is no value, it waits ``wait_s`` for one.
-        ``value`` is a type or a codec (see ``serializers``). The key is encoded as its own type is, or by ``key_type``.
+        ``value`` is a type or a codec (see ``serializers``). So is ``key_type``, which a structured key needs.
         Failures of nodes are retried for ``timeout_s``. Raises UndecodableRecord, TopicNotFound or another OttlaError.
 
         Example:
@@ -484,8 +487,9 @@ class Client:
     def _key_decoding(self, key: object, key_type: Any, value: Any) -> Decoding:
         if key is None:
             raise ConfigError("key is None.", hint="Records without a key are not indexed.")
-        if key_type is None:
-            key_type = str if isinstance(key, str) else bytes if isinstance(key, bytes) else type(key)
+        if key_type is None and (key_type := next((each for each in KEY_TYPES if isinstance(key, each)), None)) is None:
+            hint = "Give the type or codec that the producer has as its key."
+            raise ConfigError(f"a key of type {type(key).__name__} needs key_type.", hint=hint)
         return Decoding(self._key_codec(key_type, "key"), self._key_codec(value, "value"))
 
     def _key_codec(self, what: Any, flag: str) -> AnyCodec | None:

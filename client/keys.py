@@ -45,7 +45,7 @@ from .consume.reader import Decoding, decoded
 from .errors import ConfigError, Conflict, DeliveryTimeout, OttlaError, TopicNotFound, error_for
 from .produce.appender import content_size, encode_with, header_list
 from .records import ConsumerRecord, timestamp_error
-from .serializers import Unframed
+from .serializers import UndecodableRecord, Unframed
 
 RESPONSE_TIMEOUT_S = 15.0
 """A leader responds within a few seconds, unless a quota delays it by up to ten."""
@@ -400,6 +400,8 @@ class _Retries:
 
 def _error_of(code: ErrorCode, message: str) -> OttlaError:
     error = error_for(code, message)
+    if code is ErrorCode.MESSAGE_TOO_LARGE:
+        error.hint = "All records under one condition are one batch. Smaller calls would not be all or none."
     error.retriable = code.retriable  # also for an unknown topic id, which the next metadata explains
     return error
 
@@ -418,4 +420,8 @@ async def _framed(content: bytes | None) -> bytes | None:
 async def _decoded(records: list[ConsumerRecord[Any, Any]], decoding: Decoding) -> list[ConsumerRecord[Any, Any]]:
     if records and decoding.learns:
         await decoding.learn([records[0].key], [each.value for each in records], records[0].topic)
-    return [result for each in records if (result := decoded(decoding, each)) is not None]
+    try:
+        return [result for each in records if (result := decoded(decoding, each)) is not None]
+    except UndecodableRecord as error:
+        error.hint = "Give another type as value, or leave it out to get bytes."
+        raise

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
-from types import TracebackType
+from types import EllipsisType, TracebackType
 from typing import Any, Generic, NamedTuple, Self, TypeVar, cast
 
 from ottla.common.durations import Duration, seconds_from_zero
@@ -321,7 +321,7 @@ class Producer(SendsColumns[K, V]):
         *,
         delay_s: Duration | None = None,
         deliver_at: datetime | None = None,
-        after: After | None = None,
+        after: After | EllipsisType = ...,
     ) -> RecordMetadata:
         """Send one record and wait for its acknowledgement. If the buffer is full, wait for space first.
 
@@ -343,7 +343,7 @@ class Producer(SendsColumns[K, V]):
         """
         if delay_s is not None or deliver_at is not None:
             headers = with_delivery(headers, delay_s, deliver_at, self._cluster.clock)
-        if after is not None:
+        if after is not ...:
             record = self._encode(topic, value, key, headers, partition, timestamp_ms)
             return (await self._send_if([record], after))[0]
         if self._encoding is not None:

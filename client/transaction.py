@@ -24,7 +24,7 @@ import logging
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import closing
 from datetime import datetime
-from types import TracebackType
+from types import EllipsisType, TracebackType
 from typing import Any, Self, TypeVar
 
 from ottla.common.durations import Duration, seconds_of
@@ -252,7 +252,7 @@ class Transaction(SendsColumns[K, V]):
         *,
         delay_s: Duration | None = None,
         deliver_at: datetime | None = None,
-        after: None = None,
+        after: EllipsisType = ...,
     ) -> RecordMetadata:
         """Send one record in the transaction, and wait for its acknowledgement.
 
@@ -260,7 +260,7 @@ class Transaction(SendsColumns[K, V]):
         if the record cannot be stored. After any error or cancellation the transaction can only be aborted. A
         condition (``after``) raises ConfigError.
         """
-        if after is not None:
+        if after is not ...:
             raise ConfigError(NO_CONDITIONS, hint="Send it with a producer.")
         opened, producer = self._running()
         sending = producer.send(

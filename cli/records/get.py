@@ -34,6 +34,7 @@ def get(servers: str, topic: str, key: str, shape: str, *, history: bool, raw: b
         return start > 0
 
     if not with_client(servers, print_history if history else print_newest):
-        hint = "" if history else "If it was deleted, --history may show its earlier records."
+        hint = "" if history else "If it was deleted, --history may show its earlier records. "
+        hint += "The key was taken as text. Keys that are stored as numbers or with a schema need the SDK."
         raise NotFound(f"the key {key!r:.100} has no {'records' if history else 'value'} in {topic}", hint=hint)
     sys.stdout.buffer.flush()

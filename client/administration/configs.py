@@ -71,6 +71,13 @@ async def alter_configs(
             await wait_until_applied(cluster, {each.leader for each in known.partitions if each.leader is not None})
 
 
+OTHER_PARTITIONERS = (
+    "With a key index, keys must be in the partitions that the SDK and Kafka's Java client choose. Other records are "
+    "refused, and so are lookups if the topic has some already. Producers that use librdkafka, such as "
+    "confluent-kafka, need partitioner=murmur2_random."
+)
+
+
 def history_loss(topic: str, values: Mapping[str, str]) -> tuple[str, str] | None:
     """Return a problem and its remedy if an indexed topic with these effective configs deletes old records."""
     limits = [name for name in ("retention.ms", "retention.bytes") if not values[name].startswith("-")]
@@ -88,16 +95,17 @@ def history_loss(topic: str, values: Mapping[str, str]) -> tuple[str, str] | Non
 
 
 async def new_index_warning(cluster: Cluster, topic: str, changes: Mapping[str, object]) -> str | None:
-    """Return a warning if these valid changes turn on the key index of a topic whose retention deletes records."""
+    """Return a warning if these valid changes turn on the key index of a topic that may not suit it."""
     given = {name: text_of(value).strip() for name, value in changes.items() if value is not None}
     if given.get(KEY_INDEX, "").lower() != "true":
         return None
     try:
         values = {entry.name: entry.value for entry in await describe_configs(cluster, topic=topic, broker=None)}
+        partitions = len((await cluster.topic(topic)).partitions)
     except OttlaError as error:  # the change is made, whatever becomes of the warning
         return f"the retention of {topic} may delete the beginning of histories, and was not checked: {error}"
     loss = history_loss(topic, values | given)  # a dry run has not applied them
-    return None if loss is None else " ".join(loss)
+    return " ".join([*(loss or ()), *[OTHER_PARTITIONERS] * (partitions > 1)]) or None
 
 
 async def wait_until_applied(cluster: Cluster, brokers: Iterable[BrokerId]) -> None:

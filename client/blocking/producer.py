@@ -6,6 +6,7 @@ from contextvars import ContextVar
 from datetime import datetime
 from functools import partial
 from operator import length_hint
+from types import EllipsisType
 from typing import Any, Generic, Self
 
 from ottla.common.durations import Duration
@@ -49,7 +50,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         *,
         delay_s: Duration | None = None,
         deliver_at: datetime | None = None,
-        after: After | None = None,
+        after: After | EllipsisType = ...,
     ) -> RecordMetadata:
         """Send one record and wait for its acknowledgement. Raises as the asyncio version does.
 
@@ -63,7 +64,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         if delay_s is not None or deliver_at is not None:
             headers = with_delivery(headers, delay_s, deliver_at, inner._cluster.clock)
         record = inner._encode(topic, value, key, headers, partition, timestamp_ms)  # in this thread
-        if after is None:
+        if after is ...:
             return self._handover.send(record)
         if isinstance(inner, _transaction.Transaction):
             raise ConfigError(NO_CONDITIONS, hint="Send it with a producer.")

@@ -95,11 +95,15 @@ async def test_the_promise_is_protected(client, topic):
         home = (await producer.send(topic, b"", key=b"k")).partition
         with pytest.raises(ottla.OttlaError, match="belongs to partition"):
             await producer.send(topic, b"", key=b"k", partition=(home + 1) % 3)
-        for wrong in ({"after": -1}, {"after": True}, {"after": "0"}, {"after": 0, "partition": 0}):
+        for wrong in ({"after": None}, {"after": -1}, {"after": True}, {"after": "0"}, {"after": 0, "partition": 0}):
             with pytest.raises(ottla.ConfigError):
                 await producer.send(topic, b"", key=b"k", **wrong)
         with pytest.raises(ottla.ConfigError, match="needs a key"):
             await producer.send(topic, b"", after=ottla.NEW)
+    with pytest.raises(ottla.ConfigError, match="needs key_type"):
+        await client.get(topic, Event(1))
+    with pytest.raises(ottla.UndecodableRecord, match="leave it out"):
+        await client.get(topic, b"k", value=dict)
     with pytest.raises(ottla.ConfigError, match="not for transactions"):
         async with client.transaction("conditions") as transaction:
             await transaction.send(topic, b"", key=b"k", after=0)
@@ -123,6 +127,8 @@ def test_the_blocking_sdk_has_the_same_calls(servers):
         producer.send_nowait("blocking", "first", key=7)
         with pytest.raises(sync.Conflict) as raised:
             producer.send("blocking", "refused", key=7, after=sync.NEW)
+        with pytest.raises(sync.ConfigError):
+            producer.send("blocking", "refused", key=7, after=None)
         producer.send_all("blocking", ["a", "b"], key=7, after=raised.value.offset)
         assert [each.value for each in client.history("blocking", 7, value=str)] == ["first", "a", "b"]
         assert client.get("blocking", 7, value=str).key == 7

@@ -243,7 +243,7 @@ def test_a_new_index_warns_of_retention(servers: LocalCluster) -> None:
     assert ask(servers, "POST", "/v1/topics", {"topic": "old"}).status == 200
     change = partial(ask, servers, "PATCH", "/v1/topics/old/configs?dry_run=true")
     assert "retention.ms=604800000" in change({"configs": INDEXED}).body["warning"]
-    assert change({"configs": {**INDEXED, "retention.ms": "-1"}}).body == {"done": False}
+    assert change({"configs": {**INDEXED, "retention.ms": "-1"}}).body["warning"].startswith("With a key index, keys")
 
 
 def test_reading_needs_read_and_a_condition_only_write(tmp_path: Path) -> None:

@@ -86,16 +86,21 @@ def test_retention_is_named_by_a_change_and_by_the_doctor(
     assert findings(command, "week") == findings(command, "ledger") == []
 
 
-def test_the_doctor_names_keys_in_the_wrong_partition(command: Command, client: sync.Client) -> None:
+def test_the_doctor_names_keys_in_the_wrong_partition(servers, command: Command, client: sync.Client, caplog) -> None:
     client.admin.create_topic("mixed", partitions=2, config={"retention.ms": -1})
     with client.producer(key=str) as producer:
         for partition in range(2):
             producer.send("mixed", b"x", key="ann", partition=partition)
     client.admin.alter_topic_config("mixed", INDEXED)
+    assert "partitioner=murmur2_random" in caplog.text
     with pytest.raises(OttlaError, match="belongs to another partition"):
         client.get("mixed", "ann")
     [(severity, what)] = findings(command, "mixed")
     assert (severity, "keys in the wrong partitions" in what) == ("error", True)
+    client.admin.create_topic("repaired", partitions=3, config=INDEXED)
+    lines = command("consume mixed -o json")[1].encode()
+    assert ottla(servers, "produce", "repaired", "--json", given=lines).returncode == 0
+    assert len(client.history("repaired", "ann")) == 2
     assert command("topic set mixed key.index=false")[0] == 0
     assert findings(command, "mixed") == []
 
