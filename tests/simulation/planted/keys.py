@@ -18,7 +18,7 @@ async def _last_committed(finder: Any) -> Any:
 
 
 def _overlooks_truncations(index: Any, *, follow: Any = KeyIndex._follow_log) -> None:
-    index._seen = index.replica.log.cuts, index._seen[1]
+    index._seen = (index.replica.log.cuts, *index._seen[1:])
     follow(index)
 
 
