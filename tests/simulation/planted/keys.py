@@ -14,7 +14,7 @@ async def _no_barrier(barrier: Any) -> None:
 
 
 async def _last_committed(finder: Any) -> Any:
-    return await finder._index.before(finder._digest, finder._replica.high_watermark, finder._until_s)
+    return await finder._index.before(finder.digest, finder._replica.high_watermark, finder._until_s)
 
 
 def _overlooks_truncations(index: Any, *, follow: Any = KeyIndex._follow_log) -> None:
