@@ -73,6 +73,9 @@ class ControlledShutdown:
         """
         led = self._components.manager.led
         log.info("node.draining", leading=len(led))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(RESPONSE_WAIT_S):
+                await self._components.queues.queues.drain()
         try:
             async with asyncio.timeout(timeout_s):
                 await self._unless_without_quorum(self._hand_over())

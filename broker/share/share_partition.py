@@ -115,6 +115,7 @@ class SharePartition:
         self.limits = limits
         self.in_flight: InFlightRecords | None = None
         self.made_ms = 0
+        self.is_draining = False  # this node is about to hand the partition over
         self.is_throttled = False  # in the last call of ``has_jobs``, only the group's rate kept jobs back
         self.closed: ApiError | None = None
         self.used_s = context.clock.monotonic()
@@ -229,8 +230,12 @@ class SharePartition:
         for waiter in list(self._waiters):
             waiter.ended(self, refused)
         self._waiters.clear()
-        while self._commit_waiters:
-            _, future = self._commit_waiters.popleft()
+        # The write in flight may succeed. Its jobs would then stay locked, and use an attempt, without being delivered.
+        self._fail_commits(refused, after=self._pending_write if self._writing else 0)
+
+    def _fail_commits(self, refused: ApiError, after: int) -> None:
+        while self._commit_waiters and self._commit_waiters[-1][0] > after:
+            _, future = self._commit_waiters.pop()
             if not future.done():
                 future.set_exception(refused)
                 future.exception()  # its request may have been cancelled
@@ -268,7 +273,7 @@ class SharePartition:
     def has_jobs(self, wanted: int = 1, max_bytes: int = 0) -> bool:
         """Scan the log if needed, and return whether a job may be delivered now. See ``ShareLogReader.scan``."""
         in_flight, limits, self.is_throttled = self.in_flight, self.limits(), False
-        if in_flight is None or self._awaits_load or self.replica.name.topic in limits.paused:
+        if in_flight is None or self.is_draining or self._awaits_load or self.replica.name.topic in limits.paused:
             return False
         if limits.ordered is (in_flight.order is None):
             in_flight.scan_again()
@@ -413,6 +418,8 @@ class SharePartition:
                         future.set_result(None)
         finally:
             self._writing = False
+            if self.closed is not None:
+                self._fail_commits(self.closed, after=0)
         if not self.leads:
             self.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self.replica.name} has another leader now"))
 

@@ -570,6 +570,12 @@ class SharePartitionManager:
         for share_partition in self._share_partitions.values():
             share_partition.configs_changed()
 
+    async def drain(self) -> None:
+        """Acquire no more jobs, and wait until those acquired are committed. A handover could leave them locked."""
+        for share_partition in (loaded := self.all()):
+            share_partition.is_draining = True
+        await committed(loaded)
+
     def finish(self) -> None:
         """Complete all waiting requests, because the node stops."""
         self._finishing = True
