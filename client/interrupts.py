@@ -14,11 +14,12 @@ def hide_sdk_frames(error: BaseException | None) -> None:
     while isinstance(error, KeyboardInterrupt | asyncio.CancelledError) and id(error) not in seen:
         seen.add(id(error))
         if (trace := error.__traceback__) is not None and (len(seen) > 1 or _package(trace) != "ottla"):
-            error.__traceback__ = _without_sdk(trace)
+            error.__traceback__ = without_sdk(trace)
         error = error.__context__
 
 
-def _without_sdk(trace: TracebackType | None) -> TracebackType | None:
+def without_sdk(trace: TracebackType | None) -> TracebackType | None:
+    """Remove the frames of Ottla from a traceback, and return the rest."""
     kept: list[TracebackType] = []
     is_in_sdk = False
     while trace is not None:

@@ -400,8 +400,9 @@ class _Retries:
 
 def _error_of(code: ErrorCode, message: str) -> OttlaError:
     error = error_for(code, message)
-    if code is ErrorCode.MESSAGE_TOO_LARGE:
-        error.hint = "All records under one condition are one batch. Smaller calls would not be all or none."
+    if code is ErrorCode.MESSAGE_TOO_LARGE:  # the leader's advice, smaller batches, would give up "all or none"
+        error = error_for(code, message.partition(";")[0])
+        error.hint = "The records under one condition must fit into the topic's max.message.bytes together."
     error.retriable = code.retriable  # also for an unknown topic id, which the next metadata explains
     return error
 

@@ -173,7 +173,7 @@ class KeysApi:
                 ErrorCode.POLICY_VIOLATION,
                 f"the key at offset {offset} of {replica.name} belongs to another partition, so lookups would miss "
                 "such records. They were sent with another partitioner, or before partitions were added. Copy the "
-                "topic into a new one with the index: ottla consume OLD -o json | ottla produce NEW --json",
+                'records by key into a new topic: see "An existing topic" in docs/guides/event-sourcing.md',
             )
 
     def _refusal(self, topic_id: TopicId, partition: int, refused: ApiError) -> KeyResult:

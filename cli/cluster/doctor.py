@@ -739,7 +739,7 @@ def _topics(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") 
     yield from _few_copies(cluster, topics)
     if misplaced := sorted({name for _, details in responses_of(cluster) for name in details.misplaced_keys}):
         what = f"{_few_have(misplaced)} key.index and keys in the wrong partitions, so lookups are refused."
-        then = "Copy it into a new topic with key.index: ottla consume OLD -o json | ottla produce NEW --json"
+        then = 'Copy the records by key into a new topic: see "An existing topic" in docs/guides/event-sourcing.md'
         yield DoctorFinding(ERROR, what, then)
     risky = [topic for topic in topics if topic.partitions and _acknowledges_alone(topic)]
     for is_mirrored, remedy in (

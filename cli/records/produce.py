@@ -7,7 +7,7 @@ import stat
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -132,8 +132,6 @@ class _Sender:
 
     def _send_nowait(self, record: TextRecord) -> "RecordFuture":
         value, key, headers, partition, timestamp_ms = record
-        if self._options.is_indexed and key is not None:
-            partition = None  # the key decides, so that a copy can repair a topic or give it more partitions
         if timestamp_ms is not None:
             self.oldest_ms = min(timestamp_ms, self.oldest_ms or timestamp_ms)
         return self._target.send_nowait(
@@ -297,7 +295,6 @@ class ProduceOptions(NamedTuple):
     files: Sequence[str] = ()
     transaction: str | None = None
     by_schema: bool = False
-    is_indexed: bool = False
 
 
 def produce(servers: str, options: ProduceOptions) -> None:
@@ -336,13 +333,7 @@ async def _send(
     inputs: Sequence[ProduceInput],
 ) -> InputSender | TransactionalInputSender:
     from ottla.client.producer import report_failures_elsewhere
-    from ottla.protocol.keys import is_indexed
 
-    if options.as_json:
-        with suppress(OttlaError):  # the producer creates the topic, or reports the error
-            await client.cluster.refresh((options.topic,))
-        known = client.cluster.known_topic(options.topic)
-        options = options._replace(is_indexed=known is not None and is_indexed(known.configs))
     if options.transaction is None:
         async with client.producer(acks=options.acks, compression=options.compression) as producer:
             report_failures_elsewhere(producer)

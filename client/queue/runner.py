@@ -22,6 +22,7 @@ from ottla.common.durations import Duration, seconds_from_zero, seconds_of
 from ..cluster.tasks import despite_cancellation
 from ..errors import ConfigError, LockLost, OttlaError
 from ..handlers import TURN_S, HandlerThreads, Outcome, completed, describe, end_if_forked, is_async, needs_await
+from ..interrupts import without_sdk
 from .job import Job, JobInThread
 
 log = logging.getLogger("ottla.client")
@@ -355,6 +356,9 @@ class Runner:
 
     def _timeout(self, cause: BaseException | None) -> Exception:
         error = TimeoutError(f"the handler took longer than {self._options.timeout_s:g} s")
+        if isinstance(cause, TimeoutError) and isinstance(cancelled := cause.__cause__, asyncio.CancelledError):
+            trace = without_sdk(cancelled.__traceback__)  # where the user's code has waited, if there is any
+            cause = None if trace is None else cancelled.with_traceback(trace)
         error.__cause__ = cause
         return error
 

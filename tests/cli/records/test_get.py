@@ -98,7 +98,10 @@ def test_the_doctor_names_keys_in_the_wrong_partition(servers, command: Command,
     [(severity, what)] = findings(command, "mixed")
     assert (severity, "keys in the wrong partitions" in what) == ("error", True)
     client.admin.create_topic("repaired", partitions=3, config=INDEXED)
-    lines = command("consume mixed -o json")[1].encode()
+    records = map(json.loads, command("consume mixed -o json --raw")[1].splitlines())
+    lines = "\n".join(
+        json.dumps({name: each[name] for name in each.keys() - {"partition"}}) for each in records
+    ).encode()
     assert ottla(servers, "produce", "repaired", "--json", given=lines).returncode == 0
     assert len(client.history("repaired", "ann")) == 2
     assert command("topic set mixed key.index=false")[0] == 0
