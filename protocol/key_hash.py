@@ -59,6 +59,8 @@ def partitions_for_keys(keys: Collection[bytes], partition_count: int) -> dict[b
 
 def misplaced_keys(keys: Iterable[bytes | None], partition: int, partition_count: int) -> dict[bytes, int]:
     """Return the keys that do not belong to this partition, each with its own."""
+    if IS_COMPILED:
+        return {k: home for k in keys if k is not None and (home := key_partition(k, partition_count)) != partition}
     homes = partitions_for_keys({key for key in keys if key is not None}, partition_count)
     return {key: home for key, home in homes.items() if home != partition}
 

@@ -42,6 +42,7 @@ from ottla.log.environment.storage import File, Storage
 from ottla.log.errors import CorruptBatch, CorruptLog, LogError
 from ottla.log.model import Offset
 from ottla.log.segment.key_runs import (
+    DIGEST_BYTES,
     ENTRY,
     SUFFIX,
     TOMBSTONE,
@@ -391,14 +392,14 @@ class KeyIndex:
                 return
 
     def _add_piece(self, piece: Piece, flags: int) -> None:
-        columns, first = piece.columns, self.end
+        columns, first, pack = piece.columns, self.end, ENTRY.pack
         rows = zip(columns.keys, columns.offsets, columns.values, strict=True)
         entries = [
-            (digest_of(key), offset, flags | TOMBSTONE if value is None else flags)
+            pack(digest_of(key), offset, flags | TOMBSTONE if value is None else flags)
             for key, offset, value in rows
             if key is not None and offset >= first
         ]
-        self._tail += b"".join([ENTRY.pack(*entry) for entry in entries])
+        self._tail += b"".join(entries)
         self.end = max(first, piece.next_offset)
         self._context.indexed_records += len(entries)
         self._count(1 + len(columns.offsets) + sum(map(len, columns.headers)))
@@ -406,7 +407,7 @@ class KeyIndex:
         if partitions > 1 and (wrong := misplaced_keys(columns.keys, self.replica.partition, partitions)):
             self._note_misplaced(max(at for key, at in zip(columns.keys, columns.offsets, strict=True) if key in wrong))
         if self._waiters:
-            self._wake(self._waiters.keys() & {entry[0] for entry in entries})
+            self._wake(self._waiters.keys() & {entry[:DIGEST_BYTES] for entry in entries})
 
     def add_appended(self, digest: bytes, entry: IndexEntry, size: int) -> None:
         """Index the batch of one record that was just appended, so that the next condition need not read it."""
