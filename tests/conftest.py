@@ -144,6 +144,15 @@ def _log_levels() -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True)
+def _sigterm_handler() -> Iterator[None]:
+    """Undo the handler that a command sets when it runs in this process. The SDK would take it for the user's."""
+    handler = signal.getsignal(signal.SIGTERM)
+    yield
+    if signal.getsignal(signal.SIGTERM) != handler:
+        signal.signal(signal.SIGTERM, handler)
+
+
+@pytest.fixture(autouse=True)
 def _import_path() -> Iterator[None]:
     """Undo that a command adds its application's directory, whose files could hide modules from later tests."""
     path = list(sys.path)

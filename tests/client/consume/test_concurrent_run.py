@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 import ottla.client.holders as holders
-from ottla.client import ConfigError, ConsumerBusy, UndecodableRecord, connect, sync
+from ottla.client import ConfigError, ConsumerBusy, UndecodableRecord, connect, signals, sync
 from ottla.client.consume import runner
 from ottla.log.model import TopicPartition
 from tests.client.consumers import QUICK, SECONDS_MAX, fill, in_group, soon, take_away
@@ -172,7 +172,8 @@ async def test_a_revocation_does_not_wait_for_the_next_record_of_another_partiti
 
 
 @pytest.mark.parametrize("end", ["stop", "sigterm", "error"])
-async def test_the_other_handlers_finish_their_records_at_the_end(filled, end):
+async def test_the_other_handlers_finish_their_records_at_the_end(filled, end, monkeypatch):
+    monkeypatch.setattr(signals, "_sigterm", signals._Sigterm())  # without the workers that a simulation has killed
     cluster, client = filled
     gate, consumer, ended = Gate(slow=(0, 1, 2)), in_group(client), asyncio.Event()
 
@@ -355,15 +356,14 @@ def test_a_revocation_waits_for_the_threads(fake):
 async def test_a_long_delivery_ends_if_other_partitions_wait(filled, monkeypatch):
     monkeypatch.setattr(runner, "DELIVERY_S", 0.001)
     _, client = filled
-    done, yields = defaultdict(list), set()
+    done, first = defaultdict(list), []
 
     async def handle(record):
-        if record.offset == 0 and len(done) < 2:
-            done[record.partition] = []
-            await until(lambda: runner.handled_delivery.get().withdrawn)
-            yields.add(record.partition)
+        if len(first) < 2:
+            first.append(runner.handled_delivery.get())
+            await until(lambda: len(first) == 2 and all(each.withdrawn for each in first))
         done[record.partition].append(record.offset)
 
     async with running(client.consumer("t"), handle, concurrency=2):
         await until(lambda: [*done.values()] == [ALL] * PARTITIONS)
-    assert len(yields) == 2
+    assert [each.finished for each in first] == [1, 1]

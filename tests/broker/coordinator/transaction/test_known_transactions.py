@@ -15,6 +15,7 @@ from ottla.protocol.error_codes import ErrorCode
 P, OTHER = ProducerId(5), ProducerId(6)
 HERE, ELSEWHERE = frozenset({TopicPartition("t", 0)}), frozenset({TopicPartition("t", 1)})
 OPEN, COMMITTED = KnownTransaction("bill", False), KnownTransaction("bill", True)
+DECIDED = KnownTransaction("bill", False, is_decided=True)
 
 
 def of(state: TransactionState, epoch: int, **fields: Any) -> TransactionMetadata:
@@ -25,8 +26,8 @@ def of(state: TransactionState, epoch: int, **fields: Any) -> TransactionMetadat
     ("transaction", "epoch", "expected"),
     [
         (of(TransactionState.ONGOING, 3, partitions=HERE), 3, OPEN),
-        (of(TransactionState.PREPARE_COMMIT, 4, partitions=HERE), 3, OPEN),
-        (of(TransactionState.PREPARE_ABORT, 4, partitions=HERE), 3, OPEN),
+        (of(TransactionState.PREPARE_COMMIT, 4, partitions=HERE), 3, DECIDED),
+        (of(TransactionState.PREPARE_ABORT, 4, partitions=HERE), 3, DECIDED),
         (of(TransactionState.ONGOING, 3, partitions=ELSEWHERE), 2, None),
         (of(TransactionState.ONGOING, 3, partitions=HERE, producer_id=OTHER), 3, None),
         (of(TransactionState.COMPLETE_COMMIT, 4), 3, COMMITTED),
