@@ -346,12 +346,14 @@ class KeyCalls:
         request.batches += [batch] if batch else []
         request.results.append(outcome)
         request.size += size
-        if isinstance(result := await outcome, OttlaError):
-            raise result
-        if result.error:
+        if isinstance(result := await outcome, KeyResult):
+            if not result.error:
+                return result
             self._cluster.hint(destination.topic_id, item.partition, result.leader, result.leader_epoch)
-            raise _error_of(result.error, result.message)
-        return result
+            result = _error_of(result.error, result.message)
+        if isinstance(result, ConnectionLost) or result.code == ErrorCode.REQUEST_TIMED_OUT.stable_code:
+            self._cluster.suspect(destination.broker)  # an isolated leader would keep naming itself in its metadata
+        raise result
 
     async def _send(self, destination: _Destination, request: _Request) -> None:
         if self._collecting.get(destination) is request:
@@ -359,8 +361,6 @@ class KeyCalls:
         try:
             request.resolve(await self._exchange(destination, request))
         except OttlaError as error:
-            if isinstance(error, ConnectionLost):
-                self._cluster.suspect(destination.broker)
             request.resolve(repeat(error))
 
     async def _exchange(self, destination: _Destination, request: _Request) -> Sequence[KeyResult]:

@@ -282,7 +282,9 @@ SEARCHES: dict[str, SeedSearch] = {
     "condition_sees_only_committed": SeedSearch(
         "pause", workload="keys", seconds=10.0, seed=0, found_by="condition-ignored, not-linearizable"
     ),
-    "key_index_survives_truncation": SeedSearch("comeback", workload="keys", seed=4, found_by="not-linearizable"),
+    "key_index_survives_truncation": SeedSearch(
+        "comeback", workload="keys", seed=0, found_by="history-differs, too-hard"
+    ),
     "permission_is_remembered": SeedSearch(
         "kill,rolling", workload="access", seed=0, found_by="refused-in-vain", median=1.0
     ),

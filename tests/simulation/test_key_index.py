@@ -14,6 +14,7 @@ from ottla.broker.keys import key_index
 from ottla.broker.keys.key_index import KeyIndex, files_in
 from ottla.client import NEW, Conflict, OttlaError
 from ottla.client.client import connect
+from ottla.client.cluster.metadata import Cluster
 from ottla.common.scheduling import TurnLimit
 from ottla.log.environment.storage import Storage
 
@@ -102,6 +103,24 @@ def test_an_isolated_leader_returns_no_old_value_and_forgets_its_uncommitted_rec
         assert await values(scene, "k1") == numbers(range(6))
         async with scene.client.producer() as producer:
             await producer.send("t", b"first", key=b"k20", after=NEW)
+
+    play(story, config=INDEXED)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("writes", [False, True])
+def test_a_client_leaves_an_isolated_leader_that_it_still_reaches(writes: bool, monkeypatch) -> None:
+    monkeypatch.setattr(Cluster, "_leave_for_any", lambda *_: None)  # it gets its metadata from that node, too
+
+    async def story(scene: Scene) -> None:
+        old = scene.members[0]
+        async with connect([old.address]) as client, client.producer(delivery_timeout_s=20) as producer:
+            await producer.send("t", b"", key=b"k", after=NEW)
+            await scene.nodes(lambda: scene.cluster.isolate(old.host))
+            found = await (producer.send("t", b"", key=b"k", after=0) if writes else client.get("t", "k", timeout_s=20))
+            assert found.offset == writes
+        await scene.nodes(scene.cluster.heal)
+        await scene.cluster.until(scene.cluster.in_sync, "in sync")
 
     play(story, config=INDEXED)
 
