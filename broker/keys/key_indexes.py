@@ -83,7 +83,10 @@ class KeyIndexes:
         """Check the files of an index, or delete those of one that was turned off while this node was down."""
         if (index := self._indexes.get(replica)) is not None:
             await index.scrub()
-            return
+        else:  # a scrub does not wait for this
+            self._tasks.begin(self._remove_unused(replica), f"remove-key-runs-{replica.name}")
+
+    async def _remove_unused(self, replica: Replica) -> None:
         with suppress(OSError):
             paths = await self._manager.run_blocking(partial(files_in, self._context.storage, replica.log.directory))
             self._context.remove([] if replica in self._indexes else paths)

@@ -217,7 +217,14 @@ class ReplicaComparison:
             await self._step(scrub, "check")
         if len(state.replicas) == 1:
             scrub.conclude(scrub.nodes, "sound")
-        await self._compare(scrub)
+        try:
+            await self._compare(scrub)
+        except ApiError as refused:
+            if all(status != "damaged" for status, _ in scrub.results.values()):
+                raise
+            # The damaged replica has ended the leader epoch, and another attempt would not find it any more.
+            scrub.compared_by = None
+            scrub.conclude(scrub.nodes, "unchecked", str(refused))
         result = _result_of(scrub, state.replicas)
         if any(each.status == "unchecked" for each in result.replicas):
             self.incomplete += 1
