@@ -21,7 +21,7 @@ from ottla.protocol.message import PIECE, pieces
 
 from ..cluster.backoff import backoff_s
 from ..cluster.coordinator import GroupCoordinatorClient
-from ..errors import OttlaError, error_for
+from ..errors import OttlaError, TopicNotFound, error_for
 from ..metrics import Latencies
 
 ATTEMPT_S = 5.0
@@ -86,7 +86,9 @@ class Commits:
         identity: Callable[[], MemberIdentity],
         owned: Callable[[], Collection[TopicPartition]],
         on_stale: Callable[[], None],
+        is_deleted: Callable[[TopicPartition], bool] = lambda key: False,
     ) -> None:
+        self._is_deleted = is_deleted  # a revocation may wait for the commit, so that must not wait for such a topic
         self._coordinator = coordinator
         self._cluster = coordinator.cluster
         self._identity = identity
@@ -157,6 +159,8 @@ class Commits:
                 if not error.retriable or self._cluster.clock.monotonic() + pause_s > deadline_s:
                     raise
             await asyncio.sleep(pause_s)
+            if isinstance(error, TopicNotFound):
+                offsets = {key: position for key, position in offsets.items() if not self._is_deleted(key)}
 
     async def _commit_once(self, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
         who = self._identity()

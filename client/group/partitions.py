@@ -167,7 +167,11 @@ class GroupPartitions:
         self.membership = join(coordinator, self)
         self._in_group = group is not None
         self.commits = (Commits if self._in_group else NoCommits)(
-            coordinator, self.membership.identity, lambda: self.membership.owned, self.membership.heartbeat_soon
+            coordinator,
+            self.membership.identity,
+            lambda: self.membership.owned,
+            self.membership.heartbeat_soon,
+            lambda key: cluster.known_topic(key.topic) is None and fetcher.continues_without(key.topic),
         )
         self.auto_commit = group_options.auto_commit
         self.consumed: Consumed | None = None  # set exactly while the consumer takes part in a transaction
