@@ -35,13 +35,13 @@ PrefetchItem = FetchedBatch | FetchFailure
 class FetchBuffer:
     """A queue of batches and errors in the order of their arrival. ``changed`` is set when an item is added.
 
-    While a concurrent ``run`` handles a partition, ``pop`` sets its items aside. These do not count in
+    While a concurrent ``run`` handles a partition, ``pop`` defers its items. These do not count in
     ``buffered_bytes``, so slow partitions leave the space to the others. ``partition_bytes`` still limits each.
     """
 
     def __init__(self) -> None:
         self._items: deque[PrefetchItem] = deque()
-        self._aside: dict[TopicPartition, deque[PrefetchItem]] = {}
+        self._deferred: dict[TopicPartition, deque[PrefetchItem]] = {}
         self.changed = asyncio.Event()
         self.buffered_bytes = 0
 
@@ -60,8 +60,8 @@ class FetchBuffer:
         """Remove and return the next item, or None. Items of an older generation are skipped."""
         while self._items:
             item = self._items.popleft()
-            if self._aside and (aside := self._aside.get(item.partition.key)) is not None:
-                aside.append(item)
+            if self._deferred and (deferred := self._deferred.get(item.partition.key)) is not None:
+                deferred.append(item)
                 self.buffered_bytes -= _size(item)
                 continue
             self._count(item, -1)
@@ -69,30 +69,30 @@ class FetchBuffer:
                 return item
         return None
 
-    def set_aside(self, key: TopicPartition) -> None:
-        """Let ``pop`` return no items of this partition until ``put_in_line``."""
-        self._aside[key] = deque()
+    def defer(self, key: TopicPartition) -> None:
+        """Let ``pop`` return no items of this partition until ``end_deferral``."""
+        self._deferred[key] = deque()
 
-    def is_aside(self, key: TopicPartition) -> bool:
+    def is_deferred(self, key: TopicPartition) -> bool:
         """Return whether ``pop`` passes over this partition."""
-        return key in self._aside
+        return key in self._deferred
 
     def has_others(self) -> bool:
-        """Return whether a partition that is not set aside has an item."""
+        """Return whether a partition that is not deferred has an item."""
         return any(
-            item.generation == item.partition.generation and item.partition.key not in self._aside
+            item.generation == item.partition.generation and item.partition.key not in self._deferred
             for item in self._items
         )
 
-    def put_in_line(self, key: TopicPartition) -> None:
-        """Undo ``set_aside``. The items come first, since they have arrived before all others."""
-        self._restore(self._aside.pop(key))
+    def end_deferral(self, key: TopicPartition) -> None:
+        """Undo ``defer``. The items come first, since they have arrived before all others."""
+        self._restore(self._deferred.pop(key))
         self.changed.set()
 
-    def _restore(self, aside: deque[PrefetchItem]) -> None:
-        self.buffered_bytes += sum(map(_size, aside))
-        self._items.extendleft(reversed(aside))
-        aside.clear()
+    def _restore(self, deferred: deque[PrefetchItem]) -> None:
+        self.buffered_bytes += sum(map(_size, deferred))
+        self._items.extendleft(reversed(deferred))
+        deferred.clear()
 
     def peek(self) -> PrefetchItem | None:
         """Return the item that ``pop`` would return."""
@@ -116,8 +116,8 @@ class FetchBuffer:
         kept: deque[PrefetchItem] = deque()
         dropped = set(partitions)
         for partition in dropped:
-            if aside := self._aside.get(partition.key):
-                self._restore(aside)
+            if deferred := self._deferred.get(partition.key):
+                self._restore(deferred)
         for item in self._items:
             if item.partition in dropped:
                 self._count(item, -1)
@@ -127,8 +127,8 @@ class FetchBuffer:
 
     def clear(self) -> None:
         """Drop all items, and wake the reader."""
-        for aside in self._aside.values():
-            self._restore(aside)
+        for deferred in self._deferred.values():
+            self._restore(deferred)
         while self._items:
             self._count(self._items.popleft(), -1)
         self.changed.set()

@@ -198,7 +198,7 @@ class Fetcher:
         for partition in self.partitions.values():
             if partition.failure is None or partition.paused or partition.held:
                 continue
-            if not self.read_ahead.is_aside(partition.key):
+            if not self.read_ahead.is_deferred(partition.key):
                 raise self._reported(partition, partition.failure)
         return None
 

@@ -197,7 +197,7 @@ class UnfinishedRecords:
         """Make the records of a delivery pending, also those that the block adds. An exception withdraws them."""
         if self.concurrency > 1:
             key = self._concurrent[delivery] = TopicPartition(*delivery.records[0][:2])
-            self._fetcher.read_ahead.set_aside(key)
+            self._fetcher.read_ahead.defer(key)
         else:
             self._delivery = delivery
         delivery.is_collecting = True
@@ -262,7 +262,7 @@ class UnfinishedRecords:
             self._delivery = None
             self.finish()
         else:
-            self._fetcher.read_ahead.put_in_line(key)
+            self._fetcher.read_ahead.end_deferral(key)
             self.note_progress()
         return offsets
 

@@ -45,10 +45,10 @@ class Leaders:
         deliver()
 
 
-def story(rate, tell):
+def run_at_rate(rate, scenario):
     async def main():
         leaders = Leaders(rate)
-        await tell(leaders)
+        await scenario(leaders)
         await leaders.tasks.stop()
 
     with closing(SimulatedLoop(0)) as loop:
@@ -58,29 +58,29 @@ def story(rate, tell):
 @pytest.mark.parametrize("rate", [0.5, 30, 5_000])
 @pytest.mark.parametrize("partitions", [{"a": 1}, {"a": 1, "b": 1, "c": 2}], ids=["alone", "together"])
 def test_busy_leaders_share_the_whole_rate(rate, partitions):
-    async def tell(leaders):
+    async def scenario(leaders):
         for name, leader in partitions.items():
             leaders.work(leader, name)
         await asyncio.sleep(100)
         assert leaders.delivered.total() == pytest.approx(100 * rate, rel=0.03)
         assert min(leaders.delivered[name] for name in partitions) > 20 * rate
 
-    story(rate, tell)
+    run_at_rate(rate, scenario)
 
 
 def test_unused_permits_expire():
-    async def tell(leaders):
+    async def scenario(leaders):
         assert not leaders.of(1).are_available(lambda: None)
         await asyncio.sleep(0.5)
         assert leaders.of(1).are_available(lambda: None)
         await asyncio.sleep(1)
         assert not leaders.of(1).are_available(lambda: None)
 
-    story(100, tell)
+    run_at_rate(100, scenario)
 
 
 def test_nothing_is_delivered_while_the_schedule_is_unreachable():
-    async def tell(leaders):
+    async def scenario(leaders):
         leaders.is_reachable = False
         leaders.work(1, "a")
         await asyncio.sleep(10)
@@ -89,7 +89,7 @@ def test_nothing_is_delivered_while_the_schedule_is_unreachable():
         await asyncio.sleep(10)
         assert 90 <= leaders.delivered["a"] <= 100
 
-    story(10, tell)
+    run_at_rate(10, scenario)
 
 
 def test_a_higher_rate_does_not_wait_for_the_slots_of_the_old_one():
