@@ -220,7 +220,7 @@ class _Cluster:
 
 
 class _Killed(ConfigError):
-    """Ends a sink directly after a write, before anything else is stored."""
+    """Ends a sink that is considered killed, before anything else is stored."""
 
 
 class _MemoryInputs:
@@ -241,8 +241,7 @@ class _MemoryInputs:
         stored = await call(sink.offsets, list(partitions))
         passed = [each for each in cluster.suspects if (each.offset or 0) < stored.get(_topic_partition(each), 0)]
         await self.write_dead_letters([Bad(each, "passed") for each in passed])
-        if not self.is_cut:
-            cluster.suspects = []
+        cluster.suspects = []
         begins = {**partitions, **cluster.committed, **stored}
         self._records = [record for record in self._records if (record.offset or 0) >= begins[_topic_partition(record)]]
 
@@ -257,14 +256,17 @@ class _MemoryInputs:
                 raise _Killed("killed after a write")
 
     async def suspect(self, records: Sequence[Record]) -> None:
-        if not self.is_cut:
-            self._cluster.suspects = list(records)
+        self._check_alive()
+        self._cluster.suspects = list(records)
 
     async def write_dead_letters(self, bad: list[Bad]) -> None:
-        if not self.is_cut:
-            self._cluster.dead_letters |= {
-                (_topic_partition(each.record), each.record.offset): str(each) for each in bad
-            }
+        self._check_alive()
+        self._cluster.dead_letters |= {(_topic_partition(each.record), each.record.offset): str(each) for each in bad}
+
+    def _check_alive(self) -> None:
+        """Raise _Killed. Until its cancellation arrives, the task would otherwise write on as if this were stored."""
+        if self.is_cut:
+            raise _Killed("killed")
 
     async def read(self) -> Batch:
         while not self._records:  # noqa: ASYNC110
@@ -331,9 +333,8 @@ async def check_sink(
         if is_done:
             break
     for writes in range(1, INTERRUPTIONS_MAX, every):
-        cluster, is_done = _Cluster(), False
-        with suppress(_Killed):
-            is_done = await _write(make(), _MemoryInputs(numbered, cluster, batch, writes), None)
+        cluster = _Cluster()
+        is_done = await _write(make(), _MemoryInputs(numbered, cluster, batch, writes), None)
         found = await finish(cluster, f"killed after write {writes}")
         assert found == expected, f"killed after write {writes}: {found!r:.500} instead of {expected!r:.500}"
         if is_done:
@@ -427,6 +428,7 @@ async def _write(
     finally:
         running.cancel()
         await asyncio.wait([running])
-    if not running.cancelled() and (error := running.exception()) is not None:
+    error = None if running.cancelled() else running.exception()
+    if error is not None and not isinstance(error, _Killed):
         raise error
     return is_done

@@ -380,7 +380,8 @@ async def test_check_source_finds_a_source_that_never_catches_up(monkeypatch):
         await testing.read_source(Scripted())
 
 
-async def test_check_sink_accounts_for_dead_letters_at_all_times():
+async def test_check_sink_accounts_for_dead_letters_at_all_times(monkeypatch):
+    monkeypatch.setattr(testing, "STEP_S", 0)  # so that the sink is killed at every loop iteration
     sink, records = Exact(), list(batch(b"a", b"bad", b"poison", b"b", b"c"))
     found = await check_sink(lambda: sink, records, sink.take, batch=5, dead_letters=records[1:3])
     assert found == [b"a", b"b", b"c"]
