@@ -1,9 +1,15 @@
 """Connect, Streams and queues record their retries as a group's committed offsets in the dead-letter topic."""
 
 _SUFFIX = "-retried"
+_TOPIC_NAME_MAX = 249
 CONNECT_HEADER = "__connect.errors."
 STREAMS_HEADERS = ("__streams.errors.", "ottla.streams.")
 """The prefixes of the headers that describe why a record failed. Those with underscores are Kafka's."""
+
+
+def queue_topic(topic: str) -> str:
+    """Return the default dead-letter topic for the jobs of a topic."""
+    return f"dlq.{topic}"[:_TOPIC_NAME_MAX]
 
 
 def application_topic(name: str) -> str:

@@ -11,7 +11,11 @@ from ..output import Output
 
 Who = Annotated[str, typer.Argument(metavar="WHO", help="Name of a user; '*' is everybody, Role:NAME a role.")]
 Operations = Annotated[
-    str, typer.Argument(metavar="WHAT", help="produce, consume or manage; or single operations, such as read,describe.")
+    str,
+    typer.Argument(
+        metavar="WHAT",
+        help="produce, consume or manage; team, for a whole prefix; or single operations, such as read,describe.",
+    ),
 ]
 Resources = Annotated[
     list[str] | None,
@@ -43,7 +47,7 @@ def acl_app() -> typer.Typer:
         help="Grant a user permissions, and print the ACL entries.",
         epilog=examples(
             "ottla acl grant shop produce orders 'logs-*'",
-            "ottla acl grant ci read,describe topic:orders",
+            "ottla acl grant payments team 'pay.*'",
         ),
     )(_grant)
     app.command(

@@ -17,6 +17,7 @@ from ottla.protocol.security.requests import (
 
 from ..consume.options import check_name
 from ..errors import ConfigError
+from .teams import TEAM, team_prefixes
 
 _TOPIC = re.compile("[a-zA-Z0-9._-]*")  # empty: the prefix of all names
 _CONFIGS: tuple[Operation, ...] = ("describe-configs", "alter-configs")
@@ -53,7 +54,7 @@ class Pattern(NamedTuple):
     pattern_type: PatternType
 
 
-_ANY_OPERATION = f"Use {', '.join((*BUNDLES, 'read', 'write', 'create', 'delete', 'alter', 'describe'))} or all."
+_ANY_OPERATION = f"Use {', '.join((*BUNDLES, TEAM, 'read', 'write', 'create', 'delete', 'alter', 'describe'))} or all."
 
 
 def principal_of(who: str) -> str:
@@ -80,13 +81,18 @@ def resource_of(text: str) -> Pattern:
 def entries_for(
     who: str, operations: str, resources: Sequence[str], groups: Sequence[str], host: str, permission: Permission
 ) -> tuple[AclEntry, ...]:
-    """Return the entries for a bundle of operations on topics, or for single ones on any resources.
+    """Return the entries for a bundle of operations on topics, a team's prefixes, or single operations.
 
     Raises ConfigError.
     """
     principal, bundle = principal_of(who), BUNDLES.get(operations.strip().lower())
     wanted: list[tuple[Pattern, Operation]] = []
-    if bundle is not None:
+    if _plain(operations) == TEAM:
+        if groups:
+            raise ConfigError("a team's prefix includes its groups.", hint="Leave the groups out.")
+        prefixes = (each for text in resources for each in team_prefixes(text))
+        wanted += [(_named(resource_type, f"{prefix}*"), "all") for resource_type, prefix in prefixes]
+    elif bundle is not None:
         topics = [_named("topic", text.removeprefix("topic:")) for text in resources]
         wanted += [(topic, operation) for topic in topics for operation in bundle.topics]
         wanted += [(_named("group", group), operation) for group in groups for operation in bundle.groups]
@@ -96,7 +102,7 @@ def entries_for(
             )
     else:
         for text in operations.split(","):
-            if _plain(text) in BUNDLES:
+            if _plain(text) in (*BUNDLES, TEAM):
                 raise ConfigError(f"{_plain(text)} cannot stand in a list.", hint="Grant one after the other.")
             if _plain(text) not in get_args(Operation):
                 raise ConfigError(f"there is no operation {text.strip()!r}.", hint=_ANY_OPERATION)

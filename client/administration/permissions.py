@@ -1,12 +1,20 @@
-"""Checks that this client has a permission, before a change that takes several requests."""
+"""Checks that this client has its permissions, before work that takes several requests."""
+
+import asyncio
+from collections.abc import Iterable, Sequence
 
 from ottla.protocol.dry_runs import ALL, CheckPermissionRequest, PermissionGranted
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.security.requests import Operation, ResourceType
 
 from ..cluster.metadata import Cluster
-from ..errors import OttlaError
+from ..errors import NotAuthorized, OttlaError
+from ..grants import Need, grants_hint
 from .configs import TIMEOUT_S, refusal
+
+__all__ = ["Need", "check_permission", "is_unknown_request", "require_all"]
+
+CHECKS_AT_ONCE = 100
 
 
 async def check_permission(cluster: Cluster, operation: Operation, resource: ResourceType, name: str = ALL) -> bool:
@@ -17,6 +25,36 @@ async def check_permission(cluster: Cluster, operation: Operation, resource: Res
     if is_unknown_request(error := refusal(response)):
         return False
     raise error
+
+
+async def require_all(cluster: Cluster, purpose: str, needs: Iterable[Need]) -> None:
+    """Raise NotAuthorized if the client lacks a permission. Its hint has the commands that grant all missing ones.
+
+    ``purpose`` is what needs them, such as "the connector a.files".
+    """
+    distinct = list(dict.fromkeys(needs))
+    if refused := await _refusals(cluster, [need for need in distinct if not need.is_optional]):
+        # Only now, because a refusal is audited, and in mode trial it lists the client as not ready.
+        refused |= await _refusals(cluster, [need for need in distinct if need.is_optional])
+        need, error = next(iter(refused.items()))
+        if need.granted_as:  # the name itself may be a random one
+            error = NotAuthorized(error.error, error.args[0].replace(f":{need.name}", f":{need.granted_as}"))
+        error.hint = grants_hint(error.args[0], refused, purpose)
+        raise error
+
+
+async def _refusals(cluster: Cluster, needs: Sequence[Need]) -> dict[Need, NotAuthorized]:
+    async def check(need: Need) -> NotAuthorized | None:
+        try:
+            await check_permission(cluster, need.operation, need.resource_type, need.name)
+        except NotAuthorized as error:
+            return error
+        return None
+
+    errors: list[NotAuthorized | None] = []
+    for start in range(0, len(needs), CHECKS_AT_ONCE):
+        errors += await asyncio.gather(*map(check, needs[start : start + CHECKS_AT_ONCE]))
+    return {need: error for need, error in zip(needs, errors, strict=True) if error is not None}
 
 
 def is_unknown_request(error: OttlaError) -> bool:

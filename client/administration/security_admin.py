@@ -280,7 +280,10 @@ class SecurityAdmin:
 
         ``operations`` is "produce", "consume" or "manage" for ``resources`` that are topics, and ``groups``. Or it has
         single operations, such as "read,describe", for resources such as "topic:orders" or "cluster". A name that ends
-        with a star is a prefix. ``who`` is a user's name, or "*" for everybody. ``host`` is the only IP address from
+        with a star is a prefix. With "team", ``resources`` are prefixes such as "pay.*": the user may do everything
+        with the topics, groups, transactional ids, subjects, applications and connectors whose names begin so.
+
+        ``who`` is a user's name, or "*" for everybody. ``host`` is the only IP address from
         which this is allowed.
 
         Raises ConfigError, RequestFailed.

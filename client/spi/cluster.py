@@ -1,6 +1,6 @@
 """What a runtime needs beyond a program: a group consumer's offsets and backlog, heartbeats, and permissions."""
 
-from ..administration.permissions import check_permission
+from ..administration.permissions import Need, check_permission, require_all
 from ..cluster.metadata import matching
 from ..consume.offsets import partition_offset
 from ..group.assignors import TopicPartition
@@ -20,6 +20,7 @@ from ..group_consumer import (
 from ..heartbeats import send_heartbeat
 
 __all__ = [
+    "Need",
     "TopicPartition",
     "check_permission",
     "commit_with_metadata",
@@ -32,6 +33,7 @@ __all__ = [
     "is_at_end",
     "matching",
     "partition_offset",
+    "require_all",
     "send_heartbeat",
     "stable_offsets",
     "topic_id_of",

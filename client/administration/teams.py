@@ -1,0 +1,47 @@
+"""The resources that belong to a team's prefix: its own names, and those that Ottla derives from them."""
+
+from ottla.common.dead_letters import application_topic, connector_topic, queue_topic
+from ottla.protocol.security.requests import ResourceType
+
+from ..errors import ConfigError
+
+TEAM = "team"
+"""The word for these permissions in ``ottla acl grant``."""
+SEPARATORS = (".", "-", "_")
+_CONNECTOR, _WORKERS = "connect-", "connect-cluster-"
+
+DERIVED: dict[ResourceType, tuple[str, ...]] = {
+    "topic": ("", queue_topic(""), application_topic(""), connector_topic("")),
+    "group": ("", _CONNECTOR, connector_topic("")),
+    "transactional-id": ("", _CONNECTOR, _WORKERS, connector_topic("")),
+}
+"""What stands before the prefix in the names of a team's resources."""
+_SHARED = ("_", "http-", "removed.")
+"""The beginnings of names that nodes and mirrors choose."""
+
+
+def team_prefixes(text: str) -> list[tuple[ResourceType, str]]:
+    """Return the prefixes of all resources of the team that owns ``text``, such as ``pay.*``. Raises ConfigError."""
+    prefix = text.removesuffix("*")
+    if not prefix.endswith(SEPARATORS):
+        raise ConfigError(
+            f"the prefix {text!r} does not end with one of {' '.join(SEPARATORS)}, so it may cover other teams.",
+            hint=f"Write '{prefix.rstrip('*') or 'NAME'}.*'.",
+        )
+    if reserved := _overlapped(prefix):
+        raise ConfigError(
+            f"the prefix {text!r} would cover names that begin with {reserved!r}, which all teams use.",
+            hint="Choose another prefix.",
+        )
+    return [(resource_type, start + prefix) for resource_type, starts in DERIVED.items() for start in starts]
+
+
+def _overlapped(prefix: str) -> str | None:
+    """Return the beginning of other teams' derived names, or of shared ones, that this prefix would cover."""
+    for starts in DERIVED.values():
+        for start in starts:
+            own = start + prefix
+            for other in (*starts, *_SHARED):
+                if len(other) > len(start) and (own.startswith(other) or other.startswith(own)):
+                    return other
+    return None

@@ -1,0 +1,77 @@
+"""Turns missing permissions into the commands that grant them, and nothing broader."""
+
+import re
+import shlex
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from ottla.protocol.security.refusals import resource_text
+from ottla.protocol.security.requests import Operation, ResourceType
+
+_USER = re.compile(r"User:(.+?) may not ")
+_CONSUME, _PRODUCE = frozenset({"read"}), frozenset({"write", "create"})
+"""The operations that these shorthands of ``ottla acl grant`` allow."""
+_INCLUDED = {"describe": {"read", "write", "delete", "alter"}, "describe-configs": {"alter-configs"}}
+"""Operations, and those whose permission includes them."""
+
+
+class Need(NamedTuple):
+    """A permission that some work needs.
+
+    ``granted_as`` replaces the name in the advice, such as ``sales-*`` for names that differ between runs. Work goes on
+    without a permission that ``is_optional``, but the advice for another one includes it.
+    """
+
+    operation: Operation
+    resource_type: ResourceType
+    name: str
+    granted_as: str = ""
+    is_optional: bool = False
+
+
+def grants_hint(refusal: str, needs: Iterable[Need], purpose: str = "") -> str:
+    """Return the advice for the user whom the text of a node's refusal names."""
+    user = _USER.search(refusal)
+    commands = grant_commands(user[1] if user else "USER", needs)
+    if len(commands) == 1:
+        return f"A super user can allow it: {commands[0]}"
+    what = f"all that {purpose} needs" if purpose else "it"
+    return "\n  ".join((f"A super user can allow {what}:", *commands))
+
+
+def grant_commands(who: str, needs: Iterable[Need]) -> list[str]:
+    """Return the commands that give a user these permissions."""
+    return [shlex.join(("ottla", "acl", "grant", who, *words)) for words in _arguments(needs)]
+
+
+def _arguments(needs: Iterable[Need]) -> Iterator[list[str]]:
+    """Yield the arguments of each command. Consume and produce come first, being shorter."""
+    lacking: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
+    for need in needs:
+        lacking[need.resource_type, need.granted_as or need.name].add(need.operation)
+    for operations in lacking.values():
+        operations -= {operation for operation, including in _INCLUDED.items() if operations & including}
+
+    def take(resource_type: str, bundle: frozenset[str]) -> list[str]:
+        names = [name for (kind, name), wanted in lacking.items() if kind == resource_type and bundle <= wanted]
+        for name in names:
+            lacking[resource_type, name] -= bundle
+        return names
+
+    read, groups, written = take("topic", _CONSUME), take("group", _CONSUME), take("topic", _PRODUCE)
+    if read or groups:
+        yield ["consume", *map(_topic_word, read), *(word for group in groups for word in ("-g", group))]
+    if written:
+        yield ["produce", *map(_topic_word, written)]
+    rest: defaultdict[str, list[str]] = defaultdict(list)
+    for (kind, name), operations in lacking.items():
+        if operations:
+            rest[",".join(sorted(operations))].append(resource_text(kind, name))
+    for text, resources in rest.items():
+        yield [text, *resources]
+
+
+def _topic_word(name: str) -> str:
+    """Return a topic as an argument that is not taken for an option."""
+    return f"topic:{name}" if name.startswith("-") else name
