@@ -25,6 +25,7 @@ from ottla.protocol.security.requests import (
     UsersAltered,
 )
 from ottla.raft.metadata.image import ANY as DEFAULT, AclEntry, MetadataImage, QuotaEntity, Quotas, Security, User
+from ottla.raft.metadata.security.commands import ADMIN
 
 from .nodes import Nodes
 from .restored_settings import send_change
@@ -45,7 +46,7 @@ async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, r
     for entries in _pieces(_acls_to_add(security, present.security, others)):
         created = tuple(requests.AclEntry(*msgspec.structs.astuple(entry)) for entry in entries)
         await send_change(client, requests.CreateAclsRequest(created, new_id(rng)), ConfigsAltered)
-    for entities in _pieces(_quotas_to_add(image.quotas, present.quotas, present.security.users)):
+    for entities in _pieces(_quotas_to_add(image.quotas, present.quotas, present.security)):
         changes = tuple(QuotaChange(entity, dict(image.quotas[entity])) for entity in entities)
         for problem in (await send_change(client, AlterQuotasRequest(changes), QuotasAltered)).failed:
             raise error_for(problem.error, problem.message)
@@ -94,7 +95,7 @@ def _acls_to_add(stored: Security, present: Security, topics: Collection[str]) -
         entry
         for entry in missing
         if _is_shared(entry)
-        if present.users or (entry.resource_type == "topic" and any(_covers(entry, name) for name in topics))
+        if _is_in_use(present) or (entry.resource_type == "topic" and any(_covers(entry, name) for name in topics))
     }
     wanted = missing - skipped - shared
     denials = [entry for entry in shared if entry.permission == "deny"]  # those in `skipped` limit no entry in `wanted`
@@ -106,6 +107,11 @@ def _acls_to_add(stored: Security, present: Security, topics: Collection[str]) -
         if entries:
             eprint("\n  ".join((f"These ACLs are not restored, because {reason}:", *map(shown_acl, sorted(entries)))))
     return sorted(wanted - limited, key=lambda entry: (entry.permission != "deny", entry))
+
+
+def _is_in_use(present: Security) -> bool:
+    """Return whether a cluster has other users than the super user with which a secured one begins."""
+    return any(name != ADMIN or not user.is_super for name, user in present.users.items())
 
 
 def _is_shared(entry: AclEntry) -> bool:
@@ -136,14 +142,14 @@ def shown_acl(entry: AclEntry | requests.AclEntry) -> str:
     return f"{entry.permission} {entry.principal} {entry.operation} {resource}{host}"
 
 
-def _quotas_to_add(stored: Quotas, present: Quotas, users: Collection[str]) -> list[QuotaEntity]:
-    """Return the entities whose quotas are added, and name the others, except those of the existing ``users``."""
+def _quotas_to_add(stored: Quotas, present: Quotas, security: Security) -> list[QuotaEntity]:
+    """Return the entities whose quotas are added, and name the others, except those of the existing users."""
     added, kept = [], []
     for entity, limits in sorted(stored.items()):
         user = dict(entity).get("user")
-        if user in users or present.get(entity) == limits:
+        if user in security.users or present.get(entity) == limits:
             continue
-        if entity in present or (users and user == DEFAULT):
+        if entity in present or (user == DEFAULT and _is_in_use(security)):
             kept.append(" with ".join(f"{kind} {name or '*'}" for kind, name in entity))
         else:
             added.append(entity)

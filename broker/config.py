@@ -119,6 +119,11 @@ def _check_intervals(settings: Settings) -> None:
 
 def _check_protection(settings: Settings) -> None:
     """Check that a node without a secret cannot be reached from the network. Raises ConfigError."""
+    if settings.admin_password_file is not None and not settings.secret_file:
+        raise ConfigError(
+            "admin.password.file is set, but secret.file is not. The nodes of a secured cluster need a secret.",
+            hint="Add --secret-file FILE, the same on every node.",
+        )
     if settings.secret_file or settings.insecure:
         return
     for listener, address in settings.listening.items():
@@ -274,7 +279,7 @@ _SERVICE_LINK = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UD
 _SERVICE_URL = re.compile(r"(tcp|udp|sctp)://")
 _PATHS = frozenset(
     {"data", "log_dirs", "secret_file", "secret_file_previous", "tls_cert", "tls_key", "tls_ca", "oauth_jwks"}
-) | {"remote_storage_url", "remote_storage_key_file"}
+) | {"remote_storage_url", "remote_storage_key_file", "admin_password_file"}
 _KINDS = {"int": "a whole number", "bool": "true or false", "str": "a text"}
 
 

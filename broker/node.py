@@ -18,7 +18,7 @@ from ottla.common.randomness import RandomSource, SystemRandomSource, new_id
 from ottla.log.environment.storage import Storage
 from ottla.log.errors import CorruptCheckpoint, LogError
 from ottla.protocol.addresses import Address
-from ottla.protocol.nodes import TlsDescription
+from ottla.protocol.nodes import SECURE_REMEDY, TlsDescription
 from ottla.raft.consensus.snapshot import SnapshotDamaged
 from ottla.raft.consensus.wal_format import WalDamaged
 from ottla.raft.membership.bootstrap import BootstrapHandler, BootstrapRefused, BootstrapResult, form
@@ -49,6 +49,7 @@ from .server.node_certificate import NodeCertificate
 from .server.node_report import NodeReporter
 from .server.registration import RunRegistration
 from .server.second_cluster import leave_second_cluster, watch_for_original
+from .server.secured_start import SecuredStart, unprotected_listeners
 from .server.shutdown import ControlledShutdown, checkpoint_forever
 from .server.startup import (
     NodeStopped,
@@ -186,6 +187,9 @@ class Node:
                 hint="Start it with the cluster's --secret-file FILE.",
             )
         check_secrets_are_hidden(self.settings, is_on=mode.is_on)
+        secured = SecuredStart(self.settings, directory, secret, mode)
+        handler.wants_secured, handler.check_founder = secured.is_wanted, secured.check_founder
+        handler.requires_login = lambda: mode.security().is_on
         if self.certificates is not None:
             self._certificate = NodeCertificate(self.certificates, self.settings, secret, self.clock)
             self._peer_tls = TlsBetweenNodes(self.certificates, mode.security, secret)
@@ -203,8 +207,9 @@ class Node:
         self.state = "forming"
         formed = await self._form(handler, self._session)
         structlog.contextvars.bind_contextvars(node=formed.node_id)
+        await self._workers.run_for_logs(partial(secured.formed, requires_login=handler.others_require_login))
         if self._certificate is not None:
-            self._certificate.belong(directory.identity)
+            await self._certificate.begin(directory.identity, mode.security())
         self.state = "recovering"
         local = PeerIdentity(
             node_id=formed.node_id,
@@ -228,6 +233,7 @@ class Node:
         )  # the quorum may have removed this node while it was away
         self._watch_for_original(handler, components, self._session, is_new)
         await catch_up(components, self._report)
+        await secured.add_admin(components, self.rng, self._workers.run_for_logs)
         run = self._run = RunRegistration(components, local, self.settings, self.storage, self._workers.run_for_logs)
         unclean = await run.recover()
         self.state = "registering"
@@ -275,12 +281,19 @@ class Node:
         components.api.clients.ports.append(http.connections)
         components.readiness.begin(is_sole_founder=components.founder_count == components.node_id == 1)
         self.state = "ready"
+        if listeners := self._unprotected():
+            problem = "The cluster is open: every client that reaches this node may do everything."
+            log.warning("security.open", listeners=",".join(listeners), problem=problem, hint=SECURE_REMEDY)
         await self._workers.run_for_logs(mode.follow)
         components.on_security.append(lambda: self._remember(mode))
         if self.certificates is not None:
             self._spawn(self.certificates.run(), "certificates")
             self._follow_mode()
             components.on_security.append(self._follow_mode)
+
+    def _unprotected(self) -> tuple[str, ...]:
+        security = self._security()
+        return () if security is None else unprotected_listeners(self.settings, security)
 
     def _accept_tls(self) -> None:
         """Accept TLS at all ports."""
@@ -460,6 +473,7 @@ class Node:
             and {*self.settings.join_addresses} <= {(local.host, local.port)},
             installation=self._installation,
             describe_tls=self._describe_tls,
+            unprotected=self._unprotected,
         )
         self.metrics.add_gauges(report)
         self.metrics.registry.register(ClusterCollector(report.view, self.version))

@@ -94,7 +94,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     processes: Annotated[int, msgspec.Meta(ge=1, le=64)] = 1  # nodes that `ottla start` runs on this machine
     secret_file: str | None = None  # a file whose content all nodes share; they prove it to each other
     secret_file_previous: str | None = None  # a file with another secret that this node accepts, too
-    insecure: bool = False  # listen beyond loopback without a secret
+    admin_password_file: str | None = None  # a new cluster begins in mode on, and its user admin has this password
+    insecure: bool = False  # an open cluster may listen beyond loopback: without a warning, and without a secret
     tls_cert: str | None = None  # PEM file with the node's certificate; None: one of the cluster's own CA
     tls_key: str | None = None  # PEM file with its key; None: it is in the same file
     tls_ca: str | None = None  # PEM file with the CAs of all nodes' certificates; None: those that this machine trusts

@@ -255,8 +255,14 @@ def _start(
             metavar="FILE", help="File with the cluster's secret. Nodes prove to each other that they know it."
         ),
     ] = None,
+    admin_password_file: Annotated[
+        str | None,
+        typer.Option(
+            metavar="FILE", help="Found a new cluster with TLS and logins. The user admin gets this password."
+        ),
+    ] = None,
     insecure: Annotated[
-        bool, typer.Option("--insecure", help="Listen beyond loopback without a secret. Only for a private network.")
+        bool, typer.Option("--insecure", help="Serve the network without logins or a secret, and without a warning.")
     ] = False,
     tls_cert: Annotated[
         str | None,
@@ -292,6 +298,7 @@ def _start(
         "processes": processes,
         "remote_storage_url": remote,
         "secret_file": secret_file,
+        "admin_password_file": admin_password_file,
         "insecure": insecure or None,
         "tls_cert": tls_cert,
         "tls_key": tls_key,

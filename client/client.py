@@ -85,7 +85,7 @@ def connect(
     The client logs in with ``user`` and ``password``, or with a ``token``. In place of a token, you may give a function
     or coroutine function that returns one: it is called for each connection, in a thread of its own, and so can renew
     tokens that expire soon. Without all these, the client uses the environment variables OTTLA_USER and
-    OTTLA_PASSWORD_FILE, or OTTLA_TOKEN_FILE, if they are set. It reads the file of a token for each connection.
+    OTTLA_PASSWORD_FILE, or OTTLA_TOKEN_FILE, if they are set. It reads these files again for each login.
 
     With ``ca``, all connections use TLS. It is a file with the certificate of the cluster's CA, the certificate itself
     as PEM, or "system" for the CAs that this machine trusts. ``cert`` and ``key`` are files of a client certificate;

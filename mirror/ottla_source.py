@@ -119,7 +119,9 @@ async def ottla_source(source: SourceCluster, settings: MirrorSettings, like: Cl
     tls, login = None if settings.tls is None else settings.tls.context(), None
     if (known := settings.login) is not None:
         credentials = (
-            Credentials(new_token=known.secret) if known.token_file else Credentials(known.user, known.secret())
+            Credentials(new_token=known.secret)
+            if known.token_file
+            else Credentials(known.user, known.secret(), new_password=known.secret)
         )
         login = Login(credentials, scheme_of(tls))
     found = OttlaSource(Client(Cluster(addresses, clock=like.clock, rng=like.rng, login=login, tls=tls)))

@@ -89,6 +89,10 @@ REPEATED_RESTORE_LEVEL = 4
 
 CONFIG_COMMANDS_LEVEL = 5
 """The commands that create topics and alter configs name the level by whose tables they are decided."""
+SECURED_START_LEVEL = 5
+"""A cluster can begin in mode on."""
+TWO_PASSWORDS_LEVEL = 5
+"""A user's old password can stay valid beside the new one."""
 ISR_BATCHES_LEVEL = 5
 """One command changes the ISRs of many partitions."""
 LARGE_CLUSTERS_LEVEL = 5

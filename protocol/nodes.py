@@ -1,5 +1,6 @@
 """Requests with which a node describes itself: its state, its metrics, its certificate and its clients."""
 
+from collections.abc import Iterable
 from typing import Annotated
 
 import msgspec
@@ -67,6 +68,8 @@ class TlsDescription(msgspec.Struct, array_like=True, frozen=True):
     needed: bool = False
     plain_clients: tuple[PlainClient, ...] = ()
     exposed_files: tuple[str, ...] = ()
+    # Who has logged in with a certificate of ``secret.file.previous``. None: the node trusts no such CA.
+    other_ca_users: tuple[str, ...] | None = None
 
 
 class Unsettled(msgspec.Struct, array_like=True, frozen=True):
@@ -126,6 +129,19 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     why_interpreted: str | None = None  # None: its data path is compiled, or the node runs inside another program
     installation_replaced: bool = False  # Ottla's files have changed since the node started
     misplaced_keys: tuple[str, ...] = ()  # some indexed topics whose replicas have keys of other partitions
+    unprotected: tuple[str, ...] = ()  # its listeners beyond loopback, unless the mode is on or it is ``insecure``
+
+
+SECURE_REMEDY = "Secure it: ottla secure. If this is intended, start the nodes with --insecure, or set insecure = true."
+
+
+def describe_unprotected(nodes: Iterable[DescribeNodeResponse | None]) -> str | None:
+    """Return a warning if other machines can do everything in this cluster, and its operator may not know it."""
+    found = [node for node in nodes if node is not None and node.unprotected]
+    if not found:
+        return None
+    where = f"n{found[0].node_id} listens on {', '.join(found[0].unprotected)}"
+    return f"The cluster is open: every client on the network may do everything. {where}."
 
 
 # --- clients ----------------------------------------------------------------------------------------------------------

@@ -193,7 +193,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Call it outside of the callback.",
     ),
     "INCOMPLETE": ("A command did only a part of its work, or rows may be missing.", "Read the message."),
-    "INSECURE": ("The node would serve the network without a secret.", "Use `--secret-file`, or `--insecure`."),
+    "INSECURE": ("The network is served without a secret or logins.", "Secure it, or use `--insecure`."),
     "INVALID-EVENT-ID": ("`Last-Event-ID` is not valid for this stream.", "Leave it out."),
     "JOIN-MISMATCH": ("`--join` or the data directory belongs to another cluster.", "Use the list in the message."),
     "JOIN-REFUSED REGISTRATION-REFUSED": ("The cluster refused the node.", "Read the message."),

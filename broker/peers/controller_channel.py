@@ -56,7 +56,7 @@ from ottla.raft.metadata.commands import (
 from ottla.raft.metadata.digests import ImageDigest
 from ottla.raft.metadata.image import RESULT_WINDOW
 from ottla.raft.metadata.results import CommandResult, NodeIdAssigned, Refused, decode_result
-from ottla.raft.metadata.security.commands import SecurityCommand
+from ottla.raft.metadata.security.commands import ADMIN, AlterUsers, SecurityCommand
 from ottla.raft.peers.feature_levels import KNOWN
 from ottla.raft.peers.handshake import HandshakeRefused
 from ottla.raft.peers.identity import cluster_mismatch
@@ -224,9 +224,9 @@ class ControllerChannel:
     # --- commands ----------------------------------------------------------------------------------------------------
 
     async def register(self, body: Body) -> tuple[CommandResult, int]:
-        """Send a registration until its outcome is known.
+        """Send a registration, or the first user of a cluster, until its outcome is known.
 
-        Returns the result and its index. It is idempotent by itself.
+        Returns the result and its index. The command must be idempotent by itself.
         """
         return await self._until_known(Command(0, None, body))
 
@@ -532,6 +532,8 @@ def may_submit(broker_id: BrokerId, command: Command) -> bool:
     body, requester = command.body, command.requester
     if isinstance(body, RegisterBroker | RegisterBroker2 | RegisterBroker3):
         return body.broker_id == broker_id and requester is None
+    if requester is None and isinstance(body, AlterUsers):  # a founder of a secured cluster, before it registers
+        return [(change.name, change.known) for change in body.changes] == [(ADMIN, False)]
     if requester is None or requester.broker_id != broker_id or not isinstance(body, _OF_BROKERS):
         return False
     return not isinstance(body, DrainBroker | ReplicasOffline | ReplicasReturn) or body.broker_id == broker_id

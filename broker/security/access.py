@@ -332,8 +332,11 @@ _LOCKED = {
 class RememberedMode:
     """The security mode as stored on disk.
 
-    ``newest`` returns the metadata's security state, or None until this node has applied what was committed.
+    ``newest`` returns the metadata's security state, or None until this node has applied what was committed. Until
+    then, ``presumed`` replaces the stored mode: a new node has none.
     """
+
+    presumed: Mode | None = None
 
     def __init__(self, storage: Storage, directory: Path, newest: Callable[[], Security | None]) -> None:
         self._storage = storage
@@ -354,6 +357,8 @@ class RememberedMode:
     def security(self) -> Security:
         """Return the users and permissions that count now."""
         newest = self._newest()
+        if newest is None and self.presumed is not None:
+            return next(locked for locked in _LOCKED.values() if locked.mode == self.presumed)
         if newest is None:
             return _LOCKED.get(self._stored, _LOCKED[b"ottla secure on\n"]) if self._stored else NO_SECURITY
         return newest

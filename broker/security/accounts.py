@@ -31,8 +31,8 @@ NO_ROLES: frozenset[str] = frozenset()
 class Authentication(NamedTuple):
     """A successful login.
 
-    It ends if the user changes, since ``version`` changes then. With a token, it also ends when the token is removed or
-    expires.
+    It ends if the user changes, since ``version`` changes then, unless the old password is kept. With a token, it also
+    ends when the token is removed or expires.
     """
 
     user: str
@@ -69,6 +69,10 @@ class SaslStep(NamedTuple):
 
     response: bytes
     login: Authentication | None = None
+
+
+Candidates = list[tuple[Credential, Authentication | None]]
+"""Credentials with the same salt, and the login for each. That is None if there is no such user."""
 
 
 class Accounts:
@@ -108,6 +112,15 @@ class Accounts:
         user = self.security.users.get(name)
         return None if user is None else Authentication(name, user.version)
 
+    def passwords(self, name: str, mechanism: Mechanism | None = None) -> Candidates:
+        """Return the user's credentials, each with the login that it gives: two while an old password is kept."""
+        current, user = self.credential(name, mechanism), self.security.users.get(name)
+        found: Candidates = [(current, self.login(name))]
+        if user is not None and user.old is not None:
+            old = Authentication(name, user.old.version)
+            found += [(each, old) for each in user.old.credentials if each.mechanism == current.mechanism]
+        return found
+
     def is_valid(self, login: Authentication) -> bool:
         """Return whether neither the user nor the token has changed since the login."""
         security = self.security
@@ -115,7 +128,9 @@ class Accounts:
         if login.version in (CERTIFIED, ISSUED):
             return login.may_be_super or user is None or not user.is_super
         known = login.token is None or login.token in security.tokens
-        return known and user is not None and user.version == login.version
+        if not known or user is None:
+            return False
+        return user.version == login.version or (user.old is not None and user.old.version == login.version)
 
 
 def check_authzid(authzid: str, user: str) -> None:

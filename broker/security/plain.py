@@ -105,13 +105,14 @@ class Passwords:
 
     async def check(self, sent: Password) -> Authentication:
         """Return the login. Raises LoginFailed or TooManyLogins."""
-        login = self._accounts.login(sent.user)
         digest = hmac.digest(self._key, sent.user.encode() + b"\0" + sent.password, "sha256")
         known = self._good.get(digest)
-        if known is not None and known.login == login and self._now_s() < known.until_s:
+        if known is not None and self._accounts.is_valid(known.login) and self._now_s() < known.until_s:
             return known.login
-        matches = await self._hashing().matches(self._accounts.credential(sent.user), sent.password)
-        if not matches or login is None:
+        for credential, login in self._accounts.passwords(sent.user):
+            if await self._hashing().matches(credential, sent.password) and login is not None:
+                break
+        else:
             raise LoginFailed(sent.user, "wrong user or password")
         self._good.pop(digest, None)
         while len(self._good) >= REMEMBERED_MAX:

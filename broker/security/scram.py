@@ -14,9 +14,9 @@ import hmac
 import re
 from base64 import b64decode, b64encode
 
-from ottla.raft.metadata.image import Credential, Mechanism
+from ottla.raft.metadata.image import Mechanism
 
-from .accounts import HASHES, Accounts, Authentication, LoginFailed, SaslStep, check_authzid
+from .accounts import HASHES, Accounts, Candidates, LoginFailed, SaslStep, check_authzid
 
 _FIRST = re.compile(
     rb"(?P<header>[ny],(?:a=(?P<authzid>[^,]*))?,)(?P<bare>n=(?P<name>[^,]+),r=(?P<nonce>[^,]+)(?:,.*)?)"
@@ -34,14 +34,13 @@ class ScramExchange:
         self._accounts = accounts
         self._more = nonce.encode()
         self.user = ""
-        self._login: Authentication | None = None
-        self._credential: Credential | None = None
+        self._candidates: Candidates = []
         self._header = self._messages = b""
         self._nonces: tuple[bytes, ...] = ()
 
     def respond(self, message: bytes) -> SaslStep:
         """Return the response to the client's next message. Raises LoginFailed."""
-        return self._first(message) if self._credential is None else self._last(message, self._credential)
+        return self._last(message) if self._candidates else self._first(message)
 
     def _first(self, message: bytes) -> SaslStep:
         found = _FIRST.fullmatch(message)
@@ -49,26 +48,26 @@ class ScramExchange:
             raise LoginFailed("", "the first message of SCRAM is not valid")
         self.user = _name(found["name"])
         check_authzid(_name(found["authzid"] or b""), self.user)
-        self._login = self._accounts.login(self.user)
-        self._credential = credential = self._accounts.credential(self.user, self._mechanism)
+        self._candidates = self._accounts.passwords(self.user, self._mechanism)
+        credential, _ = self._candidates[0]
         nonce = found["nonce"] + self._more
         self._header, self._nonces = found["header"], (nonce, found["nonce"] + nonce)
         response = b"r=%b,s=%b,i=%d" % (nonce, b64encode(credential.salt), credential.iterations)
         self._messages = found["bare"] + b"," + response
         return SaslStep(response)
 
-    def _last(self, message: bytes, credential: Credential) -> SaslStep:
+    def _last(self, message: bytes) -> SaslStep:
         without_proof, _, proof = message.rpartition(b",p=")  # a nonce may contain p= too, but no comma
         found = _LAST.fullmatch(without_proof)
         if found is None or _decoded(found["header"]) != self._header or found["nonce"] not in self._nonces:
             raise LoginFailed(self.user, "the last message of SCRAM is not valid")
         signed = self._messages + b"," + without_proof
-        signature = hmac.digest(credential.stored_key, signed, self._hash)
-        client_key = _xor(_decoded(proof), signature)
-        matches = hmac.compare_digest(hashlib.new(self._hash, client_key).digest(), credential.stored_key)
-        if not matches or self._login is None:
-            raise LoginFailed(self.user, "wrong user or password")
-        return SaslStep(b"v=" + b64encode(hmac.digest(credential.server_key, signed, self._hash)), self._login)
+        for credential, login in self._candidates:
+            client_key = _xor(_decoded(proof), hmac.digest(credential.stored_key, signed, self._hash))
+            matches = hmac.compare_digest(hashlib.new(self._hash, client_key).digest(), credential.stored_key)
+            if matches and login is not None:
+                return SaslStep(b"v=" + b64encode(hmac.digest(credential.server_key, signed, self._hash)), login)
+        raise LoginFailed(self.user, "wrong user or password")
 
 
 def _name(encoded: bytes) -> str:

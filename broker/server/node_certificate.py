@@ -63,7 +63,10 @@ class NodeCertificate:
         if now is None:
             return description
         digest = now.server.certificate.hex()
-        return replace(description, expires_ms=now.expires_ms, fingerprint=digest, names=now.names)
+        others = tuple(sorted(now.other_ca_users)) if now.uri and self._settings.secret_file_previous else None
+        return replace(
+            description, expires_ms=now.expires_ms, fingerprint=digest, names=now.names, other_ca_users=others
+        )
 
     def belong(self, identity: DirectoryIdentity) -> None:
         """Let the cluster's own CA issue the certificates of this node, if the node is in a cluster."""

@@ -53,9 +53,11 @@ class NodeReporter:
         installation: InstallationWatch | None = None,
         founds_alone: bool = False,
         describe_tls: Callable[[], TlsDescription | None] = lambda: None,
+        unprotected: Callable[[], tuple[str, ...]] = tuple,
     ) -> None:
         self._components = components
         self._describe_tls = describe_tls
+        self._unprotected = unprotected
         self._storage = storage
         self._clock = clock
         self._path = path
@@ -122,6 +124,7 @@ class NodeReporter:
             why_interpreted=self._why_interpreted,
             installation_replaced=self._installation is not None and self._installation.is_replaced(),
             misplaced_keys=tuple(components.key_indexes.misplaced_topics()[:100]),
+            unprotected=self._unprotected(),
         )
 
     def _existing(self, paths: Iterable[Path]) -> tuple[str, ...]:

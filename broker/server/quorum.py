@@ -115,7 +115,8 @@ class QuorumComponents(ABC):
         self._raft = Path(settings.data) / formed.generation.directory
         self._founders = formed.founders
         self.founder_count = len(formed.voters)
-        self.machine = MetadataStateMachine(empty_image(formed.cluster_id, formed.founded_level), self._note_events)
+        first = empty_image(formed.cluster_id, formed.founded_level, is_secured=formed.founded_secured)
+        self.machine = MetadataStateMachine(first, self._note_events)
         self._changed_states: list[PartitionChanged] | None = None  # by the command that is being applied
         self.unclean_elections = 0  # that this node has seen
         self.known_voters = read_known_voters(Path(settings.data), environment.storage, formed.generation)

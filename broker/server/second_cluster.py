@@ -23,8 +23,10 @@ from ottla.raft.membership.bootstrap import BootstrapHandler, OriginalCluster
 from ottla.raft.membership.identity import LockedDirectory, forget_cluster
 from ottla.raft.metadata.image import NO_SECURITY, MetadataImage
 
+from ..security.access import NAME as MODE_FILE
 from ..settings import Settings
 from .components import Components
+from .secured_start import is_as_founded
 from .startup import FILE_NAME as RUN_FILE, NodeStopped, RestartRequired
 
 log = structlog.get_logger(__name__)
@@ -42,7 +44,7 @@ class _Decision(msgspec.Struct, frozen=True):
 def has_data(image: MetadataImage) -> bool:
     """Return whether a client or an operator has stored anything in this cluster."""
     stored = (image.topics, image.broker_configs, image.group_configs, image.quotas)
-    return any(stored) or image.security != NO_SECURITY
+    return any(stored) or not (image.security == NO_SECURITY or is_as_founded(image.security))
 
 
 async def watch_for_original(
@@ -96,6 +98,7 @@ def leave_second_cluster(directory: LockedDirectory, settings: Settings) -> tupl
         storage.sync_directory(logs)
     storage.remove(directory.path / KNOWN_FILE)
     storage.remove(directory.path / RUN_FILE)
+    storage.remove(directory.path / MODE_FILE)
     forget_cluster(directory)
     storage.remove(path)
     storage.sync_directory(directory.path)

@@ -116,7 +116,11 @@ class UnsafeRecovery:
 
     def _convert(self, endpoint: VoterEndpoint) -> RecoveredQuorum:
         directory, tag = self._handler.directory, self._rng.token_bytes(TAG_BYTES).hex()
-        recovered = RecoverableMetadata(directory.identity.cluster_id or "", directory.identity.founded_level)
+        recovered = RecoverableMetadata(
+            directory.identity.cluster_id or "",
+            directory.identity.founded_level,
+            is_secured=directory.identity.founded_secured,
+        )
         return begin_generation(directory, self._components.generation, endpoint, recovered, tag)
 
     async def _check_loss(self) -> Survivor:

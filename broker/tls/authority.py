@@ -21,8 +21,8 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_public_key
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-SECRET_BYTES_MIN = 32
-"""A shorter secret is refused, because everybody who has the CA's certificate can test guesses of it."""
+from .contexts import CA_SECRET_BYTES_MIN
+
 LIFE = timedelta(days=90)
 WORKER_LIFE = timedelta(days=1)
 EARLIER = timedelta(hours=1)
@@ -51,8 +51,8 @@ class Authority(NamedTuple):
 
 def authority_of(secret: bytes) -> Authority:
     """Return the CA of the cluster with this secret. It takes 0.1 s by intent. Raises ShortSecret."""
-    if len(secret) < SECRET_BYTES_MIN:
-        raise ShortSecret(f"the cluster's secret has {len(secret)} bytes; a CA needs {SECRET_BYTES_MIN}")
+    if len(secret) < CA_SECRET_BYTES_MIN:
+        raise ShortSecret(f"the cluster's secret has {len(secret)} bytes; a CA needs {CA_SECRET_BYTES_MIN}")
     seed = hashlib.scrypt(secret, salt=b"ottla certificate authority 1", n=1 << 15, r=8, p=1, maxmem=64 << 20, dklen=32)
     number = int.from_bytes(hmac.digest(seed, b"private key", "sha512"), "big") % (_ORDER - 1) + 1
     key = ec.derive_private_key(number, ec.SECP256R1())

@@ -6,9 +6,10 @@ there is another one.
 
 import hashlib
 import ssl
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from ottla.common.errors import ConfigError
 from ottla.wire.tls import ServerContext
@@ -17,7 +18,10 @@ from .client_names import NO_CLIENT_AUTH, OFF, REQUIRED, ClientCertificates
 
 NODE_URI = "urn:ottla:"
 """The prefix of the names of nodes in certificates of a cluster's own CA."""
+CA_SECRET_BYTES_MIN = 32
+"""A shorter secret gives no CA, because everybody who has the CA's certificate can test guesses of it."""
 STEPS_MAX = 10
+OTHER_CA_USERS_MAX = 100
 _HOST_KINDS = ("DNS", "IP Address")
 
 
@@ -46,6 +50,7 @@ class LoadedCertificate(NamedTuple):
     names: tuple[str, ...]
     expires_ms: int
     uri: str = ""
+    other_ca_users: Collection[str] = ()  # who has logged in with a certificate of the cluster's second secret
 
 
 class BadCertificate(ConfigError):
@@ -68,16 +73,33 @@ def load(files: CertificateFiles, clients: ClientCertificates = NO_CLIENT_AUTH) 
     names = tuple(str(name[1]) for name in peer_certificate.get("subjectAltName", ()) if name[0] in _HOST_KINDS)
     uris = [str(name[1]) for name in peer_certificate.get("subjectAltName", ()) if name[0] == "URI"]
     uri = next((name for name in uris if name.startswith(NODE_URI)), "")
-    kafka = _server(files)
+    kafka, user_of = _server(files), clients.user_of(is_own_ca=bool(uri))
+    other_ca_users: set[str] = set()
+    if uri:
+        user_of = _noting_other_ca(user_of, peer_certificate["issuer"], other_ca_users)
     for context, auth in ((server, clients.http), (kafka, clients.kafka)):
         context.certificate = hashlib.sha256(shown.getpeercert(binary_form=True) or b"").digest()
         if auth != OFF and files.ca is not None:  # otherwise anybody with a public certificate would be let in
             context.load_verify_locations(files.ca)
             context.verify_mode = ssl.CERT_REQUIRED if auth == REQUIRED else ssl.CERT_OPTIONAL
-            context.user_of = clients.user_of(is_own_ca=bool(uri))
+            context.user_of = user_of
     ca = None if files.ca is None else files.ca.read_bytes()
     expires_ms = int(ssl.cert_time_to_seconds(str(peer_certificate["notAfter"]))) * 1000
-    return LoadedCertificate(server, kafka, ca, names, expires_ms, uri)
+    return LoadedCertificate(server, kafka, ca, names, expires_ms, uri, other_ca_users)
+
+
+def _noting_other_ca(
+    user_of: Callable[[Mapping[str, Any]], str], issuer: object, users: set[str]
+) -> Callable[[Mapping[str, Any]], str]:
+    """Return ``user_of``, which also adds the users of certificates from another issuer to ``users``."""
+
+    def noting(certificate: Mapping[str, Any]) -> str:
+        user = user_of(certificate)
+        if certificate.get("issuer") != issuer and len(users) < OTHER_CA_USERS_MAX:
+            users.add(user)
+        return user
+
+    return noting
 
 
 def _server(files: CertificateFiles) -> ServerContext:

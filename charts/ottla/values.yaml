@@ -5,7 +5,7 @@ replicas: 3    # before you lower it: ottla node decommission
 decommissioned: ""    # the pod that an upgrade may remove
 confirmRevision: 0    # the revision that skips the upgrade checks
 secret:
-  name: ""    # an existing Secret with the key cluster.key. Default: the name of the release
+  name: ""    # an existing Secret with the keys cluster.key and admin.password. Default: the name of the release
   previous: ""    # a second one, while the secret is changed
 storage:
   size: 100Gi
@@ -31,7 +31,7 @@ remote:
 prometheus:
   enabled: false
   labels: {}
-  secret: ""    # in mode on: an existing Secret with the keys token and ca.pem
+  secret: ""    # in mode on: an existing Secret with the keys token and ca.pem. Default: RELEASE-prometheus
 settings: {}    # of the nodes, such as num.partitions: 12
 antiAffinity: true
 nodeSelector: {}

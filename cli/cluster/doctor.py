@@ -10,6 +10,7 @@ from dataclasses import replace
 from shlex import quote
 from typing import TYPE_CHECKING, NamedTuple
 
+from ottla.client.administration.security_admin import users_with_old_password
 from ottla.client.cluster.reachability import REMEDY
 from ottla.client.errors import NotAuthorized, OttlaError, TopicNotFound
 from ottla.common.compiled import remedy_for
@@ -19,6 +20,7 @@ from ottla.protocol.jobs import BLOCKED_MAX
 from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS, SHARE
 from ottla.protocol.mirrors import STATE_PREFIX, mirror_in
+from ottla.protocol.nodes import SECURE_REMEDY, describe_unprotected
 from ottla.protocol.remote_storage import remote_problems
 from ottla.protocol.transactions import OPEN_STATES
 
@@ -248,6 +250,8 @@ async def _examine_reachable(client: "Client", cluster: "ClusterDescription") ->
     if mode == "open" and await client.admin.list_acls():  # as after a restore
         what = "The cluster is open: it has permissions, but does not check them. Every client may do everything."
         findings.append(DoctorFinding(ADVICE, what, "To check them: ottla secure trial, then ottla secure on"))
+    if mode is not None:
+        findings += await _old_passwords(client)
     return [*findings, *await _hidden(client)]
 
 
@@ -318,7 +322,32 @@ def examine(
         *_topics(cluster, topics),
         *_kafka(cluster, kafka),
         *_installations(cluster),
+        *_unprotected(cluster),
+        *_second_secret(cluster),
     ]
+
+
+def _second_secret(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
+    described = (node.details.tls for node in cluster.nodes if node.details and node.details.tls)
+    seen = [tls.other_ca_users for tls in described if tls.other_ca_users is not None]
+    then = "Before you remove the old secret, replace its certificates: ottla cert client USER --secret-file NEW"
+    if users := sorted({visible(user) for users in seen for user in users}):
+        what = f"Since the nodes started, certificates of secret.file.previous have logged in: {', '.join(users)}."
+        yield DoctorFinding(WARNING, what, then)
+    elif seen:
+        yield DoctorFinding(ADVICE, "The secret is being changed. Client certificates end with their secret.", then)
+
+
+async def _old_passwords(client: "Client") -> list[DoctorFinding]:
+    if not (users := [*map(visible, await users_with_old_password(client.cluster))]):
+        return []
+    then = f"When all programs have the new one: ottla user passwd {quote(users[0])} --drop-old"
+    return [DoctorFinding(WARNING, f"The old password of {_few(users)} is still valid.", then)]
+
+
+def _unprotected(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
+    if what := describe_unprotected(node.details for node in cluster.nodes):
+        yield DoctorFinding(WARNING, what, SECURE_REMEDY)
 
 
 def _installations(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:

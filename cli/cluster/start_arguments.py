@@ -17,6 +17,7 @@ TEXTS = (
     "advertise",
     "rack",
     "secret_file",
+    "admin_password_file",
     "tls_cert",
     "tls_key",
     "tls_ca",

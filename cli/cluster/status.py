@@ -10,6 +10,7 @@ from ottla.client.errors import OttlaError
 from ottla.common.messages import counted, show_bytes
 from ottla.protocol.balance import REASONS, TURN_ON
 from ottla.protocol.features import AUTO_BALANCE_LEVEL
+from ottla.protocol.nodes import SECURE_REMEDY, describe_unprotected
 from ottla.protocol.remote_storage import remote_problems
 
 from ..output import Output, show_document, show_rows, show_table
@@ -135,6 +136,8 @@ def _problems(cluster: "ClusterDescription") -> Iterator[str]:
     stores = {node.details.node_id: node.details.remote for node in cluster.nodes if node.details}
     yield from (f"{each.text} {each.remedy}" for each in remote_problems(stores))
     yield from map(describe_stranger, strangers(cluster))
+    if unprotected := describe_unprotected(node.details for node in cluster.nodes):
+        yield f"{unprotected} {SECURE_REMEDY}"
 
 
 def voters_of(cluster: "ClusterDescription") -> dict[int, str]:

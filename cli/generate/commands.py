@@ -132,15 +132,24 @@ def _prometheus(
             metavar="N", min=1, max=64, help="Number of nodes on each machine, as in `ottla start --processes`."
         ),
     ] = 1,
+    ca: Annotated[str | None, typer.Option(metavar="FILE", help="For a secured cluster: its CA's certificate.")] = None,
+    token_file: Annotated[
+        str | None, typer.Option(metavar="FILE", help="For a secured cluster: the token that Prometheus sends.")
+    ] = None,
 ) -> None:
-    from .monitoring import print_files, write_files
+    from ottla.common.command_errors import UsageProblem
+
+    from .monitoring import ScrapeLogin, print_files, write_files
     from .nodes import node_names
 
+    if bool(ca) != bool(token_file):
+        raise UsageProblem("--ca and --token-file belong together.", hint="Give both, as Prometheus finds them.")
+    login = ScrapeLogin(ca, token_file) if ca and token_file else None
     names = node_names(nodes)
     if to is None:
-        print_files(names, processes)
+        print_files(names, processes, login)
     else:
-        write_files(names, to, processes)
+        write_files(names, to, processes, login)
 
 
 def _grafana() -> None:

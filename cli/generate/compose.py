@@ -12,9 +12,11 @@ FOUNDERS = 3
 """Only the first nodes are in ``--join``. If it changed with each new node, Compose would restart all at once."""
 COPY_SERVICE = "copy-secrets"
 COMPOSE = """\
-# A cluster in containers of one machine (docs/guides/compose.md). In a clone of Ottla, create its secret and start it:
+# A cluster in containers of one machine (docs/guides/compose.md). In a clone of Ottla, create its secrets and start it:
 #   mkdir -m 700 secrets && head -c 32 /dev/urandom | base64 > secrets/cluster.key
+#   head -c 18 /dev/urandom | base64 > secrets/admin.password
 #   docker compose up --wait
+# A new cluster requires TLS and logins. An existing one keeps its mode, and needs no admin.password.
 # Programs on the host use 127.0.0.1:7080, and Kafka clients 127.0.0.1:9092.
 # Containers of the same network use {first}:7080 and {first}:9092.
 # In the file .env, NODE_RELEASE selects the image, and NODE_HOST_IP another address of the host.
@@ -27,7 +29,12 @@ x-node: &node
   entrypoint:    # previous.key exists only while the secret is changed
     - sh
     - -c
-    - test ! -e /run/secrets/previous.key || export OTTLA_SECRET_FILE_PREVIOUS=/run/secrets/previous.key; exec "$$@"
+    - |
+      test ! -e /run/secrets/previous.key || export OTTLA_SECRET_FILE_PREVIOUS=/run/secrets/previous.key
+      if test -e /run/secrets/admin.password && test ! -e /data/run.json && test "$$OTTLA_INSECURE" != true; then
+        export OTTLA_ADMIN_PASSWORD_FILE=/run/secrets/admin.password
+      fi
+      exec "$$@"
     - sh
   command: [ottla, start, --data, /data, --join, "{join}", --secret-file, /run/secrets/cluster.key]
   init: true
@@ -38,7 +45,7 @@ x-node: &node
   stop_grace_period: 180s    # the node hands over its partitions, and syncs its logs
   ulimits:
     nofile: 65536    # one file for each replica and connection
-  healthcheck:    # without a login, so that it also works after `ottla secure on`
+  healthcheck:    # without a login, which this path needs in no mode
     test:    # ignores the proxy variables that Docker may set in all containers
       - CMD
       - python
@@ -67,6 +74,12 @@ services:
           echo "secrets/cluster.key is missing or has changed, and the nodes would refuse each other." >&2
           echo "Restore it, and follow all rounds of 'Change the secret' in docs/guides/compose.md." >&2
           exit 1
+        fi
+        # Only a new installation gets admin.password. If it is missing, the copy is empty, and no cluster is founded.
+        if test ! -e /run/secrets/cluster.key || test -e /run/secrets/admin.password; then
+          password=/host/admin.password
+          test -e $$password || password=/dev/null
+          install -o 1000 -m 400 $$password /run/secrets/admin.password
         fi
         install -o 1000 -m 400 /host/cluster.key /run/secrets/
         rm -f /run/secrets/previous.key

@@ -17,12 +17,15 @@ TLS_NAMES = (
 MANIFEST = """\
 # Create the secret first:
 #   head -c 32 /dev/urandom | base64 > cluster.key
-#   kubectl create secret generic ottla --from-file=cluster.key
+#   head -c 18 /dev/urandom | base64 > admin.password
+#   kubectl create secret generic ottla --from-file=cluster.key --from-file=admin.password
+# A new cluster requires TLS and logins. An existing one keeps its mode, and needs no admin.password.
 # Clients in the cluster use ottla:7080, and Kafka clients ottla:9092.
 apiVersion: v1
 kind: Service
 metadata:
   name: ottla-nodes
+  annotations: {{ottla/secured: "true"}}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true    # the nodes must find each other before the first one is ready
@@ -105,6 +108,8 @@ spec:
             - {join}
             - --secret-file
             - /etc/ottla/cluster.key
+            - --admin-password-file
+            - /etc/ottla/admin.password
             - --set
             - inflight.bytes.max=268435456    # an eighth of the memory limit
             - --set

@@ -139,20 +139,38 @@ groups:
 """
 
 
-def files(names: Sequence[str], processes: int = 1) -> dict[str, str]:
+LOGIN = """\
+    scheme: https
+    tls_config: {{ca_file: {ca}}}
+    authorization: {{credentials_file: {token}}}
+"""
+
+
+class ScrapeLogin(NamedTuple):
+    """The files with which Prometheus logs in to a secured cluster."""
+
+    ca: str
+    token: str
+
+
+def files(names: Sequence[str], processes: int = 1, login: ScrapeLogin | None = None) -> dict[str, str]:
     """Return the content of each file, by its name. Each machine runs ``processes`` nodes, whose ports count up."""
     targets = ", ".join(f'"{name}:{HTTP_PORT + number}"' for name in names for number in range(processes))
-    return {CONFIG_FILE: CONFIG.format(targets=targets), RULES_FILE: RULES}
+    config = CONFIG.format(targets=targets)
+    if login is not None:
+        lines = LOGIN.format(ca=json.dumps(login.ca), token=json.dumps(login.token))
+        config = config.replace("\n    static_configs:", f"\n{lines}    static_configs:")
+    return {CONFIG_FILE: config, RULES_FILE: RULES}
 
 
-def print_files(names: Sequence[str], processes: int = 1) -> None:
+def print_files(names: Sequence[str], processes: int = 1, login: ScrapeLogin | None = None) -> None:
     """Print both files, each after a comment with its name."""
-    print("\n".join(f"# {name}\n{text}" for name, text in files(names, processes).items()), end="")
+    print("\n".join(f"# {name}\n{text}" for name, text in files(names, processes, login).items()), end="")
 
 
-def write_files(names: Sequence[str], directory: Path, processes: int = 1) -> None:
+def write_files(names: Sequence[str], directory: Path, processes: int = 1, login: ScrapeLogin | None = None) -> None:
     """Write both files. Raises OttlaError if one of them exists."""
-    found = files(names, processes)
+    found = files(names, processes, login)
     taken = next((directory / name for name in found if (directory / name).exists()), None)
     if taken is not None:
         raise OttlaError(f"{taken} exists already.", code="OTTLA-DATA-UNUSABLE", hint="Name a new directory.")

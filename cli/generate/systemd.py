@@ -13,9 +13,13 @@ SETTINGS = """\
 advertise = "{name}"    # the name by which the other machines and all clients reach this one
 {join}data = "/var/lib/ottla"
 "secret.file" = "/etc/ottla/cluster.key"    # ottla.service overrides this with a copy that the node may read
-# "secret.file.previous" = "/run/credentials/ottla.service/previous.key"    # while the secret is changed
+{secured}# "secret.file.previous" = "/run/credentials/ottla.service/previous.key"    # while the secret is changed
 # rack = "room-1"    # if the machines are in several rooms or zones: each then gets copies of all records
 # processes = 4    # to use four cores of this machine
+"""
+SECURED = """\
+# A new cluster requires TLS and logins. An existing one ignores this line, and releases before 0.4.0 refuse it.
+"admin.password.file" = "/run/credentials/ottla.service/admin.password"    # a copy of /etc/ottla/admin.password
 """
 UNIT = """\
 [Unit]
@@ -36,6 +40,9 @@ LoadCredential=cluster.key:/etc/ottla/cluster.key
 # previous.key exists only while the secret is changed. With a default, systemd starts the node without the file.
 LoadCredential=previous.key:/etc/ottla/previous.key
 SetCredential=previous.key:missing
+# admin.password is needed only to found the cluster. The default is an empty line, which the node refuses then.
+LoadCredential=admin.password:/etc/ottla/admin.password
+SetCredential=admin.password:\\n
 ExecStart=/opt/ottla/bin/ottla start --config /etc/ottla/ottla.toml --secret-file ${CREDENTIALS_DIRECTORY}/cluster.key
 Restart=on-failure
 RestartSec=2
@@ -61,13 +68,13 @@ WantedBy=multi-user.target
 def settings_of(names: tuple[str, ...], join: str | None) -> dict[str, str]:
     """Return the settings file of each machine.
 
-    The nodes join the cluster of the machines ``join``, or else form a new one. Each list names all of them, so that a
-    node with a new disk finds the cluster while any other node runs.
+    The nodes join the cluster of the machines ``join``, or else form a new, secured one. Each list names all of them,
+    so that a node with a new disk finds the cluster while any other node runs.
     """
     there = () if join is None else node_names(join, "--join")
     known = tuple(dict.fromkeys((*there, *names)))[:NODES_MAX]
     line = f'join = "{addresses(known)}"\n' if len(known) > 1 else ""
-    return {name: SETTINGS.format(name=name, join=line) for name in names}
+    return {name: SETTINGS.format(name=name, join=line, secured="" if there else SECURED) for name in names}
 
 
 def print_files(settings: Mapping[str, str]) -> None:

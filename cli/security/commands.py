@@ -180,7 +180,11 @@ def user_app() -> typer.Typer:
         help="Add a user. The command asks for the password, unless it is in a file or generated.",
         epilog=examples("ottla user add billing", "ottla user add admin --super --generate"),
     )(_add_user)
-    app.command("passwd", help="Change a user's password.", epilog=examples("ottla user passwd billing"))(_passwd)
+    app.command(
+        "passwd",
+        help="Change a user's password.",
+        epilog=examples("ottla user passwd billing", "ottla user passwd billing --keep-old"),
+    )(_passwd)
     app.command("ls", help="List all users.", epilog=examples("ottla user ls"))(_list_users)
     app.command("show", help="Show a user and its permissions.", epilog=examples("ottla user show billing"))(_show_user)
     app.command("rm", help="Remove a user.", epilog=examples("ottla user rm billing"))(_remove_user)
@@ -208,12 +212,31 @@ def _passwd(
         Path | None,
         typer.Option(metavar="FILE", help="Log in with the user's old password, which needs no permission."),
     ] = None,
+    keep_old: Annotated[
+        bool, typer.Option("--keep-old", help="Keep the old password valid, so that no program fails.")
+    ] = False,
+    drop_old: Annotated[
+        bool, typer.Option("--drop-old", help="Only end the old password, when all programs have the new one.")
+    ] = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
-    from .users import change_password
+    from ottla.common.command_errors import UsageProblem
 
+    from .users import change_password, drop_old_password
+
+    if drop_old:
+        if password_file or generate or old_password_file or keep_old:
+            raise UsageProblem("--drop-old sets no password, and takes no option for one")
+        drop_old_password(servers, name, secret_file)
+        return
     change_password(
-        servers, name, password_file, generate=generate, secret_file=secret_file, old_password_file=old_password_file
+        servers,
+        name,
+        password_file,
+        generate=generate,
+        secret_file=secret_file,
+        old_password_file=old_password_file,
+        keep_old=keep_old,
     )
 
 

@@ -41,6 +41,7 @@ def change_password(
     generate: bool,
     secret_file: Path | None,
     old_password_file: Path | None = None,
+    keep_old: bool = False,
 ) -> None:
     """Change a user's password, with a permission or with the old one. Raises NotFound, UsageProblem, OttlaError."""
     if secret_file is not None and old_password_file is not None:
@@ -49,11 +50,17 @@ def change_password(
 
     async def change_user(admin: "Admin") -> list[str] | None:
         tokens = await _tokens_of(admin, name)  # first, because the change may end this login
-        await admin.change_user(name, password=password, check_length=True)
+        if keep_old:
+            await admin.add_password(name, password, check_length=True)
+        else:
+            await admin.change_user(name, password=password, check_length=True)
         return tokens
 
     def report(tokens: list[str] | None) -> None:
         report_change(f"Changed the password of {name}.", password if generate else None)
+        if keep_old:
+            then = f"ottla user passwd {quote(name)} --drop-old"
+            eprint(f"The old password stays valid. When all programs have the new one: {then}")
         if tokens is None:
             eprint(
                 f"Tokens of {name} stay valid, also those of ottla login. A super user can list them: ottla token ls"
@@ -67,7 +74,7 @@ def change_password(
     try:
         change(None if old_password_file is None else read_password(old_password_file))
     except NotAuthorized as error:
-        if not str(error.args[0]).startswith(f"User:{name} may not"):
+        if keep_old or not str(error.args[0]).startswith(f"User:{name} may not"):
             raise
         if not sys.stdin.isatty():
             error.hint = "To change your own password, give the old one: --old-password-file FILE"
@@ -75,6 +82,12 @@ def change_password(
         import typer
 
         change(typer.prompt(f"Old password of {name}", hide_input=True, err=True))
+
+
+def drop_old_password(servers: str, name: str, secret_file: Path | None) -> None:
+    """End the password that ``keep_old`` has kept. Raises NotFound, OttlaError."""
+    message = f"Only the newest password of {name} is valid now."
+    with_admin(servers, lambda admin: admin.drop_old_password(name), lambda _: eprint(message), secret_file)
 
 
 async def _tokens_of(admin: "Admin", name: str) -> list[str] | None:
@@ -161,16 +174,24 @@ def _row(user: "UserDescription") -> dict[str, Any]:
 
 def remove(servers: str, name: str, *, yes: bool) -> None:
     """Remove a user. Raises NotFound."""
-    confirm(f"Remove the user {name} with its password, and end its connections?", yes)
+    confirm(f"Remove the user {name} with its password and tokens, and end the connections that use them?", yes)
 
-    async def remove_user(admin: "Admin") -> int:
+    async def remove_user(admin: "Admin") -> tuple[int, bool]:
+        # First, because the removal may end this login.
+        own, shared = await admin.list_acls(name), await admin.list_acls("User:*")
         await admin.remove_user(name)
-        return len(await admin.list_acls(name))
+        return len(own), any(entry.permission == "allow" for entry in shared)
 
-    def report(left: int) -> None:
+    def report(found: tuple[int, bool]) -> None:
+        left, has_shared = found
         eprint(f"Removed user {name}.")
+        if left or has_shared:
+            eprint(f"A client certificate for {name}, or an identity provider's token, logs in until it expires.")
         if left:
             entries = "1 ACL entry still names" if left == 1 else f"{left:,} ACL entries still name"
             eprint(f"{entries} this user. Remove them: ottla acl revoke {quote(name)}")
+        if has_shared:
+            deny = f"ottla acl grant {quote(name)} all 'topic:*' 'group:*' 'transactional-id:*' cluster --deny"
+            eprint(f"Such a login also has the permissions of User:*. Deny them last: {deny}")
 
     with_admin(servers, remove_user, report)

@@ -36,6 +36,7 @@ from ottla.protocol.security.requests import (
     ListTokensResponse,
     ListUsersRequest,
     ListUsersResponse,
+    Mechanism,
     Mode,
     QuotaChange,
     QuotaDescription,
@@ -138,6 +139,11 @@ def id_of_token(token: str) -> str:
     return token_id_of(hashlib.sha256(urlsafe_b64decode(token + "=")).digest())
 
 
+async def users_with_old_password(cluster: Cluster) -> tuple[str, ...]:
+    """Return the users whose old password is still valid. Raises RequestFailed."""
+    return (await _request(cluster, ListUsersRequest(), ListUsersResponse)).with_old_password
+
+
 class SecurityAdmin:
     """The part of ``Admin`` for users and permissions."""
 
@@ -172,8 +178,37 @@ class SecurityAdmin:
             UserChange(_user(name), True, is_super, credentials, (), _length(password, check_length))
         )
 
+    async def add_password(self, name: str, password: str, *, check_length: bool = False) -> None:
+        """Give a user a new password, and keep the old one valid until ``drop_old_password``. No connection ends.
+
+        ``check_length`` is as in ``add_user``. Raises RequestFailed: RESOURCE_NOT_FOUND if there is no such user,
+        INVALID_REQUEST if it has two passwords already, and UNSUPPORTED_VERSION before an upgrade is finalized.
+        """
+        if not password:
+            raise ConfigError("the password is empty.")
+        salts = await self._salts(name)
+        credentials = tuple(credential_for(mechanism, password, salt, count) for mechanism, salt, count in salts)
+        await self._alter_user(UserChange(name, True, None, credentials, (), _length(password, check_length), "keep"))
+
+    async def drop_old_password(self, name: str) -> None:
+        """End the password that ``add_password`` has kept, if there is one, and close the connections that used it.
+
+        Raises RequestFailed as ``add_password`` does.
+        """
+        await self._salts(name)
+        await self._alter_user(UserChange(name, True, old_password="drop"))
+
+    async def _salts(self, name: str) -> tuple[tuple[Mechanism, bytes, int], ...]:
+        salts = (await _request(self._cluster, ListUsersRequest((), _user(name)), ListUsersResponse)).salts
+        if salts is None:
+            reason = "this cluster cannot keep an old password. When all nodes run 0.4.0, type: ottla upgrade finalize"
+            raise error_for(ErrorCode.UNSUPPORTED_VERSION, reason)
+        if not salts:
+            raise error_for(ErrorCode.RESOURCE_NOT_FOUND, f"there is no user {name}")
+        return salts
+
     async def remove_user(self, name: str) -> None:
-        """Remove a user. ACL entries for the user remain: see ``revoke``.
+        """Remove a user. Its ACL entries remain, and apply to its client certificates: see ``revoke``.
 
         Raises RequestFailed with RESOURCE_NOT_FOUND if there is no such user.
         """

@@ -58,6 +58,8 @@ class Admin(BlockingWrapper):
     list_quotas = blocking(_admin.Admin.list_quotas)
     add_user = blocking(_admin.Admin.add_user)
     change_user = blocking(_admin.Admin.change_user)
+    add_password = blocking(_admin.Admin.add_password)
+    drop_old_password = blocking(_admin.Admin.drop_old_password)
     remove_user = blocking(_admin.Admin.remove_user)
     list_users = blocking(_admin.Admin.list_users)
     grant = blocking(_admin.Admin.grant)

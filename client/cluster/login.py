@@ -11,6 +11,7 @@ import math
 import os
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -45,6 +46,7 @@ class Credentials(NamedTuple):
     password: str = ""
     token: str = ""
     new_token: TokenFunction | None = None  # called for each connection
+    new_password: Callable[[], str | None] | None = None  # called for each login; it may block, or raise ConfigError
 
     def __repr__(self) -> str:
         return f"Credentials({self.user!r}, [hidden])"
@@ -57,12 +59,14 @@ def credentials_of(
     environment: Mapping[str, str] = os.environ,
 ) -> Credentials | None:
     """Return the credentials in these arguments, or else in the environment, or None. Raises ConfigError."""
+    new_password = None
     if user is None and password is None and token is None:
         user = environment.get("OTTLA_USER") or None
         token = None if user else _token_in_file(environment)
         password = _read(environment, "OTTLA_PASSWORD_FILE") if user else None
         if user and not password:
             raise ConfigError(f"the password of {user} is missing.", hint="Name a file with it: OTTLA_PASSWORD_FILE")
+        new_password = _password_in_file(environment)
     if token is not None:
         if user is not None or password is not None:
             raise ConfigError("a token replaces user and password.", hint="Give either a token, or both others.")
@@ -71,7 +75,7 @@ def credentials_of(
         return None
     if not user or not password:
         raise ConfigError("user and password belong together.", hint="Give both.")
-    return Credentials(user, password)
+    return Credentials(user, password, new_password=new_password)
 
 
 def _checked(token: object) -> str:
@@ -88,6 +92,15 @@ def _token_in_file(environment: Mapping[str, str]) -> TokenFunction | None:
         return None
     _checked(token)
     return lambda: _read(variables, "OTTLA_TOKEN_FILE") or ""
+
+
+def _password_in_file(environment: Mapping[str, str]) -> Callable[[], str | None] | None:
+    """Return the function that reads the password again, or None for a pipe, which cannot be read twice."""
+    name = environment.get("OTTLA_PASSWORD_FILE", "")
+    if not os.path.isfile(name):
+        return None
+    variables = {"OTTLA_PASSWORD_FILE": os.path.abspath(name)}  # the working directory may change
+    return lambda: _read(variables, "OTTLA_PASSWORD_FILE")
 
 
 def _read(environment: Mapping[str, str], variable: str) -> str | None:
@@ -131,9 +144,23 @@ class Login:
             if self._credentials.new_token is not None:
                 return await _called(self._credentials.new_token)
             if not self._token or now_s >= self._renewed_at_s:
-                self._token = await _log_in(_Node(session, self._scheme, address), rng, self._credentials)
+                self._token = await self._log_in(_Node(session, self._scheme, address), rng)
                 self._renewed_at_s = now_s + RENEWED_S
             return self._token
+
+    async def _log_in(self, node: "_Node", rng: RandomSource) -> str:
+        """Log in with the password in the file, or else with the last one: the file may change before the user."""
+        known = self._credentials
+        newest = None
+        if known.new_password is not None:
+            with suppress(ConfigError):  # the file may be half written
+                newest = await asyncio.to_thread(known.new_password)
+        if newest and newest != known.password:
+            with suppress(AuthenticationFailed):
+                token = await _log_in(node, rng, known._replace(password=newest))
+                self._credentials = known._replace(password=newest)
+                return token
+        return await _log_in(node, rng, known)
 
     def forget(self, token: str) -> bool:
         """Note that a node refused this token. Returns whether another login may help."""

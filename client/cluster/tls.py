@@ -5,6 +5,7 @@ import ssl
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from ottla.wire.tls import WORKER_URI, require_uris
 
@@ -49,6 +50,7 @@ def tls_context(
         _reload_for_unknown_ca(context, ca, lambda: read_saved_ca() or saved_ca)
     if cert is not None:
         _show(context, cert, key)
+        _reload_changed_certificate(context, cert, key)
     elif key is not None:
         raise ConfigError("the key of a client certificate is given, but no certificate.", hint="Give cert, too.")
     return context
@@ -71,6 +73,26 @@ def _reload_for_unknown_ca(context: ssl.SSLContext, ca: str | Path | None, saved
                 raise
 
     context.sslobject_class = Reloading
+
+
+def _reload_changed_certificate(context: ssl.SSLContext, cert: str | Path, key: str | Path | None) -> None:
+    """Let each new connection of asyncio show the certificate that the files have then, unless they are invalid."""
+    files = [Path(each).absolute() for each in (cert, key or cert)]  # the working directory may change
+    if not all(file.is_file() for file in files):
+        return  # a pipe cannot be read twice
+    wrap_bio, loaded = context.wrap_bio, None
+
+    def with_newest(*arguments: Any, **options: Any) -> ssl.SSLObject:
+        nonlocal loaded
+        with suppress(ConfigError, OSError):  # the files may be half written
+            if (contents := [file.read_bytes() for file in files]) != loaded:
+                # A failure would leave the context with a certificate and no key, so another one is tried first.
+                for each in (ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), context):
+                    _show(each, files[0], files[1])
+                loaded = contents
+        return wrap_bio(*arguments, **options)
+
+    context.wrap_bio = with_newest  # type: ignore[method-assign]
 
 
 def _is_no_worker(uris: Sequence[str]) -> bool:

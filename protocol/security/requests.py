@@ -45,6 +45,9 @@ class UserChange(Message):
 
     A node cannot tell the length of a password from its credentials. It refuses a short one only if the sender declares
     ``password_length``, up to ``DECLARED_LENGTH_MAX``.
+
+    With ``old_password`` "keep", the present password stays valid, and the credentials must have its salts. "drop" ends
+    that. Such a change is alone in its request. Earlier releases ignore the field, so read the salts first.
     """
 
     name: UserName
@@ -53,6 +56,7 @@ class UserChange(Message):
     credentials: Annotated[tuple[ScramCredential, ...], msgspec.Meta(max_length=2)] = ()
     without: Annotated[tuple[Mechanism, ...], msgspec.Meta(max_length=2)] = ()
     password_length: int | None = None
+    old_password: Literal["keep", "drop"] | None = None
 
 
 class AlterUsersRequest(Message, tag="alter_users"):
@@ -88,6 +92,7 @@ class ListUsersRequest(Message, tag="list_users"):
     """Request these users, or for all if ``names`` is None. Unknown ones are missing in the response."""
 
     names: Annotated[tuple[str, ...], msgspec.Meta(max_length=10_000)] | None = None
+    salts_of: UserName | None = None
 
 
 class UserDescription(msgspec.Struct, array_like=True, frozen=True):
@@ -99,10 +104,16 @@ class UserDescription(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ListUsersResponse(Message, tag="list_users"):
-    """The users, sorted by name."""
+    """The users, sorted by name.
+
+    ``salts`` has the mechanisms, salts and iterations of the user ``salts_of``, which every login shows. It is None
+    if the cluster cannot keep an old password.
+    """
 
     mode: Mode
     users: tuple[UserDescription, ...]
+    with_old_password: tuple[str, ...] = ()
+    salts: tuple[tuple[Mechanism, bytes, int], ...] | None = None
 
 
 # --- acls -------------------------------------------------------------------------------------------------------------

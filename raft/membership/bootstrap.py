@@ -119,6 +119,10 @@ class BootstrapHandler:
             directory, read_known_voters(directory.path, directory.storage, directory.identity.generation)
         )
         self.members: Callable[[], Collection[str]] = tuple  # returns the addresses of this node's cluster
+        self.wants_secured = False  # a cluster that this node founds must begin in mode on
+        self.check_founder: Callable[[], None] = lambda: None  # raises if this node must not found a cluster
+        self.requires_login: Callable[[], bool] = lambda: False  # returns whether this node's cluster is in mode on
+        self.others_require_login = False  # the cluster that this node joins is in mode on
         self.queried_by_stranger = asyncio.Event()  # set while ``find_original`` has a node to query
         self._strangers: dict[str, None] = {}  # the addresses of nodes of other clusters that have queried this one
         self._askers: set[str] = set()
@@ -164,6 +168,8 @@ class BootstrapHandler:
             newest_index=self.known.newest_index,
             newest_voters=self.known.newest_voters,
             generation=identity.generation,
+            secured=identity.founded_secured if identity.state == "formed" else self.wants_secured,
+            requires_login=identity.state == "formed" and self.requires_login(),
         )
 
     def ask(self, nonce: str, *, wants_members: bool = False) -> bytes:
@@ -318,6 +324,7 @@ class BootstrapResult:
     voters: tuple[Voter, ...]
     founded_level: int  # the feature level at which the cluster began
     generation: Generation = FIRST_GENERATION  # of the quorum that this node follows
+    founded_secured: bool = False  # the cluster began in mode on
 
     @property
     def name(self) -> str:
@@ -365,7 +372,7 @@ async def form(
     if identity.state == "formed":
         known = _is_of(identity, handler.local.join) or handler.known.newest is not None
         return _remembered(handler.local, identity, is_known=known or await _has_moved(handler, session))
-    alone = WriteVoters((Voter(1, host, port, identity.directory_id),), 1, KNOWN.newest)
+    alone = WriteVoters((Voter(1, host, port, identity.directory_id),), 1, KNOWN.newest, handler.wants_secured)
     reported, poll_s = "", POLL_FIRST_S
     while True:
         match await _query_all(handler, session) if handler.local.join else alone:
@@ -380,6 +387,7 @@ async def form(
                 return await _become(handler, decision, run_blocking)
             case WriteVoters() as decision:
                 if (original := await _original_cluster(handler, session, decision, founding_delay_s)) is None:
+                    handler.check_founder()
                     return await _become(handler, decision, run_blocking)
                 handler.local = replace(handler.local, join=original.addresses)
                 reason = f"cluster {original.cluster_id} has a member at this address, so this node joins it"
@@ -453,7 +461,12 @@ def _remembered(local: LocalState, identity: DirectoryIdentity, *, is_known: boo
             "themselves.",
         )
     return BootstrapResult(
-        identity.cluster_id, identity.node_id, identity.voters, identity.founded_level, identity.generation
+        identity.cluster_id,
+        identity.node_id,
+        identity.voters,
+        identity.founded_level,
+        identity.generation,
+        identity.founded_secured,
     )
 
 
@@ -485,7 +498,7 @@ async def _join(handler: BootstrapHandler, observed: Observe, session: aiohttp.C
         )
     except JoinRefused as refused:
         raise BootstrapRefused(JOIN_REFUSED, str(refused)) from refused
-    return AdoptVoters(voters, node_id, level, observed.generation)
+    return AdoptVoters(voters, node_id, level, observed.generation, observed.secured)
 
 
 async def _become(
@@ -504,19 +517,23 @@ async def _become(
         joined_by=() if decision.node_id <= len(decision.voters) else handler.local.join,
         founded_level=decision.founded_level,
         generation=generation,
+        founded_secured=decision.secured,
     )
     if (newest := handler.known.newest) is not None:
         await run_blocking(
             partial(save_known_voters, handler.directory.path, handler.directory.storage, newest, generation)
         )
     await run_blocking(lambda: handler.directory.save(identity))
-    return BootstrapResult(cluster_id, decision.node_id, decision.voters, decision.founded_level, generation)
+    return BootstrapResult(
+        cluster_id, decision.node_id, decision.voters, decision.founded_level, generation, decision.secured
+    )
 
 
 async def _query_all(handler: BootstrapHandler, session: aiohttp.ClientSession) -> BootstrapDecision:
     responses = await asyncio.gather(*(query_node(handler, session, address) for address in handler.local.join))
     peer = [response for response in responses if isinstance(response, BootstrapResponse)]
     handler.known.learn(peer)
+    handler.others_require_login = any(response.requires_login for response in peer)
     handler.found_itself = handler.found_itself or any(
         response.node_nonce == handler.local.node_nonce for response in peer
     )

@@ -6,7 +6,8 @@ writer, and two halves of a list can never become two clusters. A node whose dat
 an observer, even if its list has other addresses than the set: the cluster may have grown, or the node may have lost
 its disk.
 
-A cluster begins at the highest feature level that all its founders know. Its id depends on that level.
+A cluster begins at the highest feature level that all its founders know. Its id depends on that level. It begins
+secured if any of them asks for that.
 """
 
 from collections.abc import Iterable, Mapping
@@ -14,6 +15,8 @@ from dataclasses import dataclass
 from typing import Annotated, Literal, TypeAlias
 
 import msgspec
+
+from ottla.protocol.features import SECURED_START_LEVEL
 
 from ..peers.feature_levels import FIRST, KNOWN, SupportedLevels
 from ..peers.handshake import WRONG_LEVEL
@@ -47,6 +50,8 @@ class BootstrapResponse(msgspec.Struct, frozen=True, kw_only=True):
     newest_voters: Annotated[bytes, msgspec.Meta(max_length=8_192)] = b""
     generation: Generation = FIRST_GENERATION
     members: tuple[_Text, ...] = ()
+    secured: bool = False  # its cluster began in mode on; while it is forming: it asks for that
+    requires_login: bool = False  # its cluster is in mode on now
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +87,7 @@ class WriteVoters:
     voters: tuple[Voter, ...]
     node_id: int
     founded_level: int = 1
+    secured: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +98,7 @@ class AdoptVoters:
     node_id: int
     founded_level: int = 1
     generation: Generation = FIRST_GENERATION
+    secured: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +108,7 @@ class Observe:
     voters: tuple[Voter, ...]
     founded_level: int = 1
     generation: Generation = FIRST_GENERATION
+    secured: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,6 +157,9 @@ def decide_bootstrap(local: LocalState, responses: Mapping[str, BootstrapRespons
         return Wait(waiting)
     if not local.is_listed(peer):
         return Wait(tuple(f"{address} (not a cluster yet)" for address in local.join))
+    old = [address for address, response in peer.items() if response.levels.newest < SECURED_START_LEVEL]
+    if old and any(response.secured for response in peer.values()):
+        return Wait(tuple(f"{address} (its release cannot found a secured cluster)" for address in old))
     return _choose_voters(local, peer)
 
 
@@ -184,7 +195,8 @@ def _join_formed(local: LocalState, formed: Mapping[str, BootstrapResponse]) -> 
             f"this node was started with --join {','.join(local.join)}, but the cluster was formed by "
             f"{','.join(voter.address for voter in voters)}. Start it with that list.",
         )
-    return AdoptVoters(voters, mine[0], level, newest) if mine else Observe(voters, level, newest)
+    secured = any(response.secured for response in formed.values())
+    return AdoptVoters(voters, mine[0], level, newest, secured) if mine else Observe(voters, level, newest, secured)
 
 
 def is_second_cluster(own: Iterable[str], others: Iterable[str]) -> bool:
@@ -236,4 +248,5 @@ def _choose_voters(local: LocalState, responses: Mapping[str, BootstrapResponse]
         Voter(position, *split_address(address), responses[address].directory_id)
         for position, address in enumerate(local.join, start=1)
     )
-    return WriteVoters(voters, 1, min(response.levels.newest for response in responses.values()))
+    level = min(response.levels.newest for response in responses.values())
+    return WriteVoters(voters, 1, level, any(response.secured for response in responses.values()))

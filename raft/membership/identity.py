@@ -76,6 +76,7 @@ class DirectoryIdentity(msgspec.Struct, frozen=True, kw_only=True):
     joined_by: tuple[str, ...] = ()  # the --join list of an observer; it may name observers only
     founded_level: int = 1  # the feature level at which the cluster began
     generation: Generation = FIRST_GENERATION  # of the quorum that this node follows
+    founded_secured: bool = False  # the cluster began in mode on
 
     @property
     def is_voter(self) -> bool:
@@ -168,6 +169,8 @@ def _crc(fields: object) -> int:
 
 def _write(path: Path, storage: Storage, identity: DirectoryIdentity) -> None:
     fields = msgspec.to_builtins(identity)
+    if not identity.founded_secured:
+        del fields["founded_secured"]  # the file stays as earlier releases write it
     if identity.format_version >= IDENTITY_CRC_LEVEL:
         fields["crc"] = _crc(fields)
     storage.remove(path / _IDENTITY_TEMPORARY)

@@ -54,8 +54,8 @@ class RecoverableState(Protocol):
 class RecoverableMetadata:
     """The cluster's metadata."""
 
-    def __init__(self, cluster_id: str, founded_level: int) -> None:
-        self._machine = MetadataStateMachine(empty_image(cluster_id, founded_level))
+    def __init__(self, cluster_id: str, founded_level: int, *, is_secured: bool = False) -> None:
+        self._machine = MetadataStateMachine(empty_image(cluster_id, founded_level, is_secured=is_secured))
 
     def restore(self, state: bytes) -> None:
         self._machine.restore(decode_image(state))

@@ -45,7 +45,7 @@ from .commands import (
     UpdateRemotePointers,
 )
 from .image import MetadataImage
-from .security.commands import SecurityCommand
+from .security.commands import RotatePassword, SecurityCommand
 
 OLDEST, NEWEST = KNOWN
 
@@ -79,7 +79,7 @@ _COMMANDS: Mapping[type, int] = (
         3,
     )
     | dict.fromkeys((RestoreRemotePointers2,), 4)
-    | dict.fromkeys((AlterOrigins, AlterPartitions, CreatePartitions4, TruncateMirrored), 5)
+    | dict.fromkeys((AlterOrigins, AlterPartitions, CreatePartitions4, RotatePassword, TruncateMirrored), 5)
 )
 
 _CONFIG_COMMANDS: Mapping[type, Mapping[int, Callable[..., Body]]] = {

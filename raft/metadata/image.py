@@ -75,12 +75,20 @@ class Credential(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return [("mechanism", self.mechanism), ("keys", "[hidden]")]
 
 
-class User(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class OldPassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A password that stays valid beside a new one. Logins with it have ``version``, which the user had then."""
+
+    version: int
+    credentials: tuple[Credential, ...]  # with the mechanisms, salts and iterations of the new ones
+
+
+class User(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """A user. ``version`` is the index of the last change, so it also rises if the user is removed and added again."""
 
     version: int
     is_super: bool  # may do everything, whatever the ACLs are
     credentials: tuple[Credential, ...]  # at least one, sorted by mechanism, and one of each
+    old: OldPassword | None = None  # from feature level 5 on
 
 
 class Token(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -612,9 +620,10 @@ def ordered_topics(image: MetadataImage) -> Iterator[Topic]:
     yield from map(image.topics.__getitem__, sorted(image.topics))
 
 
-def empty_image(cluster_id: str | None = None, level: int = 1) -> MetadataImage:
-    """Return the image before a cluster's first command. ``level`` is the one at which the cluster began."""
-    return MetadataImage(cluster_id=cluster_id, feature_level=level, open_level=level)
+def empty_image(cluster_id: str | None = None, level: int = 1, *, is_secured: bool = False) -> MetadataImage:
+    """Return the image before a cluster's first command. The arguments are those on which its founders agreed."""
+    security = Security(mode="on-tls") if is_secured else NO_SECURITY
+    return MetadataImage(cluster_id=cluster_id, feature_level=level, open_level=level, security=security)
 
 
 def _canonical(image: MetadataImage) -> LongArray:

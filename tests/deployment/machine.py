@@ -66,7 +66,7 @@ def start_unit() -> None:
     """Follow systemd.exec(5): a credential's file may be missing only if SetCredential gives a default."""
     lines = re.findall(r"(?m)^(\w+)=(.*)", Path("/etc/systemd/system/ottla.service").read_text())
     unit = dict(lines)
-    credentials = dict(value.split(":") for key, value in lines if key == "SetCredential")
+    credentials = dict(value.replace("\\n", "\n").split(":") for key, value in lines if key == "SetCredential")
     for name, path in (value.split(":") for key, value in lines if key == "LoadCredential"):
         if name not in credentials or Path(path).exists():
             credentials[name] = Path(path).read_text()

@@ -36,7 +36,6 @@ def type_under_load(host: Host, *scripts: str) -> None:
 @pytest.mark.slow
 def test_the_procedures_lose_nothing(host: Host) -> None:
     page = install(host)
-    host.type(*page.pop("Secure"))
     host.type("ottla config set leader.replication.throttled.rate=50000")
     del page["Recover"], page["Change the secret"]
     type_under_load(host, "".join(page.pop("Scale up and down")), *map("".join, page.values()))
@@ -45,7 +44,6 @@ def test_the_procedures_lose_nothing(host: Host) -> None:
 @pytest.mark.slow
 def test_a_changed_secret_is_refused_and_the_cluster_survives_a_reboot(host: Host) -> None:
     page = install(host)
-    host.type(*page["Secure"])
     host.type(page["Upgrade"][0].splitlines(keepends=True)[0])  # defines roll
     host.type("cp secrets/cluster.key leaked.key; ottla secure status --secret-file leaked.key")
     type_under_load(host, *page["Change the secret"])
@@ -59,7 +57,6 @@ def test_a_changed_secret_is_refused_and_the_cluster_survives_a_reboot(host: Hos
 @pytest.mark.slow
 def test_the_cluster_recovers_from_two_lost_volumes(host: Host) -> None:
     page = install(host)
-    host.type(*page["Secure"])
     host.type("for node in b c; do docker compose rm --stop --force $node; docker volume rm ottla_data-$node; done")
     inspect, recover = page["Recover"]
     cluster_id = json.loads((host.state / "volumes/ottla_data-a/identity.json").read_text())["cluster_id"]
@@ -80,9 +77,15 @@ def test_no_round_of_a_secret_change_can_be_skipped(host: Host) -> None:
         for name, secret in zip(("cluster.key", "previous.key"), secrets, strict=False):
             (host.directory / "secrets" / name).write_text(secret)
         assert ("Restore it" in host.type(f'{sys.executable} -c "{script}"', code)) == bool(code)
-        return [file.read_text() for file in sorted((host.state / "volumes/ottla_secrets").iterdir())]
+        return [file.read_text() for file in sorted((host.state / "volumes/ottla_secrets").glob("*.key"))]
 
     assert copy("old") == copy("new", code=1) == copy("new", "old", code=1) == ["old"]
     assert copy("old", "new") == copy("new", code=1) == ["old", "new"]
     assert copy("new", "old") == copy("new", "old") == ["new", "old"]
     assert copy("new") == ["new"]
+
+    password = host.state / "volumes/ottla_secrets/admin.password"
+    assert password.read_text() == "", "with which the nodes refuse to found a cluster"
+    password.unlink()  # as in an installation of an earlier release
+    copy("new")
+    assert not password.exists()

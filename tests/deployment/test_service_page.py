@@ -14,7 +14,7 @@ from .host import Host, blocks
 from .isolation import WAIT_S
 
 LOGIN = "ottla login 127.0.0.1:7080 --user admin --password-file /state/ottla/secrets/admin.password -y"
-METRICS = """python -c 'import urllib.request as u; print(u.urlopen("http://a:7080/metrics").read().decode())'"""
+METRICS = 'curl -sSf --cacert /state/ottla/ca.pem -u "admin:$(cat admin.password)" https://a:7080/metrics'
 
 
 def test_the_page_shows_the_generated_files() -> None:
@@ -46,6 +46,15 @@ def grow(host: Host, page: dict[str, list[str]]) -> None:
         timeout_s=WAIT_S,
     )
     type_on(host, "a", name_others + add_replicas)
+    type_on(host, "a", "install -D admin.password /state/ottla/secrets/admin.password")
+    log_in(host)
+
+
+def log_in(host: Host) -> None:
+    """Log in on all machines, and on the host, where the load runs."""
+    type_on(host, "abc", LOGIN)
+    type_on(host, "a", "ottla cert ca > /state/ottla/ca.pem")
+    host.type(f"cp -r {host.state}/a/home/.config {host.state}")
 
 
 def upgrade(host: Host, install: str, switch: str) -> None:
@@ -64,13 +73,9 @@ def upgrade(host: Host, install: str, switch: str) -> None:
 
 
 def change_secret(host: Host, create: str, *rounds: str) -> None:
-    host.type("mkdir secrets; echo a-long-password > secrets/admin.password")
-    type_on(host, "a", "ottla secure --password-file /state/ottla/secrets/admin.password; ottla secure on")
     type_on(host, "a", f"{create}cp cluster.key leaked.key; ottla secure status --secret-file leaked.key")
     for block in rounds:
-        type_on(host, "abc", LOGIN)
-        type_on(host, "a", "ottla cert ca > /state/ottla/ca.pem")
-        host.type(f"cp -r {host.state}/a/home/.config {host.state}")
+        log_in(host)
         with host.load("a"):
             type_on(host, "abc", block)
     for name in "abc":
@@ -86,6 +91,9 @@ def test_the_commands_of_the_page_work(host: Host) -> None:
     assert "tea\n" in type_on(host, "a", *page.pop("Clients"))
     for title in ("Generate the files", "Alerts", "Backups"):
         type_on(host, "a", "".join(page.pop(title)))
+    type_on(host, "a", *blocks("alerts.md")["Set up Prometheus and Grafana"])
+    bearer = '-H "Authorization: Bearer $(cat monitoring/prometheus.token)"'
+    type_on(host, "a", f"curl -sSf --cacert monitoring/ca.pem {bearer} https://b:7080/metrics")
     with host.load("a"):
         type_on(host, "b", "kill -9 $(cat /tmp/ottla.pid); mv /var/lib/ottla /var/lib/lost")
         assert "n2 is removed from the cluster" in type_on(host, "b", *page.pop("A lost disk"))

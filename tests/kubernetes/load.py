@@ -20,13 +20,15 @@ BACKLOG_RECORDS, BACKLOG_RECORD_BYTES = 600, 10_000
 class Load:
     """Two producers, each in a thread. A failed write ends the run."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_secured: bool) -> None:
         self._sdk: dict[str, str] = {}
         self._kafka = {"bootstrap.servers": f"ottla.{NAMESPACE}:9092", "log_level": 2, "reconnect.backoff.max.ms": 1000}
         self._numbers = itertools.count()
         self._stopped = threading.Event()
         self._threads: list[threading.Thread] = []
         self._acknowledged: dict[str, list[bytes]] = {"sdk": [], "kafka": []}
+        if is_secured:
+            self._read_login()
         with self._connect() as client:
             client.admin.create_topic(TOPIC, PARTITIONS, 3)
             with client.producer(on_error="raise") as producer:
@@ -54,11 +56,14 @@ class Load:
     def log_in(self) -> None:
         """Restart both clients with the files that the guide has written."""
         self.stop()
+        self._read_login()
+        self.start()
+
+    def _read_login(self) -> None:
         password = Path("billing.password").read_text().strip()
         self._sdk = {"user": "billing", "password": password, "ca": "ca.pem"}
         self._kafka |= {"security.protocol": "SASL_SSL", "ssl.ca.location": "ca.pem", "sasl.mechanism": "SCRAM-SHA-256"}
         self._kafka |= {"sasl.username": "billing", "sasl.password": password}
-        self.start()
 
     def _write(self, client: str, send: Callable[[bytes], object]) -> None:
         while not self._stopped.wait(0.05):

@@ -39,11 +39,13 @@ class Procedures:
     def __init__(self, api: ControlPlane, kubelet: Kubelet, network: Network) -> None:
         self._api, self._kubelet, self._network = api, kubelet, network
         self._functions = ""
+        self._is_open = False  # earlier releases cannot start secured
 
     def run(self, steps: Collection[str]) -> None:
         """Install the cluster, and run these steps. With ``manifest``, it is installed without Helm."""
         chosen = {*steps, "secure"} if NEED_LOGINS & {*steps} else steps
         os.environ["IMAGE"] = OLD_IMAGE if "upgrade" in steps else NEW_IMAGE
+        self._is_open = bool({"upgrade", "manifest"} & {*steps})
         for step in ("manifest" if "manifest" in steps else "install", *(step for step in STEPS if step in chosen)):
             getattr(self, step)()
             self._sh("ottla health -w --exit-when-healthy --timeout 5m")
@@ -74,14 +76,44 @@ class Procedures:
         assert [node["version"] for node in self._nodes()] == [version] * 3
 
     def _begin_load(self) -> None:
-        assert self._sh(*GUIDE["Run commands"]).endswith("hello\n")
+        functions, commands = GUIDE["Run commands"]
+        without_login = GUIDE["Secure an open cluster"][0].splitlines(keepends=True)[0] if self._is_open else ""
+        assert self._sh(functions, without_login, commands).endswith("hello\n")
         self._sh(re.sub(r"\d+", str(COPY_BYTES_PER_S), *GUIDE["Limit the copying"]))
-        self._load = Load()
+        if not self._is_open:
+            self._sh(*GUIDE["Add users"])
+        self._load = Load(is_secured=not self._is_open)
 
     def install(self) -> None:
-        self._sh(*GUIDE["Install"])
+        secret, install = GUIDE["Install"]
+        if self._is_open:
+            self._sh(secret, install.replace("\nEND", "\nsettings: {insecure: true}\nEND"))
+        else:
+            self._sh(secret)
+            self._refuse_anonymous_clients_during(install)
         self._begin_load()
         assert {node["rack"] for node in self._nodes()} == {*MACHINES.values()}
+
+    def _refuse_anonymous_clients_during(self, script: str) -> None:
+        statuses: set[str] = set()
+        urls = " ".join(
+            f"-o /dev/null {scheme}://ottla-{number}.ottla-nodes:7080{path}"
+            for number in range(3)
+            for scheme in ("http", "https")
+            for path in ("/metrics", "/v1/topics")
+        )
+        command = ["curl", "-sk", "-m", "2", "-w", "%{http_code} ", *urls.split()]
+        with ThreadPoolExecutor() as pool:
+            running = pool.submit(self._sh, script)
+
+            def has_ended() -> bool:
+                is_done = running.done()
+                statuses.update(subprocess.run(command, capture_output=True, text=True).stdout.split())
+                return is_done
+
+            wait_until(has_ended, "the installation has ended", interval_s=0.2, timeout_s=900)
+            running.result()
+        assert {"401", "403"} <= statuses <= {"000", "401", "403", "503"}
 
     def manifest(self) -> None:
         # The pods of the old manifest do not meet the standard "restricted".
@@ -95,10 +127,11 @@ class Procedures:
         self._assert_version(VERSION)
 
     def secure(self) -> None:
-        trial, users, enforce = GUIDE["Secure the cluster"]
-        self._sh(trial, users)
-        self._load.log_in()
-        self._sh(enforce)
+        if self._is_open:
+            trial, enforce = GUIDE["Secure an open cluster"]
+            self._sh(trial, GUIDE["Run commands"][0], *GUIDE["Add users"])
+            self._load.log_in()
+            self._sh(enforce)
         for name in ("ottla", f"ottla.{NAMESPACE}.svc", f"ottla.{NAMESPACE}.svc.cluster.local"):
             request = f"curl -sS --cacert ca.pem -o /dev/null -w '%{{http_code}}' https://{name}:7080/v1/cluster"
             assert self._sh(request) == "401"
@@ -108,6 +141,7 @@ class Procedures:
         for commands, version in ((upgrade, VERSION), (roll_back, OLD_VERSION), (upgrade, VERSION)):
             self._sh(commands)
             self._assert_version(version)
+            assert "admin-password-file" not in str(self._api.items("pods"))
         for _ in range(OLD_LEVEL, KNOWN.newest):
             self._sh(finalize)
         self._sh("! change --set image=mistyped --timeout 5s")

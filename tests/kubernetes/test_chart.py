@@ -96,6 +96,17 @@ def test_prometheus_gets_the_jobs_that_the_alerts_expect() -> None:
     assert {endpoint["tlsConfig"]["serverName"] for endpoint in endpoints} == {"ottla"}
 
 
+def test_only_an_installation_founds_a_secured_cluster() -> None:
+    assert settings_of(pod_of()).admin_password_file == "/etc/ottla/admin.password"
+    assert settings_of(pod_of(settings={"insecure": True})).admin_password_file is None
+    command = [PROGRAMS / "helm", "template", "ottla", CHART, "--is-upgrade"]
+    upgraded = subprocess.check_output(command, env={"KUBECONFIG": os.devnull}, text=True)
+    assert "admin" not in upgraded
+    assert "secured" not in upgraded
+    endpoints = rendered(prometheus={"enabled": True})["PodMonitor/ottla"]["spec"]["podMetricsEndpoints"]
+    assert {each["authorization"]["credentials"]["name"] for each in endpoints} == {"ottla-prometheus"}
+
+
 def test_scaling_does_not_change_the_pods() -> None:
     external = {"domain": "example.com"}
     assert pod_of(replicas=3, external=external) == pod_of(replicas=12, external=external)

@@ -38,6 +38,7 @@ from ottla.raft.metadata.security.commands import (
     DeleteAcls,
     RemoveTokens,
     RemoveUser,
+    RotatePassword,
     SetMode,
     UserChange,
 )
@@ -140,6 +141,8 @@ def _of_security(body: Body, result: CommandResult) -> Iterator[AuditedChange]:
             yield from (
                 AuditedChange("alter", f"user:{each.name}", _user(each)) for each in users if each.name not in refused
             )
+        case RotatePassword(name=name, credentials=new), _:
+            yield AuditedChange("alter", f"user:{name}", "password, old one kept" if new else "old password dropped")
         case RemoveUser(name=name), _:
             yield AuditedChange("delete", f"user:{name}")
         case CreateAcls(entries=entries), _:

@@ -9,6 +9,7 @@ import msgspec
 
 from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.features import TWO_PASSWORDS_LEVEL
 from ottla.protocol.security.requests import (
     AclEntry as WireAclEntry,
     AclFilter as WireAclFilter,
@@ -46,6 +47,7 @@ from ottla.protocol.security.requests import (
     UserFailure,
     UsersAltered,
 )
+from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import (
     NO_SECURITY,
     AclEntry,
@@ -73,6 +75,7 @@ from ottla.raft.metadata.security.commands import (
     DeleteAcls,
     RemoveTokens,
     RemoveUser,
+    RotatePassword,
     SetMode,
     UserChange,
 )
@@ -309,6 +312,8 @@ async def alter_users(
         if change.password_length is not None and change.password_length < password_length_min:
             reason = f"a new password needs at least {password_length_min} characters (password.length.min)"
             raise ApiError(ErrorCode.UNACCEPTABLE_CREDENTIAL, reason)
+    if any(change.old_password for change in request.changes):
+        return await _rotate_password(controller, request)
     changes = tuple(
         UserChange(
             change.name,
@@ -325,6 +330,17 @@ async def alter_users(
     return UsersAltered(index, tuple(failed))
 
 
+async def _rotate_password(controller: ControllerClient, request: AlterUsersRequest) -> UsersAltered:
+    change, *others = request.changes
+    is_complete = bool(change.credentials) == (change.old_password == "keep")
+    if others or change.is_super is not None or change.without or not is_complete:
+        reason = "an old password is kept with a new one, or dropped without one, and nothing else is changed"
+        raise ApiError(ErrorCode.INVALID_REQUEST, reason)
+    command = RotatePassword(change.name, tuple(map(_stored_credential, change.credentials)))
+    _, index = await controller.decide(command, request.change_id)
+    return UsersAltered(index)
+
+
 def _stored_credential(credential: ScramCredential) -> Credential:
     """Return the credential as the quorum stores it. Raises ApiError, without the value that is wrong."""
     try:
@@ -339,12 +355,18 @@ async def remove_user(controller: ControllerClient, request: RemoveUserRequest) 
     return ConfigsAltered(index)
 
 
-def list_users(security: Security, request: ListUsersRequest) -> ListUsersResponse:
+def list_users(security: Security, request: ListUsersRequest, level: int) -> ListUsersResponse:
     """Return users without their credentials."""
     names = security.users.keys() if request.names is None else security.users.keys() & set(request.names)
+    salts = None
+    if request.salts_of is not None and level >= TWO_PASSWORDS_LEVEL:
+        user = security.users.get(request.salts_of)
+        salts = () if user is None else tuple((c.mechanism, c.salt, c.iterations) for c in user.credentials)
     return ListUsersResponse(
         security.shown_mode,
         tuple(_summary(name, security.users[name]) for name in sorted(names)),
+        tuple(sorted(name for name in names if security.users[name].old is not None)),
+        salts,
     )
 
 
@@ -406,7 +428,7 @@ class SecurityApi:
             case ListTokensRequest():
                 return list_tokens(await self._current())
             case ListUsersRequest():
-                return list_users(await self._current(), request)
+                return list_users(await self._current(), request, level_to_use(self._manager.image))
             case ListAclsRequest():
                 return list_acls(await self._current(), request)
             case ListRefusalsRequest():

@@ -12,7 +12,7 @@ from ottla.client.admin import ClusterDescription, NodeDescription
 from ottla.common.scheduling import in_turns
 from ottla.log.model import BrokerId
 from ottla.protocol.balance import REASONS, BalanceDescription
-from ottla.protocol.nodes import HistoryRequest, HistoryResponse
+from ottla.protocol.nodes import SECURE_REMEDY, HistoryRequest, HistoryResponse, describe_unprotected
 from ottla.protocol.remote_storage import remote_problems
 from ottla.raft.metadata.image import REPAIRS, MetadataImage, Partition
 
@@ -172,6 +172,8 @@ def _row(cluster: ClusterDescription, node: NodeDescription, voters: frozenset[i
 
 
 def _node_problems(cluster: ClusterDescription) -> Iterator[Finding]:
+    if unprotected := describe_unprotected(node.details for node in cluster.nodes):
+        yield Finding("OTTLA-INSECURE", unprotected, SECURE_REMEDY, "cluster")
     for number, unsettled in cluster.unsettled.items():
         yield Finding("OTTLA-NOT-SETTLED", unsettled.describe(number), unsettled.remedy, f"n{number}")
     for details in (node.details for node in cluster.nodes if node.details is not None):

@@ -14,6 +14,14 @@
 {{- without $names "racks.label" "secret.previous" | join "," }}
 {{- end }}
 
+{{/* "true" if the nodes found a secured cluster. An upgrade keeps what the installation chose, which a Service records. */}}
+{{- define "ottla.secured" -}}
+{{- if ne (toString .Values.settings.insecure) "true" }}
+{{- $service := lookup "v1" "Service" .Release.Namespace (print .Release.Name "-nodes") }}
+{{- if or .Release.IsInstall (dig "metadata" "annotations" "ottla/secured" "" ($service | default dict)) }}true{{ end }}
+{{- end }}
+{{- end }}
+
 {{/* Helm resets every value that an upgrade does not repeat, and Kubernetes removes pods regardless of the quorum. */}}
 {{- define "ottla.checkUpgrade" -}}
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}

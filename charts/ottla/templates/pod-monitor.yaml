@@ -1,4 +1,5 @@
 {{- if .Values.prometheus.enabled }}
+{{- $secret := .Values.prometheus.secret | default (include "ottla.secured" . | empty | ternary "" (print .Release.Name "-prometheus")) }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -15,7 +16,7 @@ spec:
       relabelings:    # the job that the alerts and the dashboard expect, and an instance that survives a restart
         - {targetLabel: job, replacement: {{ $job }}}
         - {targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
-      {{- with $.Values.prometheus.secret }}
+      {{- with $secret }}
       scheme: https
       authorization:
         credentials: {name: {{ quote . }}, key: token}

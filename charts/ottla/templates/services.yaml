@@ -3,6 +3,9 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}-nodes
+  {{- if include "ottla.secured" . }}
+  annotations: {ottla/secured: "true"}
+  {{- end }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true    # the nodes must find each other before the first one is ready

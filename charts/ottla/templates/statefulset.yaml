@@ -104,6 +104,10 @@ spec:
             - {{ include "ottla.join" . }}
             - --secret-file
             - /etc/ottla/cluster.key
+            {{- if include "ottla.secured" . }}
+            - --admin-password-file
+            - /etc/ottla/admin.password
+            {{- end }}
             {{- if .Values.racks.enabled }}
             - --config
             - /rack/ottla.toml

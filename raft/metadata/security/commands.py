@@ -9,6 +9,8 @@ import msgspec
 
 from ..image import AclEntry, AclFilter, Credential, Mechanism, Mode, QuotaChange, TokenDigest, UserName
 
+ADMIN = "admin"
+"""The super user with which a secured cluster begins."""
 AT_ONCE = 250
 """Limit for the users or ACL entries that one command changes. Even the longest ones then fit into a control frame."""
 FILTERS_AT_ONCE = 10
@@ -36,6 +38,16 @@ class AlterUsers(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="A
     """Add or change users. Each change is decided by itself."""
 
     changes: Annotated[tuple[UserChange, ...], msgspec.Meta(max_length=AT_ONCE)]
+
+
+class RotatePassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="RotatePassword/1"):
+    """Set a new password and keep the old one valid, or without ``credentials`` drop the old one. From level 5 on.
+
+    A SCRAM server names the salt before it knows which password the client has, so both passwords have the same.
+    """
+
+    name: UserName
+    credentials: Annotated[tuple[Credential, ...], msgspec.Meta(max_length=2)] = ()
 
 
 class RemoveUser(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="RemoveUser/1"):
@@ -82,4 +94,6 @@ class AlterQuotas(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="
     changes: Annotated[tuple[QuotaChange, ...], msgspec.Meta(max_length=AT_ONCE)]
 
 
-SecurityCommand = AlterUsers | RemoveUser | CreateAcls | DeleteAcls | AddToken | RemoveTokens | SetMode | AlterQuotas
+SecurityCommand = (
+    AlterUsers | RemoveUser | CreateAcls | DeleteAcls | AddToken | RemoveTokens | SetMode | AlterQuotas | RotatePassword
+)

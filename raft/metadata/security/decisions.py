@@ -8,7 +8,18 @@ import re
 from itertools import islice
 
 from ..decision import Decision, DecisionContext, refuse
-from ..image import QUOTAS_MAX, AclEntry, Credential, QuotaEntity, Security, Token, User, selected, validation_error
+from ..image import (
+    QUOTAS_MAX,
+    AclEntry,
+    Credential,
+    OldPassword,
+    QuotaEntity,
+    Security,
+    Token,
+    User,
+    selected,
+    validation_error,
+)
 from ..results import AclsDeleted, Done, QuotaRefusal, QuotasAltered, UserRefusal, UsersAltered
 from .commands import (
     AT_ONCE,
@@ -19,6 +30,7 @@ from .commands import (
     DeleteAcls,
     RemoveTokens,
     RemoveUser,
+    RotatePassword,
     SecurityCommand,
     SetMode,
     UserChange,
@@ -183,7 +195,36 @@ def _altered(user: User | None, change: UserChange, index: int, count: int) -> U
             raise _Illegal("UNACCEPTABLE_CREDENTIAL", f"user {change.name} needs a password")
         return None
     is_super = change.is_super if change.is_super is not None else user is not None and user.is_super
-    return User(index, is_super, tuple(credentials[mechanism] for mechanism in sorted(credentials)))
+    old = None if user is None or change.credentials or change.without else user.old
+    return User(index, is_super, tuple(credentials[mechanism] for mechanism in sorted(credentials)), old)
+
+
+def rotate_password(context: DecisionContext, body: RotatePassword) -> Decision:
+    """Add a second password, or drop the older of two. The logins with a password that stays valid do not end."""
+    user = context.image.security.users.get(body.name)
+    if user is None:
+        return refuse("RESOURCE_NOT_FOUND", f"there is no user {body.name}")
+    try:
+        rotated = _rotated(user, body, context.index)
+    except _Illegal as illegal:
+        return refuse(illegal.code, str(illegal))
+    return Decision([] if rotated == user else [UsersChanged({body.name: rotated})], Done())
+
+
+def _rotated(user: User, body: RotatePassword, index: int) -> User:
+    credentials = tuple(sorted(body.credentials, key=lambda each: each.mechanism))
+    if not credentials:
+        return User(user.version, user.is_super, user.credentials)
+    if credentials == user.credentials:
+        return user
+    if user.old is not None:
+        raise _Illegal("INVALID_REQUEST", f"user {body.name} has two passwords already; drop the old one first")
+    new, present = ([(c.mechanism, c.salt, c.iterations) for c in each] for each in (credentials, user.credentials))
+    if new != present:
+        raise _Illegal("UNACCEPTABLE_CREDENTIAL", f"the password of {body.name} has changed meanwhile; try again")
+    for credential in credentials:
+        _check_keys(credential)
+    return User(index, user.is_super, credentials, OldPassword(user.version, user.credentials))
 
 
 def _check_new(name: str, count: int) -> None:
@@ -221,6 +262,8 @@ def decide_security(context: DecisionContext, body: SecurityCommand, now_ms: int
     match body:
         case AlterUsers():
             return alter_users(context, body)
+        case RotatePassword():
+            return rotate_password(context, body)
         case RemoveUser():
             return remove_user(context, body)
         case CreateAcls():

@@ -55,6 +55,7 @@ def of_systemd(directory: Path, secret: Path) -> Iterator[Planned]:
             environment={},
             paths={
                 f"/credentials/{name}": secret,
+                "/run/credentials/ottla.service/admin.password": secret.with_name("admin.password"),
                 f"/var/lib/{service['StateDirectory']}": machine / "state",
                 "/etc/ottla/ottla.toml": machine / "ottla.toml",
             },
@@ -86,7 +87,11 @@ def of_kubernetes(text: str, directory: Path, secret: Path) -> Iterator[Planned]
             name=f"ottla-{number}.{pods['serviceName']}.default.svc",
             command=command,
             environment=environment,
-            paths={mounts["data"]: directory / f"data-{number}", f"{mounts['secret']}/cluster.key": secret},
+            paths={
+                mounts["data"]: directory / f"data-{number}",
+                f"{mounts['secret']}/cluster.key": secret,
+                f"{mounts['secret']}/admin.password": secret.with_name("admin.password"),
+            },
             check=container["readinessProbe"]["httpGet"]["path"],
             stop=signal.SIGTERM,  # always, unless the image names another one
             stop_s=pods["template"]["spec"]["terminationGracePeriodSeconds"],

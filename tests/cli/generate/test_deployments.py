@@ -26,6 +26,7 @@ def planned(kind: str, directory: Path, capsys: pytest.CaptureFixture[str]) -> l
     secret = directory / "cluster.key"
     secret.write_text("secret-of-three-nodes-0123456789")
     secret.chmod(0o600)
+    (directory / "admin.password").write_text("first-password\n")
     if kind == "systemd":
         assert run(["generate", "systemd", "--nodes", MACHINES, "--to", str(directory / "deploy")]) == 0
         return [*of_systemd(directory / "deploy", secret)]
@@ -43,7 +44,8 @@ def test_the_nodes_form_a_cluster_store_records_and_stop(
     with Machines() as machines:
         nodes = machines.run(planned(kind, tmp_path, capsys))
         assert len(nodes) == 3
-        with ottla.connect([node.address for node in nodes]) as client:
+        with ottla.connect([node.address for node in nodes], user="admin", password="first-password") as client:
+            assert client.admin.security_mode() == "on"
             client.admin.create_topic("orders", 1, 3)
             with client.producer() as producer:
                 producer.send("orders", b"tea")
@@ -58,7 +60,18 @@ def test_new_machines_join_a_cluster(capsys: pytest.CaptureFixture[str]) -> None
     assert run(["generate", "systemd", "--nodes", "a"]) == 0
     assert "\njoin" not in capsys.readouterr().out
     assert run(["generate", "systemd", "--nodes", "b,c", "--join", "a"]) == 0
-    assert capsys.readouterr().out.count('\njoin = "a:7080,b:7080,c:7080"\n') == 2
+    printed = capsys.readouterr().out
+    assert printed.count('\njoin = "a:7080,b:7080,c:7080"\n') == 2
+    assert "admin.password.file" not in printed, "the cluster may run a release without the setting"
+
+
+def test_prometheus_logs_in_to_a_secured_cluster(tmp_path: Path) -> None:
+    words = ["generate", "prometheus", "--nodes", "a", "--to", str(tmp_path), "--ca", "ca.pem"]
+    assert run(words) == 2
+    assert run([*words, "--token-file", "token"]) == 0
+    jobs = yaml.safe_load((tmp_path / "prometheus.yml").read_text())["scrape_configs"]
+    logins = [(job["scheme"], job["tls_config"], job["authorization"]) for job in jobs]
+    assert logins == [("https", {"ca_file": "ca.pem"}, {"credentials_file": "token"})] * 2
 
 
 def test_a_node_with_wrong_settings_is_not_started_for_ever(tmp_path: Path) -> None:

@@ -1,0 +1,159 @@
+"""Founds a cluster in mode ``on``, if one of its founders has the setting ``admin.password.file``.
+
+The founders agree on this while they form the cluster, and every member stores it in its identity. The metadata of
+such a cluster begin in mode ``on`` with TLS and without users. So there is no moment at which it is open, whichever
+node is first and whenever one restarts. A founder with the password adds the super user before it registers.
+
+The setting has no effect on an existing cluster. Generated installations always have it, also on nodes with a new disk
+that join an open cluster. So a missing password is an error only once it is certain that the node is a founder.
+"""
+
+from pathlib import Path
+
+import msgspec
+import structlog
+
+from ottla.common.errors import ConfigError, OttlaError
+from ottla.common.randomness import RandomSource
+from ottla.common.scheduling import RunBlocking
+from ottla.common.text_files import NotText, read_text
+from ottla.log.environment.storage import Storage
+from ottla.protocol.addresses import Address
+from ottla.protocol.security.scram import MECHANISMS, SALT_BYTES, credential_for
+from ottla.raft.membership.identity import DirectoryIdentity, LockedDirectory
+from ottla.raft.metadata.image import Credential, Security
+from ottla.raft.metadata.results import UsersAltered
+from ottla.raft.metadata.security.commands import ADMIN, AlterUsers, UserChange
+
+from ..security.access import RememberedMode
+from ..security.plain import matches
+from ..settings import Settings, is_loopback
+from ..tls.contexts import CA_SECRET_BYTES_MIN
+from .components import Components
+from .startup import FILE_NAME as RUN_FILE, NodeStopped, check_secrets_are_hidden
+
+log = structlog.get_logger(__name__)
+
+CREATE_HINT = "Create one: (umask 077; head -c 18 /dev/urandom | base64 > admin.password)"
+
+
+class SecuredStart:
+    """The steps of a node's start that concern a secured cluster's founding. Call its methods in their order."""
+
+    def __init__(
+        self, settings: Settings, directory: LockedDirectory, secret: bytes | None, mode: RememberedMode
+    ) -> None:
+        self._settings = settings
+        self._directory = directory
+        self._mode = mode
+        self._is_first_run = not directory.storage.exists(directory.path / RUN_FILE)
+        self._password: str | None = None
+        self._problem: OttlaError | None = None
+        self.is_wanted = settings.admin_password_file is not None
+        if self.is_wanted and self._is_first_run:
+            try:
+                _check_secret(settings, secret or b"")
+                self._password = _read_password(settings, directory.storage)
+            except OttlaError as error:
+                self._problem = error
+                log.warning("security.cannot_found", problem=str(error), hint="The node can only join a cluster.")
+        if self._is_founding or (self.is_wanted and directory.identity.state == "forming"):
+            mode.presumed = "on-tls"
+
+    @property
+    def _is_founding(self) -> bool:
+        identity = self._directory.identity
+        return self._is_first_run and identity.founded_secured and identity.is_voter
+
+    def check_founder(self) -> None:
+        """Raise OttlaError if this node cannot found the cluster as its settings demand."""
+        if self._problem is not None:
+            raise self._problem
+
+    def formed(self, *, requires_login: bool) -> None:
+        """Store the mode of the cluster that this node has formed or joined. Blocks. Raises OttlaError."""
+        if self._is_founding:
+            self.check_founder()
+        if self._is_first_run and (self._is_founding or requires_login):
+            self._mode.presumed = "on-tls" if self._is_founding else "on"
+            self._mode.follow()
+        else:
+            self._mode.presumed = None
+
+    async def add_admin(self, components: Components, rng: RandomSource, run_blocking: RunBlocking) -> None:
+        """Add the super user of a new cluster, or log that the setting has no effect. Raises NodeStopped."""
+        if not self.is_wanted:
+            return
+        security, password = components.machine.image.security, self._password
+        if password is None or not self._is_founding:
+            _log_no_effect(security, self._directory.identity)
+            return
+        if not security.users:
+            salts = [rng.token_bytes(SALT_BYTES) for _ in MECHANISMS]
+            credentials = await run_blocking(lambda: _credentials(password, salts))
+            result, index = await components.channel.register(
+                AlterUsers((UserChange(ADMIN, False, True, credentials),))
+            )
+            if not isinstance(result, UsersAltered):
+                raise NodeStopped(f"the quorum refused the user {ADMIN}: {result}", code="OTTLA-REGISTRATION-REFUSED")
+            await components.wait_applied(index)
+        admin = components.machine.image.security.users.get(ADMIN)
+        if admin is not None and await run_blocking(lambda: matches(admin.credentials[0], password.encode())):
+            log.info("security.founded", mode="on", user=ADMIN)
+        else:
+            hint = f"Another founder was first, and {ADMIN} has the password in its file."
+            log.warning("security.admin_password_differs", file=self._settings.admin_password_file, hint=hint)
+
+
+def _log_no_effect(security: Security, identity: DirectoryIdentity) -> None:
+    mode = security.shown_mode
+    if security.is_on:
+        hint = f"admin.password.file only founds a cluster. To change the password: ottla user passwd {ADMIN}"
+        log.info("security.admin_password_unused", mode=mode, hint=hint)
+    else:
+        hint = "admin.password.file only founds a cluster. This one still serves everybody. To secure it: ottla secure"
+        log.warning("security.admin_password_unused", mode=mode, cluster=identity.cluster_id, hint=hint)
+
+
+def _check_secret(settings: Settings, secret: bytes) -> None:
+    check_secrets_are_hidden(settings, is_on=True)
+    if settings.tls_cert is None and len(secret) < CA_SECRET_BYTES_MIN:
+        raise ConfigError(
+            f"secret.file {settings.secret_file} has {len(secret)} bytes; TLS needs {CA_SECRET_BYTES_MIN}.",
+            code="OTTLA-SECRET-TOO-SHORT",
+            hint="Create one: head -c 32 /dev/urandom | base64 > cluster.key",
+        )
+
+
+def _read_password(settings: Settings, storage: Storage) -> str:
+    """Return the only line of the file. Raises ConfigError."""
+    name = f"admin.password.file {settings.admin_password_file}"
+    try:
+        lines = read_text(storage.read_bytes(Path(settings.admin_password_file or ""))).splitlines()
+    except OSError as error:
+        raise ConfigError(f"{name}: {error.strerror}.", hint=CREATE_HINT) from error
+    except NotText as error:
+        raise ConfigError(f"{name}: {error}.", hint=CREATE_HINT) from error
+    if not any(lines):
+        raise ConfigError(f"{name} is missing or empty.", hint=CREATE_HINT)
+    if len(lines) != 1 or len(lines[0]) < settings.password_length_min:
+        wanted = f"one line of at least {settings.password_length_min} characters"
+        raise ConfigError(f"{name} must have {wanted}.", hint=CREATE_HINT)
+    return lines[0]
+
+
+def _credentials(password: str, salts: list[bytes]) -> tuple[Credential, ...]:
+    derived = (credential_for(mechanism, password, salt) for mechanism, salt in zip(MECHANISMS, salts, strict=True))
+    return tuple(Credential(*msgspec.structs.astuple(each)) for each in derived)
+
+
+def is_as_founded(security: Security) -> bool:
+    """Return whether a cluster has no more than what a secured start gives it."""
+    return security.needs_tls and security.users.keys() <= {ADMIN} and not security.acls and not security.tokens
+
+
+def unprotected_listeners(settings: Settings, security: Security) -> tuple[str, ...]:
+    """Return the addresses at which other machines can do everything, unless the operator has said that they may."""
+    if security.is_on or settings.insecure:
+        return ()
+    return tuple(str(Address(*address)) for address in settings.listening.values() if not is_loopback(address[0]))
