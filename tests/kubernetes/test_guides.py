@@ -17,6 +17,7 @@ from .control_plane import ROOT
     [
         "secure evict",
         pytest.param("manifest secure", marks=pytest.mark.slow),
+        pytest.param("scale secret monitor recover reinstall", marks=pytest.mark.slow),  # founded secured
         pytest.param("all", marks=pytest.mark.slow),
     ],
 )

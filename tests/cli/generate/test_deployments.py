@@ -140,7 +140,7 @@ def test_the_settings_for_systemd_pass_lint(tmp_path: Path, capsys: pytest.Captu
     file = tmp_path / "a" / "ottla.toml"
     lint = ["config", "lint", str(file)]
     assert run(lint) == 0
-    file.write_text(re.sub(r".*secret\.file.*\n", "", file.read_text()))  # as 0.1.0 wrote it
+    file.write_text(re.sub(r".*(secret|password)\.file.*\n", "", file.read_text()))  # as 0.1.0 wrote it
     assert run(lint) == 1
     assert "OTTLA-INSECURE" in capsys.readouterr().err
     assert run([*lint, "--secret-file", "cluster.key"]) == run([*lint, "--insecure"]) == 0
