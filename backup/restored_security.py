@@ -13,6 +13,7 @@ from ottla.common.randomness import new_id
 from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.security import requests
+from ottla.protocol.security.hosts import host_error, overlap
 from ottla.protocol.security.requests import (
     AT_ONCE,
     AddTokenRequest,
@@ -88,7 +89,8 @@ def _acls_to_add(stored: Security, present: Security, topics: Collection[str]) -
 
     Denials come first, so that an interrupted restore allows no more than a complete one.
     """
-    missing = stored.acls - present.acls
+    invalid = {entry for entry in stored.acls - present.acls if host_error(entry.host)}
+    missing = stored.acls - present.acls - invalid
     principals = {f"User:{name}" for name in present.users}
     skipped = {entry for entry in missing if entry.principal in principals}
     shared = {
@@ -101,6 +103,7 @@ def _acls_to_add(stored: Security, present: Security, topics: Collection[str]) -
     denials = [entry for entry in shared if entry.permission == "deny"]  # those in `skipped` limit no entry in `wanted`
     limited = {entry for entry in wanted if any(_limits(denial, entry) for denial in denials)}
     for entries, reason in (
+        (invalid, "their host is no IP address or network, so they never matched a client"),
         (shared, "they would apply to existing users or topics"),
         (limited, "a denial that limits them is not restored"),
     ):
@@ -130,7 +133,7 @@ def _limits(denial: AclEntry, entry: AclEntry) -> bool:
         entry.permission == "allow"
         and entry.resource_type == denial.resource_type
         and (denial.operation == "all" or entry.operation in operations)
-        and (denial.host == entry.host or ANY in (denial.host, entry.host))
+        and overlap(denial.host, entry.host)
         and (_covers(denial, entry.name) or _covers(entry, denial.name))
     )
 

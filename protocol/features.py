@@ -103,3 +103,7 @@ STORED_REASONS_LEVEL = 5
 """The share coordinator stores why a job is dead-lettered, until its dead letter is written."""
 POSTPONE_LEVEL = 5
 """Every leader knows the acknowledgement that delays a job without using an attempt."""
+ACL_NETWORKS_LEVEL = 5
+"""Every node compares the hosts of ACL entries by value, and knows networks. Older ones would ignore such a denial."""
+PATTERN_IDENTITIES_LEVEL = 5
+"""Every coordinator resolves a pattern with the permissions of its member, whose identity it stores."""

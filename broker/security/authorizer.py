@@ -5,11 +5,14 @@ that allows, then the default.
 """
 
 from collections.abc import Iterator
+from itertools import chain
 from typing import NamedTuple
 
+from ottla.protocol.security.hosts import Network, address_of, network_of
 from ottla.raft.metadata.image import AclEntry, Operation, ResourceType, Security
 
 from .accounts import NO_ROLES
+from .visibility import ALL_NAMES, EVERYTHING, ClientIdentity, Visibility
 
 ROLE = "Role:"
 """The beginning of a role's principal."""
@@ -21,6 +24,13 @@ _IMPLYING: dict[Operation, frozenset[Operation]] = {
     "describe-configs": frozenset({"alter-configs"}),
 }
 """Operations whose permission includes this one. A denial includes no other operation."""
+
+
+def _concerns(entry: AclEntry, operation: Operation) -> bool:
+    """Return whether the entry allows or denies this operation."""
+    return entry.operation in (operation, "all") or (
+        entry.permission == "allow" and entry.operation in _IMPLYING.get(operation, ())
+    )
 
 
 class AuthorizationResult(NamedTuple):
@@ -50,6 +60,9 @@ class _Entries:
             self._prefixed.setdefault(entry.name, []).append(entry)
             self._lengths.add(len(entry.name))
 
+    def __iter__(self) -> Iterator[AclEntry]:
+        return chain(*self._literal.values(), *self._prefixed.values())
+
     def covering(self, name: str) -> Iterator[AclEntry]:
         """Yield the entries whose pattern covers the resource with this name."""
         yield from self._literal.get(name, ())
@@ -68,13 +81,17 @@ class Authorizer:
 
     def __init__(self, security: Security, *, allow_if_none: bool = False) -> None:
         self._super = {f"User:{name}" for name, user in security.users.items() if user.is_super}
-        self._entries: dict[tuple[ResourceType, str, str], _Entries] = {}
+        self._entries: dict[tuple[ResourceType, str, Network | str | None], _Entries] = {}  # None matches no client
+        self._lengths: set[int] = set()  # of the prefixes of networks
+        self._visibilities: dict[frozenset[_Entries], Visibility] = {}
         self._roles: set[str] = set()  # that an entry names
         self._of_all: dict[ResourceType, _Entries] | None = {} if allow_if_none else None
         for entry in security.acls:
             if entry.principal.startswith(ROLE):
                 self._roles.add(entry.principal.removeprefix(ROLE))
-            key = (entry.resource_type, entry.principal, entry.host)
+            if (network := network_of(entry.host)) is not None:
+                self._lengths.add(network.length)
+            key = (entry.resource_type, entry.principal, ANY if entry.host == ANY else network)
             entries = self._entries.get(key)
             if entries is None:
                 entries = self._entries[key] = _Entries()
@@ -98,23 +115,45 @@ class Authorizer:
         """
         if principal in self._super:
             return AuthorizationResult(True)
-        implying = _IMPLYING.get(operation, frozenset())
         allowing: list[AclEntry] = []
         denying: list[AclEntry] = []
-        known = roles and roles & self._roles  # tokens may have hundreds of roles that no entry names
-        named = (principal, EVERYBODY, *(ROLE + role for role in known))
-        for who, where in ((each, address) for each in named for address in (host, ANY)):
-            entries = self._entries.get((resource_type, who, where))
-            for entry in () if entries is None else entries.covering(name):
-                if entry.operation in (operation, "all"):
+        for entries in self._of_client(resource_type, principal, host, roles):
+            for entry in entries.covering(name):
+                if _concerns(entry, operation):
                     (allowing if entry.permission == "allow" else denying).append(entry)
-                elif entry.operation in implying and entry.permission == "allow":
-                    allowing.append(entry)
         if denying:
             return AuthorizationResult(False, min(denying))
         if allowing:
             return AuthorizationResult(True, min(allowing))
         return AuthorizationResult(self._of_all is not None and not self._is_covered(resource_type, name))
+
+    def visibility(self, client: ClientIdentity) -> Visibility:
+        """Return the topics for which ``decide`` allows ``describe``."""
+        assert self._of_all is None
+        if client.principal in self._super:
+            return EVERYTHING
+        applying = frozenset(self._of_client("topic", *client))
+        if (found := self._visibilities.get(applying)) is None:
+            patterns: dict[str, set[tuple[str, bool]]] = {"allow": set(), "deny": set()}
+            for entry in chain(*applying):
+                if _concerns(entry, "describe"):
+                    pattern = entry.name, entry.pattern_type == "prefixed"
+                    patterns[entry.permission].add(ALL_NAMES if pattern == (ANY, False) else pattern)
+            allowed = EVERYTHING.allowed if ALL_NAMES in patterns["allow"] else frozenset(patterns["allow"])
+            found = self._visibilities[applying] = Visibility(allowed, frozenset(patterns["deny"]))
+        return found
+
+    def _of_client(
+        self, resource_type: ResourceType, principal: str, host: str, roles: frozenset[str]
+    ) -> list[_Entries]:
+        """Return the entries whose principal and host match a client."""
+        known = roles and roles & self._roles  # tokens may have hundreds of roles that no entry names
+        named = (principal, EVERYBODY, *(ROLE + role for role in known))
+        hosts: list[Network | str] = [ANY]
+        if self._lengths and (address := address_of(host)) is not None:
+            hosts += (address.widened(length) for length in self._lengths if length <= address.length)
+        found = (self._entries.get((resource_type, who, where)) for who in named for where in hosts)
+        return [entries for entries in found if entries is not None]
 
     def _is_covered(self, resource_type: ResourceType, name: str) -> bool:
         entries = None if self._of_all is None else self._of_all.get(resource_type)

@@ -22,6 +22,7 @@ from ottla.protocol.message import INTERNAL_TOPICS, SHARE
 from ottla.protocol.mirrors import STATE_PREFIX, mirror_in
 from ottla.protocol.nodes import SECURE_REMEDY, describe_unprotected
 from ottla.protocol.remote_storage import remote_problems
+from ottla.protocol.security.hosts import host_error
 from ottla.protocol.transactions import OPEN_STATES
 
 from ..output import Output, show_document
@@ -49,6 +50,7 @@ if TYPE_CHECKING:
     from ottla.client.mirrors import MirrorReport
     from ottla.protocol.metadata import BrokerEndpoint, PartitionMetadata, TopicMetadata
     from ottla.protocol.nodes import DescribeNodeResponse
+    from ottla.protocol.security.requests import AclEntry
     from ottla.protocol.transactions import HangingTransaction, ListedTransaction
 
 
@@ -252,7 +254,23 @@ async def _examine_reachable(client: "Client", cluster: "ClusterDescription") ->
         findings.append(DoctorFinding(ADVICE, what, "To check them: ottla secure trial, then ottla secure on"))
     if mode is not None:
         findings += await _old_passwords(client)
+        findings += unmatchable_acls(await client.admin.list_acls())
     return [*findings, *await _hidden(client)]
+
+
+def unmatchable_acls(entries: "Iterable[AclEntry]") -> list[DoctorFinding]:
+    """Name the entries whose host matches no client. Earlier releases stored any text."""
+    from ottla.client.administration.acl_texts import resource_text
+
+    findings = []
+    for entry in entries:
+        if (reason := host_error(entry.host)) is not None:
+            who, resource, denies = entry.principal, resource_text(entry), entry.permission == "deny"
+            what = f"The ACL entry '{entry.permission} {who} {entry.operation} {resource}' never matches: {reason}."
+            revoke = f"ottla acl revoke {quote(who)} {entry.operation} {quote(resource)} --host {quote(entry.host)}"
+            then = f"Grant it again with an address or a network. Then: {revoke}{' --deny' if denies else ''}"
+            findings.append(DoctorFinding(WARNING if denies else ADVICE, visible(what), visible(then)))
+    return findings
 
 
 async def _applications(client: "Client", topics: "tuple[TopicMetadata, ...]") -> list[DoctorFinding]:

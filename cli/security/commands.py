@@ -28,7 +28,7 @@ Resources = Annotated[
 Groups = Annotated[
     list[str] | None, typer.Option("-g", "--group", metavar="GROUP", help="Also this group; may be repeated.")
 ]
-Host = Annotated[str, typer.Option(metavar="ADDRESS", help="Only for clients with this IP address. Default: all")]
+Host = Annotated[str, typer.Option(metavar="ADDRESS", help="Only for this IP address or CIDR network. Default: all")]
 Deny = Annotated[bool, typer.Option("--deny", help="Deny it, whatever other entries allow.")]
 
 

@@ -13,6 +13,7 @@ from ottla.common.randomness import new_id
 from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.requests import Request, Response
+from ottla.protocol.security.hosts import host_error
 from ottla.protocol.security.requests import (
     ANY,
     AT_ONCE,
@@ -318,13 +319,15 @@ class SecurityAdmin:
         with a star is a prefix. With "team", ``resources`` are prefixes such as "pay.*": the user may do everything
         with the topics, groups, transactional ids, subjects, applications and connectors whose names begin so.
 
-        ``who`` is a user's name, or "*" for everybody. ``host`` is the only IP address from
-        which this is allowed.
+        ``who`` is a user's name, or "*" for everybody. ``host`` is the IP address or the
+        network, such as "10.0.0.0/8", of the clients to which this applies.
 
         Raises ConfigError, RequestFailed.
         """
         entries = entries_for(who, operations, _texts(resources), _texts(groups), host, "deny" if deny else "allow")
         check_topics(entries)
+        if (reason := host_error(host)) is not None:  # a node of an earlier release would store it
+            raise ConfigError(f"{reason}.")
         for start in range(0, len(entries), AT_ONCE):
             request = CreateAclsRequest(entries[start : start + AT_ONCE], new_id(self._cluster.rng))
             await _change(self._cluster, request, ConfigsAltered)

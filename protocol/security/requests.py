@@ -151,7 +151,7 @@ class AclEntry(msgspec.Struct, array_like=True, frozen=True, order=True):
     name: Name  # the literal name "*" stands for all
     pattern_type: PatternType
     principal: Name  # such as User:alice; User:* is everybody
-    host: Name  # IP address of a client, or "*"
+    host: Name  # IP address of a client, a network in CIDR notation, or "*"
     operation: Operation
     permission: Permission
 

@@ -9,7 +9,8 @@ import msgspec
 
 from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import TWO_PASSWORDS_LEVEL
+from ottla.protocol.features import ACL_NETWORKS_LEVEL, TWO_PASSWORDS_LEVEL
+from ottla.protocol.security.hosts import ANY_HOST, address_of, host_error, is_literal
 from ottla.protocol.security.requests import (
     AclEntry as WireAclEntry,
     AclFilter as WireAclFilter,
@@ -92,9 +93,10 @@ from ..controller_client import ControllerClient
 # --- ACLs -------------------------------------------------------------------------------------------------------------
 
 
-async def create_acls(controller: ControllerClient, request: CreateAclsRequest) -> ConfigsAltered:
+async def create_acls(controller: ControllerClient, request: CreateAclsRequest, level: int) -> ConfigsAltered:
     """Add all entries or none. Raises ApiError: INVALID_REQUEST, POLICY_VIOLATION ..."""
-    _, index = await controller.decide(CreateAcls(tuple(map(stored_entry, request.entries))), request.change_id)
+    entries = tuple(new_entry(entry, level) for entry in request.entries)
+    _, index = await controller.decide(CreateAcls(entries), request.change_id)
     return ConfigsAltered(index)
 
 
@@ -129,6 +131,21 @@ def stored_entry(entry: WireAclEntry) -> AclEntry:
     if (reason := acl_entry_error(found)) is not None:
         raise ApiError(ErrorCode.INVALID_REQUEST, reason)
     return found
+
+
+def new_entry(entry: WireAclEntry, level: int) -> AclEntry:
+    """Return an entry that may be added at this feature level. Raises ApiError.
+
+    The quorum does not check hosts, since it must replay the entries of earlier releases as those decided them.
+    """
+    if (reason := host_error(entry.host)) is not None:
+        raise ApiError(ErrorCode.INVALID_REQUEST, reason)
+    if level < ACL_NETWORKS_LEVEL and not is_literal(entry.host):
+        raise ApiError(
+            ErrorCode.UNSUPPORTED_VERSION,
+            f"the host {entry.host} needs a cluster of level {ACL_NETWORKS_LEVEL}: ottla upgrade finalize",
+        )
+    return stored_entry(entry)
 
 
 def stored_filter(wanted: WireAclFilter) -> AclFilter:
@@ -416,7 +433,7 @@ class SecurityApi:
             case RemoveUserRequest():
                 return await remove_user(self._controller, request)
             case CreateAclsRequest():
-                return await create_acls(self._controller, request)
+                return await create_acls(self._controller, request, level_to_use(self._manager.image))
             case DeleteAclsRequest():
                 return await delete_acls(self._controller, request)
             case SetModeRequest():
@@ -453,6 +470,8 @@ class SecurityApi:
         return self._authorizer
 
     def _check(self, security: Security, request: CheckAclRequest) -> CheckAclResponse:
+        if request.host not in (ANY_HOST, "") and address_of(request.host) is None:
+            raise ApiError(ErrorCode.INVALID_REQUEST, f"the host {request.host!a} is not the IP address of a client")
         allowed, entry = self._authorize(security).decide(
             request.principal, request.host, request.operation, request.resource_type, request.name
         )

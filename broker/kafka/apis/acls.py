@@ -17,9 +17,10 @@ from ottla.protocol.security.requests import (
     ListAclsRequest,
     ListAclsResponse,
 )
+from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import selected
 
-from ...api.security.handlers import client_entry, stored_entry, stored_filter
+from ...api.security.handlers import client_entry, new_entry, stored_entry, stored_filter
 from ...errors import ApiError
 from ..codec.acls import entry_of, fields_of, filter_of
 from ..codec.frames import RequestHeader
@@ -58,7 +59,7 @@ async def create_acls(
     valid: list[tuple[int, AclEntry]] = []
     async for number, creation in in_turns(enumerate(request.creations)):
         try:
-            valid.append((number, client_entry(stored_entry(entry_of(creation)))))
+            valid.append((number, client_entry(new_entry(entry_of(creation), level_to_use(view.image)))))
         except ApiError as refused:
             results[number] = _refused(refused)
     for piece in pieces(valid, AT_ONCE):

@@ -1,0 +1,78 @@
+"""The hosts of ACL entries: ``*``, an IP address, or a network in CIDR notation (KIP-1276). Pure functions.
+
+Hosts are compared by value, not by spelling. An IPv4-mapped IPv6 address counts as its IPv4 address, since a socket of
+both families reports IPv4 clients that way. Otherwise a network has only addresses of its own family.
+"""
+
+from functools import lru_cache
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from typing import NamedTuple
+
+ANY_HOST = "*"
+_IPV4_BITS, _IPV6_BITS = 32, 128
+_MAPPED_BITS, _MAPPED_PREFIX = 96, 0xFFFF
+
+
+class Network(NamedTuple):
+    """The addresses of ``bits`` bits whose first ``length`` bits are ``prefix``."""
+
+    bits: int
+    length: int
+    prefix: int
+
+    def widened(self, length: int) -> "Network":
+        """Return the network with a prefix of this length, which is not longer than the present one."""
+        return Network(self.bits, length, self.prefix >> (self.length - length))
+
+
+@lru_cache(maxsize=16_384)  # more than there are ACL entries, which are indexed again after each change
+def network_of(host: str) -> Network | None:
+    """Return the network that an address or CIDR notation stands for, or None for any other text.
+
+    As in Kafka, the bits after the prefix are ignored.
+    """
+    text, slash, digits = host.partition("/")
+    if "%" in text or (slash and not (digits.isascii() and digits.isdigit() and len(digits) <= 3)):
+        return None
+    try:
+        address = ip_address(text)
+    except ValueError:
+        return None
+    bits = address.max_prefixlen
+    length = int(digits) if slash else bits
+    if length > bits:
+        return None
+    if bits == _IPV6_BITS and length >= _MAPPED_BITS and int(address) >> _IPV4_BITS == _MAPPED_PREFIX:
+        bits, length = _IPV4_BITS, length - _MAPPED_BITS
+    return Network(bits, bits, int(address) % (1 << bits)).widened(length)
+
+
+def address_of(host: str) -> Network | None:
+    """Return a client's address, without its zone, or None if the text is not one address."""
+    return None if "/" in host else network_of(host.partition("%")[0])
+
+
+def host_error(host: str) -> str | None:
+    """Return why an ACL entry with this host would match no client, or None."""
+    if host == ANY_HOST or network_of(host) is not None:
+        return None
+    return f"the host {host!a} is not an IP address, a network such as 10.0.0.0/8, or *"
+
+
+def is_literal(host: str) -> bool:
+    """Return whether comparing texts is enough for this host: it is ``*``, or an address as sockets spell it."""
+    address = address_of(host)
+    if address is None:
+        return host == ANY_HOST
+    return host == str((IPv4Address if address.bits == _IPV4_BITS else IPv6Address)(address.prefix))
+
+
+def overlap(first: str, second: str) -> bool:
+    """Return whether some client matches both hosts."""
+    if ANY_HOST in (first, second):
+        return host_error(first) is None and host_error(second) is None
+    one, other = network_of(first), network_of(second)
+    if one is None or other is None:
+        return False
+    length = min(one.length, other.length)
+    return one.widened(length) == other.widened(length)
