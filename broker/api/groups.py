@@ -22,7 +22,7 @@ from ottla.protocol.committed_offsets import (
 )
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import STREAMS_GROUPS_LEVEL
+from ottla.protocol.features import PATTERN_IDENTITIES_LEVEL, STREAMS_GROUPS_LEVEL
 from ottla.protocol.group_admin import (
     ConsumerGroupDescribeRequest,
     ConsumerGroupDescribeResponse,
@@ -90,7 +90,10 @@ from ..coordinator.transaction.add_partitions import AddPartitions, join_transac
 from ..errors import ApiError
 from ..peers.controller_channel import ControllerUnavailable
 from ..replication.replica_manager import ReplicaManager
+from ..security.access import acting_identity
 from ..security.audit import acting
+from ..security.visibility import ClientIdentity
+from .security.hidden_topics import classic_without_hidden_topics
 
 # --- committed offsets ------------------------------------------------------------------------------------------------
 # A request for many committed offsets is handled in steps, so that other tasks run in between.
@@ -314,7 +317,7 @@ class GroupsApi:
     # --- requests to one group ---------------------------------------------------------------------------------------
 
     async def _of_one(self, request: DirectRequest) -> GroupResponse:
-        upgrade = None
+        upgrade, identity = None, acting_identity()
         try:
             if isinstance(request, OffsetFetchRequest):
                 await self._still_coordinator()
@@ -341,7 +344,7 @@ class GroupsApi:
             return refusal(request, refused.error, str(refused))
 
         async def handle(some: DirectRequest) -> GroupResponse:
-            return await shard.handle(some, lambda waiter: self._decide(shard, some, waiter, upgrade))
+            return await shard.handle(some, lambda waiter: self._decide(shard, some, waiter, upgrade, identity))
 
         if isinstance(request, OffsetFetchRequest):
             return await fetch_in_steps(request, shard.state.offsets, handle)
@@ -372,7 +375,12 @@ class GroupsApi:
             ) from error
 
     def _decide(
-        self, shard: GroupCoordinatorContext, request: DirectRequest, waiter: object, upgrade: Upgrade | None
+        self,
+        shard: GroupCoordinatorContext,
+        request: DirectRequest,
+        waiter: object,
+        upgrade: Upgrade | None,
+        identity: ClientIdentity,
     ) -> GroupResult:
         clock, state = self._coordinator.clock, shard.state
         now_s, now_ms = clock.monotonic(), clock.now_ms()
@@ -386,7 +394,10 @@ class GroupsApi:
             case OffsetDeleteRequest():
                 return state.delete_offsets(request, waiter)
             case ConsumerGroupHeartbeatRequest():
-                return state.handle_consumer(request, waiter, self._new_id(request), now_s, upgrade)
+                sender = consumer.HeartbeatSender(
+                    identity, level_to_use(self._manager.image) >= PATTERN_IDENTITIES_LEVEL
+                )
+                return state.handle_consumer(request, waiter, self._new_id(request), now_s, upgrade, sender)
             case StreamsGroupHeartbeatRequest():
                 return state.handle_streams(request, waiter, now_s)
             case JoinGroupRequest() | SyncGroupRequest() | HeartbeatRequest() | LeaveGroupRequest():
@@ -428,8 +439,7 @@ class GroupsApi:
                 found.append(failed(group_id, refused.error, message=str(refused)))
         return tuple(found)
 
-    @staticmethod
-    async def _describe_classic(shard: GroupCoordinatorContext, group_id: str) -> DescribedGroup:
+    async def _describe_classic(self, shard: GroupCoordinatorContext, group_id: str) -> DescribedGroup:
         group = shard.state.groups.get(group_id)
         if group is None and group_id in shard.state.offsets:
             return DescribedGroup(group_id, ErrorCode.NONE, "Empty")
@@ -441,7 +451,7 @@ class GroupsApi:
             )
             for m in group.members.values()
         )
-        return DescribedGroup(
+        described = DescribedGroup(
             group_id,
             ErrorCode.NONE,
             str(group.state),
@@ -450,6 +460,7 @@ class GroupsApi:
             members,
             group.generation,
         )
+        return await classic_without_hidden_topics(described, self._coordinator.visibility_of(acting_identity()))
 
     @staticmethod
     async def _describe_consumer(shard: GroupCoordinatorContext, group_id: str) -> DescribedConsumerGroup:

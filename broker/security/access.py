@@ -4,7 +4,7 @@ import hashlib
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 from ottla.common.clock import SystemClock
 from ottla.common.errors import OttlaError
@@ -16,10 +16,11 @@ from ottla.raft.metadata.security.decisions import CLUSTER
 
 from ..settings import is_loopback
 from .accounts import NO_ROLES, Accounts, Authentication
-from .audit import SecurityLog, entry_text
+from .audit import SecurityLog, acting, entry_text
 from .authorizer import Authorizer
 from .reauthorization import Reauthorization
 from .trial import MissingPermission, TrialSender
+from .visibility import NODE, ClientIdentity
 
 ANONYMOUS = "User:ANONYMOUS"
 """The principal of clients that have not logged in."""
@@ -188,6 +189,14 @@ SDK = "Ottla "
 def own_transactions(principal: str) -> str:
     """Return how the transactional ids begin that nodes choose for the HTTP requests of this principal."""
     return f"http-{hashlib.sha256(principal.encode()).hexdigest()[:16]}-"
+
+
+def acting_identity() -> ClientIdentity:
+    """Return the identity of the client whose request the current task handles."""
+    client = cast(AuthenticatedClient | None, acting.get())
+    if client is None or (isinstance(client, Caller) and client.is_node):
+        return NODE
+    return ClientIdentity(client.principal, client.host, client.roles)
 
 
 class Caller:

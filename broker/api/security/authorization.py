@@ -13,7 +13,7 @@ from ottla.log.model import TopicId
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.dry_runs import ALL, CheckPermissionRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import OWN_PASSWORD_LEVEL
+from ottla.protocol.features import OWN_PASSWORD_LEVEL, PATTERN_IDENTITIES_LEVEL
 from ottla.protocol.fetch import FetchRequest
 from ottla.protocol.frames import request_batches
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
@@ -29,6 +29,7 @@ from ottla.raft.metadata.security.decisions import CLUSTER
 
 from ...errors import ApiError
 from ...security.access import ANONYMOUS, Caller
+from .hidden_topics import without_hidden_topics
 from .permissions import PERMISSIONS, PerName, is_change
 from .schema_access import SchemaAccess
 
@@ -134,6 +135,7 @@ class RequestAuthorizer:
                     response, parts = await self._begin(request, NOTHING)
         except ApiError as refused:
             return ErrorResponse(refused.error, str(refused)), []
+        response = await without_hidden_topics(response, self.caller, self._image())
         return self._visible(request, response), parts
 
     async def _call(self, request: Request) -> Response:
@@ -198,8 +200,11 @@ class RequestAuthorizer:
     ) -> ConsumerGroupHeartbeatRequest:
         """Replace a pattern by the names of the topics that it matches and the client may see.
 
-        The pattern remains for a client that may see all topics.
+        This is needed only while the group may move to a coordinator of an earlier release, which would assign hidden
+        topics. The pattern remains for a client that may see all topics.
         """
+        if level_to_use(self._image()) >= PATTERN_IDENTITIES_LEVEL:
+            return request
         try:
             matches = matching(pattern, self._image().topics)
         except BadPattern:  # the coordinator reports what is wrong with it

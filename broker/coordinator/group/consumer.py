@@ -18,6 +18,9 @@ The group's state (Empty, Assigning, Reconciling, Stable) is derived from these;
 member whose session expires, or that stays UNREVOKED beyond its rebalance timeout. A static member that leaves with
 epoch -2 keeps its partitions for its successor until its session expires.
 
+A pattern matches only the topics that its member may describe (KAFKA-18813). Kafka resolves all patterns of a group
+for whoever sent the last heartbeat. Here each member's record has its own identity, so members may be different users.
+
 Invariants:
 
 * A partition has at most one owner. A member gets it only after the previous owner has confirmed the revocation or
@@ -27,7 +30,7 @@ Invariants:
 
 from collections import Counter
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -41,6 +44,7 @@ from ottla.protocol.message import JOIN_EPOCH, STATIC_LEAVE_EPOCH
 from ottla.protocol.topic_patterns import BadPattern, check_pattern
 
 from ...errors import ApiError
+from ...security.visibility import ClientIdentity
 from .assigned_partitions import NO_PARTITIONS, AssignedPartitions
 from .assignors import ASSIGNORS, DEFAULT_ASSIGNOR, ServerAssignor
 from .consumer_state import EMPTY_SUBSCRIPTION, NOTHING, ConsumerGroupMember, ConsumerGroupState, subscription_of
@@ -117,6 +121,16 @@ def _given(blocked: AssignedPartitions, current: CurrentValue, epoch: int, targe
 # --- heartbeats and group state ---------------------------------------------------------------------------------------
 
 
+class HeartbeatSender(NamedTuple):
+    """Who has sent a heartbeat, and whether the cluster's feature level allows storing that."""
+
+    identity: ClientIdentity | None
+    is_stored: bool = True
+
+
+UNKNOWN_SENDER = HeartbeatSender(None, is_stored=False)
+
+
 def heartbeat(
     group: ConsumerGroupState,
     request: ConsumerGroupHeartbeatRequest,
@@ -125,6 +139,7 @@ def heartbeat(
     limits: GroupLimits,
     topics_changed: bool = True,
     later: AssignLater | None = None,
+    sender: HeartbeatSender = UNKNOWN_SENDER,
 ) -> tuple[list[GroupRecord], ConsumerGroupHeartbeatResponse]:
     """Decide on the heartbeat of a new or existing member. Raises ApiError.
 
@@ -135,8 +150,11 @@ def heartbeat(
     decision = ConsumerGroupDecision(group)
     owned = None if request.topic_partitions is None else _set_of(request.topic_partitions)
     before = _admit(decision, request, member_id, owned, limits)
-    _note(decision, request, member_id)
+    identities = decision.group.subscribers.identities
+    _note(decision, request, member_id, sender)
     changed = subscription_of(decision.group.members[member_id].subscription) != before
+    if member_id in identities and identities[member_id] != sender.identity:
+        changed |= _change_identity(decision, member_id, identities[member_id], sender.identity, topics)
     if changed or topics_changed or decision.group.target_epoch < decision.group.epoch:
         retarget(decision, topics, changed=changed, later=later)
     current = decision.group.members[member_id].current
@@ -317,7 +335,31 @@ def _returned(away: ConsumerGroupMember) -> CurrentValue:
     return CurrentValue(JOIN_EPOCH, JOIN_EPOCH, NOTHING.state, away.held)
 
 
-def _note(decision: ConsumerGroupDecision, request: ConsumerGroupHeartbeatRequest, member_id: str) -> None:
+def _change_identity(
+    decision: ConsumerGroupDecision,
+    member_id: str,
+    before: ClientIdentity | None,
+    now: ClientIdentity | None,
+    topics: TopicLookup,
+) -> bool:
+    """Return whether a member with a pattern may see other topics with its new identity.
+
+    If so, it gives up what the former identity was assigned, since the next target may take a while.
+    """
+    if topics.visibility(before) == topics.visibility(now):
+        return False
+    member = decision.group.members[member_id]
+    if before is not None:
+        decision.write_member(TARGET_MEMBER, member_id, TargetMemberValue(NO_PARTITIONS))
+        if member.held:
+            epochs = member.current.epoch, member.current.previous_epoch
+            decision.write_member(CURRENT, member_id, CurrentValue(*epochs, UNREVOKED, NO_PARTITIONS, member.held))
+    return True
+
+
+def _note(
+    decision: ConsumerGroupDecision, request: ConsumerGroupHeartbeatRequest, member_id: str, sender: HeartbeatSender
+) -> None:
     """Write a record if the member's description or subscription has changed."""
     member = decision.group.members.get(member_id)
     subscription = member.subscription if member is not None else EMPTY_SUBSCRIPTION
@@ -338,6 +380,9 @@ def _note(decision: ConsumerGroupDecision, request: ConsumerGroupHeartbeatReques
     }
     if regex is not None and (regex or None) != subscription.regex:
         new["regex"] = regex or None
+    identity, is_stored = sender if new.get("regex", subscription.regex) else UNKNOWN_SENDER
+    if (identity, is_stored) != (subscription.identity, subscription.stores_identity):
+        new["identity"], new["stores_identity"] = identity, is_stored
     if subscription.classic is not None:
         new["classic"] = None
     if new or member is None:

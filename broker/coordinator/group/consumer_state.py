@@ -135,7 +135,8 @@ class ConsumerGroupState:
             del self.instances[instance]
         old = None if before is None else subscription_of(before.subscription)
         new = None if subscription is None else subscription_of(subscription)
-        self.subscribers = self.subscribers.changed(member_id, old, new)
+        identity = None if subscription is None else subscription.identity
+        self.subscribers = self.subscribers.changed(member_id, old, new, identity)
         if subscription is None or new is None:
             self._owns(member_id, NOTHING)
             self.members.pop(member_id, None)

@@ -27,12 +27,14 @@ from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
 from ottla.protocol.message import GROUP_ID_BYTES_MAX
 from ottla.protocol.primitives import Malformed
 from ottla.protocol.subscriptions import decode_assignment_by_topic
-from ottla.raft.metadata.image import Topic
+from ottla.raft.metadata.image import NO_SECURITY, Topic
 from ottla.raft.metadata.image_changes import changed_topics, replaced_topics
 
 from ...errors import ApiError
 from ...replication.replica import Replica
 from ...replication.replica_manager import ReplicaManager
+from ...security.authorizer import Authorizer
+from ...security.visibility import EVERYTHING, NODE, NOTHING, ClientIdentity, Visibility
 from ..runtime import SWEEP_RECORDS, CoordinatorContext, CoordinatorRuntime
 from ..share.interface import Persister, SharePartitionKey
 from ..state_machine import CoordinatorBatch, EncodedRecord, TransactionalProducer
@@ -458,6 +460,9 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         self._changed_names: deque[list[str]] = deque(maxlen=VERSIONS_MAX)
         self._matched = MatchedTopics(_changed_names)
         self._version = 0
+        self._security = NO_SECURITY  # with which ``_permissions_version`` began
+        self._permissions_version = 0
+        self._authorizer: Authorizer | None = None  # built when a pattern needs it
 
     def new_member_id(self, client_id: str = "") -> str:
         """Return a unique member id."""
@@ -475,6 +480,7 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
             raise ApiError(ErrorCode.INVALID_GROUP_ID, reason)
         shard = self.context(group_id)
         self._check_topics()
+        self._check_security()
         return shard
 
     async def admit(self, group_id: str, member_id: str, topics: int = 0) -> None:
@@ -514,6 +520,7 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
     def _create_context(self, replica: Replica) -> GroupCoordinatorContext:
         state = GroupCoordinatorShard(self._limits, self.find_topic, self.matching)
         state.topics_version, state.changed_names = self._version, self._changed_names
+        state.permissions_version, state.visibility_of = self._permissions_version, self.visibility_of
         state.count_all = self._count_all
         state.configs_of = lambda group_id: self._manager.image.group_configs.get(group_id, {})
         context = GroupCoordinatorContext(replica, state, self.clock, self._commit_timeout_s)
@@ -553,6 +560,24 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         """Return the names of all topics in the newest image that match a valid regular expression."""
         self._check_topics()
         return self._matched.names(pattern, self._versioned)
+
+    def visibility_of(self, identity: ClientIdentity | None) -> Visibility:
+        """Return the topics that a client may describe by the newest image. An unknown client may describe none."""
+        self._check_security()
+        if not self._security.is_on or identity == NODE:
+            return EVERYTHING
+        if identity is None:
+            return NOTHING
+        self._authorizer = self._authorizer or Authorizer(self._security)
+        return self._authorizer.visibility(identity)
+
+    def _check_security(self) -> None:
+        """Inform the shards if users, ACLs or the mode have changed."""
+        if (security := self._manager.image.security) is not self._security:
+            self._security, self._authorizer = security, None
+            self._permissions_version += 1
+            for shard in self._shards.values():
+                shard.state.permissions_version = self._permissions_version
 
     def _check_topics(self) -> None:
         """Inform the shards if topics have changed. Groups check their subscriptions with the next heartbeats."""

@@ -47,6 +47,7 @@ from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS, group_config
 from ottla.raft.metadata.image import MetadataImage
 
 from ...errors import ApiError
+from ...security.visibility import EVERYTHING, ClientIdentity, Visibility
 from ...settings import Settings
 from ...share.limits import value_for_all_groups
 from .. import state_machine
@@ -58,11 +59,19 @@ FindTopic = Callable[[str], tuple[TopicId, int] | None]
 """Returns a topic's id and number of partitions in the newest image, or None."""
 
 
+FindVisibility = Callable[[ClientIdentity | None], Visibility]
+
+
 class TopicLookup(NamedTuple):
-    """Lookups of topics in the newest image. ``matching`` returns the names that match a valid regular expression."""
+    """Lookups of topics in the newest image.
+
+    ``matching`` returns the sorted names that match a valid regular expression. ``visibility`` returns the topics that
+    a member may see; None stands for a member whose identity is not known.
+    """
 
     find: FindTopic
     matching: Callable[[str], tuple[str, ...]]
+    visibility: FindVisibility = lambda identity: EVERYTHING
 
 
 GroupResult = state_machine.CoordinatorResult[GroupRecord, GroupResponse]

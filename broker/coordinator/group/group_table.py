@@ -13,10 +13,11 @@ from ottla.protocol.message import CLASSIC, CONSUMER, SHARE, STREAMS
 from ottla.protocol.topic_patterns import matching
 
 from ...errors import ApiError
+from ...security.visibility import EVERYTHING, ClientIdentity, Visibility
 from . import consumer, offsets
 from .classic_state import ClassicGroup
 from .consumer_state import ConsumerGroupState
-from .decision import FindTopic, GroupLimits, TopicLookup, limits_with
+from .decision import FindTopic, FindVisibility, GroupLimits, TopicLookup, limits_with
 from .offsets import OffsetMetadataManager
 from .records import (
     CONSUMER_GROUP,
@@ -50,7 +51,8 @@ class GroupTable:
     """The groups of one partition, with their offsets and limits.
 
     ``find_topic`` looks up a topic in the newest image. The coordinator raises ``topics_version`` when topics are
-    created, deleted or get more partitions. ``changed_names`` has their names for each of the last versions.
+    created, deleted or get more partitions. ``changed_names`` has their names for each of the last versions. It raises
+    ``permissions_version`` when ``visibility_of`` may have other results.
     """
 
     def __init__(
@@ -58,8 +60,11 @@ class GroupTable:
     ) -> None:
         self.limits = limits
         self.find_topic = find_topic
-        self.topics = TopicLookup(find_topic, matching or (lambda pattern: ()))
-        self.topics_version = 0
+        self.topics = TopicLookup(find_topic, matching or (lambda pattern: ()), lambda who: self.visibility_of(who))
+        self.visibility_of: FindVisibility = lambda identity: EVERYTHING
+        self.topics_version = self.permissions_version = 0
+        # For each group with patterns: the version of the permissions at its last check, and their effect.
+        self._seen_permissions: dict[str, tuple[int, dict[ClientIdentity | None, Visibility]]] = {}
         self.changed_names: Sequence[Collection[str]] = ()
         # A group id may be in either of these without the other: a consumer that assigns its own partitions commits
         # offsets, but never joins.
@@ -78,10 +83,25 @@ class GroupTable:
 
     def have_topics_changed(self, group: ConsumerGroupState | ShareGroupState) -> bool:
         """Return whether the topics of a group may have changed since its last heartbeat."""
+        self.check_permissions(group)
         seen = self.seen_topics.get(group.group_id)
         if seen is None or self.topics_version - seen > len(self.changed_names):
             return True
-        return any(map(group.subscribers.read_any, islice(reversed(self.changed_names), self.topics_version - seen)))
+        changes = islice(reversed(self.changed_names), self.topics_version - seen)
+        return any(group.subscribers.read_any(names, self.visibility_of) for names in changes)
+
+    def check_permissions(self, group: ConsumerGroupState | ShareGroupState) -> None:
+        """Have the group's topics checked again if a member with a pattern has gained or lost a permission."""
+        identities = group.subscribers.identities
+        if not identities:
+            self._seen_permissions.pop(group.group_id, None)
+            return
+        version, before = self._seen_permissions.get(group.group_id, (None, None))
+        if version != self.permissions_version:
+            now = {identity: self.visibility_of(identity) for identity in identities.values()}
+            self._seen_permissions[group.group_id] = self.permissions_version, now
+            if now != before:
+                self.seen_topics.pop(group.group_id, None)
 
     # --- records -----------------------------------------------------------------------------------------------------
 
@@ -113,6 +133,7 @@ class GroupTable:
             if record.value is None:
                 del self.groups[key.group_id]
                 self.seen_topics.pop(key.group_id, None)
+                self._seen_permissions.pop(key.group_id, None)
             elif not group.members:  # removing the last member also writes a new epoch
                 group.empty_since_ms = written_ms
 

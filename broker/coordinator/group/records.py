@@ -14,6 +14,7 @@ import msgspec
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId
 from ottla.protocol.primitives import INT16, INT32, NO_TAGS, Malformed, topic_id_bytes, topic_id_of
 
+from ...security.visibility import ClientIdentity
 from ..record_format import (
     RecordCursor,
     compact,
@@ -124,6 +125,8 @@ class MemberValue(_Struct, frozen=True):
     """A consumer group member's own description.
 
     ``regex`` selects further topics besides ``topics``. ``classic`` is set if the member uses the classic protocol.
+    A member with a ``regex`` has the ``identity`` by whose permissions that is resolved. Unless ``stores_identity``
+    is true, it is not encoded, and the next coordinator learns it from the member's next heartbeat.
     """
 
     instance_id: str | None
@@ -135,6 +138,12 @@ class MemberValue(_Struct, frozen=True):
     regex: str | None = None
     classic: ClassicMetadata | None = None
     client_host: str = ""
+    identity: ClientIdentity | None = None
+    stores_identity: bool = False
+
+
+IDENTITY_TAG = 10_000
+"""The tagged field of a member's identity. Kafka, which skips unknown ones, numbers its own from 0."""
 
 
 class TargetValue(_Struct, frozen=True):
@@ -266,6 +275,10 @@ def _classic(value: ClassicGroupValue) -> bytes:
 
 
 def _member(value: MemberValue) -> bytes:
+    tagged = {} if value.classic is None else {0: _classic_metadata(value.classic)}
+    if value.identity is not None and value.stores_identity:
+        principal, host, roles = value.identity
+        tagged[IDENTITY_TAG] = compact(principal) + compact(host) + compact_array(sorted(roles), compact)
     return (
         i16(0)
         + compact(value.instance_id)
@@ -276,7 +289,7 @@ def _member(value: MemberValue) -> bytes:
         + compact(value.regex)
         + i32(value.rebalance_timeout_ms)
         + compact(value.assignor)
-        + tags({} if value.classic is None else {0: _classic_metadata(value.classic)})
+        + tags(tagged)
     )
 
 
@@ -395,11 +408,18 @@ def _read_member(reader: RecordCursor) -> MemberValue:
     client_host = reader.compact()
     topics, regex = reader.compact_array(reader.compact), reader.nullable_compact()
     rebalance_timeout_ms, assignor = reader.i32(), reader.nullable_compact()
-    tagged = reader.tagged_fields().get(0)
-    classic = None if tagged is None else _read_classic_metadata(RecordCursor(tagged))
+    tagged = reader.tagged_fields()
+    classic = _read_classic_metadata(RecordCursor(tagged[0])) if 0 in tagged else None
+    identity = _read_identity(RecordCursor(tagged[IDENTITY_TAG])) if IDENTITY_TAG in tagged else None
     return MemberValue(
-        instance_id, rack_id, client_id, tuple(topics), rebalance_timeout_ms, assignor, regex, classic, client_host
+        *(instance_id, rack_id, client_id, tuple(topics), rebalance_timeout_ms, assignor, regex, classic, client_host),
+        identity=identity,
+        stores_identity=identity is not None,
     )
+
+
+def _read_identity(reader: RecordCursor) -> ClientIdentity:
+    return ClientIdentity(reader.compact(), reader.compact(), frozenset(reader.compact_array(reader.compact)))
 
 
 def _read_classic_metadata(reader: RecordCursor) -> ClassicMetadata | None:

@@ -178,6 +178,7 @@ class GroupCoordinatorShard(GroupTable):
         new_id: str,
         now_s: float,
         prepared: migration.Upgrade | None = None,
+        sender: consumer.HeartbeatSender = consumer.UNKNOWN_SENDER,
     ) -> GroupResult:
         """Decide on a heartbeat of the consumer protocol. ``prepared`` may be outdated. Raises ApiError."""
         if request.member_epoch == JOIN_EPOCH:
@@ -203,12 +204,14 @@ class GroupCoordinatorShard(GroupTable):
             self.limits_of(request.group_id),
             self.have_topics_changed(group),
             self._assign_later,
+            sender,
         )
 
         def accept() -> list[GroupReply]:
             now = self.groups.get(request.group_id)
             replies = self._upgraded(found, now, now_s) if isinstance(found, ClassicGroup) else []
             if isinstance(now, ConsumerGroupState):
+                self.check_permissions(now)  # those of its first member with a pattern
                 self.seen_topics[request.group_id] = version
                 self._touch(now, member_id, now_s)
                 stepped = any(r.key == MemberKey(CURRENT, request.group_id, member_id) for r in records)
@@ -250,7 +253,9 @@ class GroupCoordinatorShard(GroupTable):
 
     def target_input(self, group: ConsumerGroupState | ShareGroupState) -> TargetInput:
         """Return a copy of everything from which the group's target is computed."""
-        return TargetInput.of(_decision_about(group), self.topics)
+        given = TargetInput.of(_decision_about(group), self.topics)
+        self.check_permissions(group)  # so that it is noticed if they change back before the next heartbeat
+        return given
 
     def set_target(
         self, group: ConsumerGroupState | ShareGroupState, computed: ComputedTarget, now_s: float

@@ -1,29 +1,54 @@
 """The members of a group by their subscriptions, so that work on the subscribed topics is not repeated. No I/O."""
 
 from bisect import bisect_left
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import NamedTuple
 
 from ottla.protocol.topic_patterns import matching
+
+from ...security.visibility import EVERYTHING, ClientIdentity, Visibility
+from .decision import FindVisibility, TopicLookup
 
 SubscribedTopics = tuple[tuple[str, ...], str | None]
 """Sorted topic names, and a regular expression or None."""
 
 
+class ResolvedSubscription(NamedTuple):
+    """Members that subscribe to the same topics. ``is_restricted``: their pattern cannot match every topic."""
+
+    named: tuple[str, ...]
+    matched: tuple[str, ...]
+    members: frozenset[str]
+    is_restricted: bool = False
+
+
 class Subscribers:
     """The distinct subscriptions of a group, each with its members. Immutable."""
 
-    __slots__ = ("_entries",)
+    __slots__ = ("_entries", "identities")
 
-    def __init__(self, entries: dict[SubscribedTopics, tuple[tuple[str, ...], frozenset[str]]] | None = None) -> None:
+    def __init__(
+        self,
+        entries: dict[SubscribedTopics, tuple[tuple[str, ...], frozenset[str]]] | None = None,
+        identities: Mapping[str, ClientIdentity | None] | None = None,
+    ) -> None:
+        self.identities = identities or {}  # of the members with a pattern
         self._entries = entries or {}  # the value repeats the key's names, so that members can share that object
 
     def __iter__(self) -> Iterator[tuple[SubscribedTopics, frozenset[str]]]:
         """Yield each subscription with the ids of its members."""
         return ((subscribed, members) for subscribed, (_, members) in self._entries.items())
 
-    def changed(self, member_id: str, before: SubscribedTopics | None, now: SubscribedTopics | None) -> "Subscribers":
+    def changed(
+        self,
+        member_id: str,
+        before: SubscribedTopics | None,
+        now: SubscribedTopics | None,
+        identity: ClientIdentity | None = None,
+    ) -> "Subscribers":
         """Return these subscribers with another subscription of one member. None stands for no member."""
-        entries = dict(self._entries)
+        entries, identities = dict(self._entries), dict(self.identities)
+        identities.pop(member_id, None)
         if before is not None:
             names, members = entries.pop(before)
             if others := members - {member_id}:
@@ -31,24 +56,45 @@ class Subscribers:
         if now is not None:
             names, members = entries.get(now, (now[0], frozenset()))
             entries[now] = names, members | {member_id}
-        return Subscribers(entries)
+            if now[1]:
+                identities[member_id] = identity
+        return Subscribers(entries, identities)
+
+    def resolved(self, topics: TopicLookup) -> Iterator[ResolvedSubscription]:
+        """Yield the subscriptions. One with a pattern is split by what its members may see."""
+        for (names, regex), members in self:
+            if not regex:
+                yield ResolvedSubscription(names, (), members)
+                continue
+            matched = topics.matching(regex)
+            for visibility, some in self._by_visibility(members, topics.visibility).items():
+                yield ResolvedSubscription(names, visibility.select(matched), frozenset(some), visibility != EVERYTHING)
+
+    def _by_visibility(self, members: frozenset[str], visibility_of: FindVisibility) -> dict[Visibility, list[str]]:
+        found: dict[Visibility, list[str]] = {}
+        for member_id in sorted(members):
+            found.setdefault(visibility_of(self.identities[member_id]), []).append(member_id)
+        return found
 
     def shared_names(self, subscribed: SubscribedTopics) -> tuple[str, ...]:
         """Return the one copy of a present subscription's names."""
         return self._entries[subscribed][0]
 
     def names(self, matches: Callable[[str], tuple[str, ...]]) -> set[str]:
-        """Return the topics to which any member subscribes, by name or by regular expression."""
+        """Return the topics to which any member subscribes, by name or by regular expression, visible or not."""
         return set().union(
             *(each for names, regex in self._entries for each in (names, matches(regex) if regex else ()))
         )
 
-    def read_any(self, topics: Collection[str]) -> bool:
-        """Return whether a member subscribes to one of these topics."""
-        return any(
-            any(_has(names, topic) for topic in topics) or (regex and matching(regex, topics))
-            for names, regex in self._entries
-        )
+    def read_any(self, topics: Collection[str], visibility_of: FindVisibility) -> bool:
+        """Return whether a member names one of these topics, or has a pattern for one that it may see."""
+        for (names, regex), members in self:
+            if any(_has(names, topic) for topic in topics):
+                return True
+            matched = matching(regex, topics) if regex else ()
+            if matched and any(each.select(matched) for each in self._by_visibility(members, visibility_of)):
+                return True
+        return False
 
 
 def _has(names: tuple[str, ...], name: str) -> bool:

@@ -23,7 +23,7 @@ from .assigned_partitions import AssignedPartitions, TargetAssignment
 from .assignors import ServerAssignor
 from .decision import DecisionBuilder, FindTopic, TopicLookup
 from .records import TargetMemberValue, TargetValue
-from .subscribers import Subscribers
+from .subscribers import ResolvedSubscription, Subscribers
 
 INLINE_SIZE_MAX = 2_500
 """A group is large if its subscribed topics, their partitions and its weighted members are more than this."""
@@ -73,7 +73,7 @@ class TargetInput(NamedTuple):
     epoch: int
     metadata_hash: int
     target_epoch: int
-    subscriptions: list[tuple[tuple[str, ...], tuple[str, ...], frozenset[str]]]  # named, matched, members
+    subscriptions: list[ResolvedSubscription]
     current: TargetAssignment
     assignor: ServerAssignor
 
@@ -81,9 +81,7 @@ class TargetInput(NamedTuple):
     def of(cls, decision: TargetDecision, topics: TopicLookup) -> "TargetInput":
         """Return the input for the group as the decision leaves it."""
         group = decision.group
-        subscriptions = [
-            (names, topics.matching(regex) if regex else (), members) for (names, regex), members in group.subscribers
-        ]
+        subscriptions = list(group.subscribers.resolved(topics))
         return cls(
             group.epoch, group.metadata_hash, group.target_epoch, subscriptions, dict(group.target), decision.assignor()
         )
@@ -91,15 +89,15 @@ class TargetInput(NamedTuple):
     def compute(self, find_topic: FindTopic, *, changed: bool = False) -> "ComputedTarget | None":
         """Return the new target, or None if the current one is right. ``changed`` demands a new group epoch."""
         names: set[str] = set()
-        for named, matched, _ in self.subscriptions:
+        for named, matched, _, _ in self.subscriptions:
             names.update(named, matched)
         found = {name: topic for name in sorted(names) if (topic := find_topic(name)) is not None}
-        metadata_hash = _hash_of(found)
+        metadata_hash = _hash_of(found, self.subscriptions)
         needs_epoch = changed or metadata_hash != self.metadata_hash
         if not needs_epoch and self.target_epoch >= self.epoch:
             return None
         subscriptions: dict[str, set[TopicId]] = {}
-        for named, matched, members in self.subscriptions:
+        for named, matched, members, _ in self.subscriptions:
             ids = {found[name][0] for name in chain(named, matched) if name in found}
             subscriptions.update(dict.fromkeys(members, ids))
         target = self.assignor(subscriptions, dict(found.values()), self.current)
@@ -118,9 +116,11 @@ class ComputedTarget(NamedTuple):
     changes: TargetAssignment
 
 
-def _hash_of(topics: Mapping[str, tuple[TopicId, int]]) -> int:
+def _hash_of(topics: Mapping[str, tuple[TopicId, int]], subscriptions: list[ResolvedSubscription]) -> int:
     # The hash is stored, so it must be the same in every process, which Python's ``hash`` is not.
-    existing = [(name, *topic) for name, topic in topics.items()]
+    existing: list[object] = [(name, *topic) for name, topic in topics.items()]
+    if len(subscriptions) > 1:  # a member may gain or lose a topic that another one reads all the time
+        existing += sorted((sorted(each.members), each.matched) for each in subscriptions if each.is_restricted)
     return int.from_bytes(hashlib.blake2b(msgspec.msgpack.encode(existing), digest_size=8).digest(), "big", signed=True)
 
 
@@ -145,8 +145,8 @@ def retarget(decision: TargetDecision, topics: TopicLookup, *, changed: bool, la
 def _is_large(group: AssignedGroup, topics: TopicLookup) -> bool:
     """Return whether the target takes long to compute. This takes at most INLINE_SIZE_MAX steps."""
     size = MEMBER_SIZE * len(group.members)
-    for (names, regex), _ in group.subscribers:
-        for name in chain(names, topics.matching(regex) if regex else ()):
+    for subscription in group.subscribers.resolved(topics):
+        for name in chain(subscription.named, subscription.matched):
             if size > INLINE_SIZE_MAX:
                 return True
             size += 1 + (topics.find(name) or (None, 0))[1]

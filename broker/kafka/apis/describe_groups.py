@@ -178,10 +178,10 @@ async def _assigned(view: BrokerView, assignment: tuple[TopicPartitions, ...]) -
     names = view.image.topic_names
 
     def named(each: TopicPartitions) -> ResponseFields:
-        name = names.get(each.topic_id, "")
-        return {"topic_id": uuid_of(each.topic_id), "topic_name": name, "partitions": each.partitions}
+        return {"topic_id": uuid_of(each.topic_id), "topic_name": names[each.topic_id], "partitions": each.partitions}
 
-    return await map_in_turns(named, assignment)
+    # As in Kafka, deleted topics are left out. Without a name, it is not known who may see them.
+    return await map_in_turns(named, [each for each in assignment if each.topic_id in names])
 
 
 HANDLERS: dict[ApiKey, KafkaHandler] = {
