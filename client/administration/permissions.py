@@ -48,6 +48,8 @@ async def _refusals(cluster: Cluster, needs: Sequence[Need]) -> dict[Need, NotAu
         try:
             await check_permission(cluster, need.operation, need.resource_type, need.name)
         except NotAuthorized as error:
+            if need[:2] == ("create", "topic") and await check(Need("create", "cluster", "")) is None:
+                return None  # that allows creating any topic
             return error
         return None
 

@@ -158,12 +158,14 @@ async def http_port(
     *,
     or_any: bool = False,
     check: AccessCheck | None = None,
+    check_metrics: AccessCheck | None = None,
     tls: WorkerTls | None = None,
 ) -> AsyncIterator[str]:
     """Serve /metrics, /health/live and other routes, and return the port's address.
 
     With ``or_any``, another port is used if this one is taken. ``check`` raises an error for a caller who may not use
-    the port, also while a request waits or streams. Raises ConfigError, and OTTLA-CANNOT-LISTEN.
+    the port, also while a request waits or streams. ``check_metrics`` replaces it for /metrics. Raises ConfigError,
+    and OTTLA-CANNOT-LISTEN.
     """
 
     async def metrics(request: web.Request) -> web.Response:
@@ -176,7 +178,8 @@ async def http_port(
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
         if check is None or request.path == "/health/live":
             return await handler(request)
-        authorize = partial(check, request.headers.get("authorization"), request.remote or "", has_tls=request.secure)
+        chosen = check_metrics if check_metrics is not None and request.path == "/metrics" else check
+        authorize = partial(chosen, request.headers.get("authorization"), request.remote or "", has_tls=request.secure)
         await authorize()
         return await while_authorized(request, handler, authorize)
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from aiohttp import ClientSession, web
 
-from ottla.client import Client, ConfigError, GroupConsumer, OttlaError, connect
+from ottla.client import Client, ConfigError, GroupConsumer, NotAuthorized, OttlaError, TransactionAborted, connect
 from ottla.client.spi.cluster import send_heartbeat
 from ottla.client.spi.http import HttpAuthenticator, TlsOptions, WorkerTls
 from ottla.client.spi.records import TopicPartitionKey
@@ -32,7 +32,7 @@ from ..state.standbys import Standbys, copy_route
 from ..state.storage import Storages, in_memory
 from ..state.task_file import StoreCache, TaskFile
 from ..steps.topic_limits import RecordLimits, TopicLimits, follow_limits, is_refused_record, read_limits
-from ..tools.checks import NO_INPUT, check_start, trimmed_hint
+from ..tools.checks import NO_INPUT, check_start, explain_refusal, trimmed_hint
 from .app_definition import AppDefinition
 from .assignor import TaskAssignor, WorkerSubscription
 from .cluster_io import ClusterTransactionalIO, GroupInputs, PromptOutputs
@@ -160,6 +160,10 @@ class ApplicationWorker:
                 except FormatTaken as taken:
                     log.info("%s starts again: %s", app.name, taken)
                 except OttlaError as error:
+                    denial = error.__cause__ if isinstance(error, TransactionAborted) else error
+                    if isinstance(denial, NotAuthorized):
+                        await explain_refusal(client, app, self._name, denial)
+                        raise denial from None
                     if (
                         not is_refused_record(error)
                         or await read_limits(client, app.written_topics) == self._first_limits
@@ -245,7 +249,18 @@ class ApplicationWorker:
         if self._http is not None:
             metrics = StreamsMetrics(app.name, engine, lambda: task_lags(app.graph, consumer, engine).total())
             check = partial(authenticator.check, operation="read", resource=f"group:{app.name}", is_strict=False)
-            port = http_port(self._http or DEFAULT_HTTP, metrics, routes, or_any=not self._http, check=check, tls=tls)
+
+            async def check_metrics(*caller: Any, has_tls: bool) -> None:
+                """Admit the user who scrapes the nodes, who must not need the permission that shows the stores."""
+                with contextlib.suppress(NotAuthorized):
+                    await check(*caller, has_tls=has_tls, operation="describe", resource="cluster")
+                    return
+                await check(*caller, has_tls=has_tls)
+
+            address = self._http or DEFAULT_HTTP
+            port = http_port(
+                address, metrics, routes, or_any=not self._http, check=check, check_metrics=check_metrics, tls=tls
+            )
             self.address = await opened.enter_async_context(port)
             log.info("%s: metrics at http://%s/metrics", app.name, self.address)
         else:

@@ -8,13 +8,12 @@ import contextlib
 import logging
 import uuid
 from collections.abc import Iterator
-from typing import Any, Literal, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, TopicExists, TopicNotFound
-from ottla.client.spi.cluster import check_permission
-from ottla.common.messages import grant_command
+from ottla.client.spi.cluster import Need, check_permission, require_all
 from ottla.common.streams_topics import CHANGELOG_SUFFIX, REPARTITION_SUFFIX
 
 from ..dsl.topology import Topology
@@ -119,6 +118,15 @@ async def check_start(client: Client, app: AppDefinition, transactional_id: str)
     return checks.registry
 
 
+async def explain_refusal(client: Client, app: AppDefinition, transactional_id: str, denial: NotAuthorized) -> None:
+    """Give the refusal that ends a running worker the commands that grant all that the application lacks."""
+    checks = StartChecks(client, app, transactional_id, START_VALUES_MAX)
+    with contextlib.suppress(OttlaError, TimeoutError):  # the refusal is what the user must see
+        async with asyncio.timeout(START_READ_S):
+            checks.present = {topic.name: len(topic.partitions) for topic in await client.admin.list_topics()}
+            await checks.advise(denial)
+
+
 class StartChecks:
     """The checks of one application against a cluster, and their results.
 
@@ -149,10 +157,10 @@ class StartChecks:
         try:
             await self._check_all()
         except NotAuthorized as error:
-            error.hint = self._grants_hint(error)
+            await self.advise(error)
             raise
         if denial := next((each.error for each in self.refusals if isinstance(each.error, NotAuthorized)), None):
-            denial.hint = self._grants_hint(denial)
+            await self.advise(denial)
 
     async def _check_all(self) -> None:
         if not self._graph.sources:
@@ -189,6 +197,7 @@ class StartChecks:
 
     async def _find_topics(self) -> None:
         topics = {topic.name: topic for topic in await self._client.admin.list_topics(current=True)}
+        self.present = {name: len(topic.partitions) for name, topic in topics.items()}  # for the advice
         for name in sorted({*self._inputs, *self._internal} - topics.keys()):
             await check_permission(self._client.cluster, "describe", "topic", name)  # or it may exist
         for name in self._inputs:
@@ -200,46 +209,55 @@ class StartChecks:
         self.present = {name: len(topic.partitions) for name, topic in topics.items()}
         self._configs = {name: topic.configs for name, topic in topics.items()}
 
-    def _needs(self) -> Iterator[tuple[tuple[str, str], Literal["read", "write"], Any, str]]:
-        """Yield the subject, operation, type of resource and name of each permission that a worker needs."""
-        application = "application", self._app.name
-        yield application, "read", "group", self._app.name
-        if self._app.is_transactional:
-            yield application, "write", "transactional-id", self._transactional_id
-        for topic in (*self._inputs, *self._internal):
-            yield self._subject(topic), "read", "topic", topic
-        for topic in (*self._graph.outputs, *self._internal):
-            yield self._subject(topic), "write", "topic", topic
-
-    def _grants_hint(self, denial: OttlaError) -> str:
-        """Return the commands that grant all permissions. Prefixes cover each worker's id, and later stores."""
+    def _needs(self) -> Iterator[Need]:
+        """Yield the permissions without which a worker does not start, and then those that only the advice has."""
         app = self._app
-        outputs = {*self._graph.outputs, *([app.dead_letters] if app.on_error == "dead_letter" else [])}
-        grants = [("consume", *self._inputs, "-g", app.name)]
-        if outputs:
-            grants += [("produce", *sorted(outputs))]
-        if app.is_transactional:
-            grants += [("read,write,create,delete", f"topic:{app.name}-*"), ("write", f"transactional-id:{app.name}-*")]
-        else:
-            grants += [("read,write,create", f"topic:{app.name}{SUFFIX}")]
-        commands = (f"  {grant_command(denial.args[0], *grant)}" for grant in grants)
-        return "\n".join((f"A super user can grant all that {app.name} needs:", *commands))
+        yield Need("read", "group", app.name)
+        if app.is_transactional:  # each worker has another id
+            yield Need("write", "transactional-id", self._transactional_id, f"{app.name}-*")
+        yield from (Need("read", "topic", topic) for topic in (*self._inputs, *self._internal))
+        yield from (Need("write", "topic", topic) for topic in (*self._graph.outputs, *self._internal))
 
-    async def _denial(self, operation: Any, resource: Any, name: str) -> NotAuthorized | None:
+    def _further_needs(self, *, has_dead_letters: bool) -> Iterator[Need]:
+        """Yield the permissions that a worker uses too, or whose lack other checks report."""
+        app, registry = self._app, self._app.name + SUFFIX
+        dead_letters = [app.dead_letters] if app.on_error == "dead_letter" or has_dead_letters else []
+        for topic in (*self._graph.outputs, *self._internal, *dead_letters):
+            yield Need("describe-configs", "topic", topic)
+            if topic not in self.present:
+                yield Need("create", "topic", topic)
+        yield from (Need("write", "topic", topic) for topic in dead_letters)
+        yield from (Need("delete", "topic", topic) for topic in self._graph.repartition_topics)  # handled records
+        yield from (
+            Need("read", "topic", registry),
+            Need("write", "topic", registry),
+            Need("create", "topic", registry),
+        )
+
+    async def advise(self, denial: NotAuthorized) -> None:
+        """Give a refusal the commands that grant all that the application lacks."""
+        # A single step may have on_error="dead_letter".
+        further = self._further_needs(has_dead_letters=denial.resource == f"topic:{self._app.dead_letters}")
         try:
-            await check_permission(self._client.cluster, operation, resource, name)
+            await require_all(self._client.cluster, self._app.name, [*self._needs(), *further])
         except NotAuthorized as error:
-            if resource == "transactional-id":  # each worker has another one
-                return NotAuthorized(error.error, error.args[0].replace(name, f"{self._app.name}-*"))
+            denial.hint = error.hint
+
+    async def _denial(self, need: Need) -> NotAuthorized | None:
+        try:
+            await require_all(self._client.cluster, self._app.name, [need])
+        except NotAuthorized as error:
+            error.hint = ""  # the first refusal gets the advice for all
             return error
         return None
 
     async def _check_permissions(self) -> None:
-        for subject, operation, resource, name in self._needs():
-            if error := await self._denial(operation, resource, name):
+        for need in self._needs():
+            if error := await self._denial(need):
+                subject = self._subject(need.name) if need.resource_type == "topic" else ("application", self._app.name)
                 self._refuse(*subject, error)
         dead_letters = self._app.dead_letters
-        if self._app.on_error == "dead_letter" and await self._denial("write", "topic", dead_letters):
+        if self._app.on_error == "dead_letter" and await self._denial(Need("write", "topic", dead_letters)):
             text = f"the first dead letter will end the worker, which may not write to {dead_letters}."
             self.warnings.append(("topic", dead_letters, text))
 
@@ -261,9 +279,7 @@ class StartChecks:
         absent = [topic for topic in absent if not self._is_refused(self._subject(topic))]
         is_created = not absent or (await broker_settings(self._client)).get("auto.create.topics.enable") != "false"
         for topic in absent:
-            if is_created and not (
-                await self._denial("create", "topic", topic) and await self._denial("create", "cluster", "")
-            ):
+            if is_created and not await self._denial(Need("create", "topic", topic)):
                 continue
             reason = "this user may not create it" if is_created else "auto.create.topics.enable is false"
             error = TopicNotFound(f"there is no topic {topic}, and {reason}.", hint=f"Run: ottla topic create {topic}")

@@ -3,13 +3,16 @@
 import asyncio
 import logging
 from collections import Counter, defaultdict
+from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicNotFound
+from ottla.client.spi.cluster import Need, require_all
 from ottla.client.spi.dead_letters import describe_dead_letter, error_headers, waiting_records
 from ottla.common.dead_letters import STREAMS_HEADERS, retry_group
 
 from ..app import App
+from ..registry.entries import SUFFIX
 from ..registry.formats import FormatRecorder
 from ..registry.reader import read_snapshot
 from ..rows import InputBatch, InputRecordOrigin, Rows, batches_of
@@ -52,6 +55,8 @@ def group_of(app: App) -> str:
 
 async def waiting_dead_letters(client: Client, app: App) -> list[StepDeadLetter]:
     """Return the dead letters that were not retried yet. Raises OttlaError."""
+    needs = [Need("read", "topic", app.dead_letters), Need("describe", "group", group_of(app))]
+    await require_all(client.cluster, f"listing the dead letters of {app.name}", needs)
     return [_dead_letter(each) for each in await waiting_records(client.cluster, app.dead_letters, group_of(app))]
 
 
@@ -91,6 +96,7 @@ async def retry(client: Client, app: App, step: str | None = None) -> StepRetryR
     StepFailed, ConfigError if a step uses a store or gets a record in several parts, and other OttlaErrors; nothing has
     changed then.
     """
+    await require_all(client.cluster, f"a retry for {app.name}", _retry_needs(app))
     dead_letters = [await _completed(client, dead_letter) for dead_letter in await waiting_dead_letters(client, app)]
     chosen = [dead_letter for dead_letter in dead_letters if step in (None, dead_letter.step) and dead_letter.is_whole]
     gone = sum(step in (None, dead_letter.step) and not dead_letter.is_whole for dead_letter in dead_letters)
@@ -113,6 +119,16 @@ async def retry(client: Client, app: App, step: str | None = None) -> StepRetryR
             done[location] = max(done[location], dead_letter.offset + 1)
         await transaction.commit_offsets(done, group_of(app))
     return StepRetryResult(len(chosen) - failed, failed + gone)
+
+
+def _retry_needs(app: App) -> Iterator[Need]:
+    """Yield the permissions of a retry. Which of the optional ones it uses depends on the dead letters."""
+    yield from (Need("read", "topic", app.dead_letters), Need("read", "group", group_of(app)))
+    yield Need("write", "transactional-id", group_of(app))
+    graph, registry = app.graph, app.name + SUFFIX
+    for topic in (*graph.outputs, *graph.repartition_topics, app.dead_letters, registry):
+        yield Need("write", "topic", topic, is_optional=True)
+    yield from (Need("read", "topic", topic, is_optional=True) for topic in (*graph.topics, registry))
 
 
 def _send_again(app: App, outputs: ProducerOutputs, dead_letter: StepDeadLetter) -> None:
