@@ -10,12 +10,14 @@ from contextlib import suppress
 
 import msgspec
 
+from ottla.common.connect_topics import TABLES_TOPIC as TABLES_TOPIC
+
 from .cluster.metadata import Cluster
 from .errors import TopicNotFound
 from .origins import origin_of
 from .table_headers import TableHeader
 
-TABLES_TOPIC = "connect-tables"
+TABLES_CONFIG = {"cleanup.policy": "compact"}
 
 
 class CapturedTable(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -44,6 +46,11 @@ class CapturedTable(msgspec.Struct, frozen=True, omit_defaults=True):
     def name(self) -> str:
         """The name of the table, with its schema if it has one."""
         return ".".join(filter(None, self.origin[1:]))
+
+
+def captured_key(table: CapturedTable) -> bytes:
+    """Return the key of a description in ``connect-tables``."""
+    return msgspec.json.encode([table.topic, *table.origin])
 
 
 def parse_captured(values: Iterable[bytes | None]) -> Iterator[CapturedTable]:

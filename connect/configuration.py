@@ -18,6 +18,7 @@ from ottla.common.text_files import NotText, read_text
 
 from .connector import Connector, Sink, Source
 from .kafka_transforms import chosen_transforms
+from .secrets import hide_from_now_on
 from .settings import configured, normal_name, settings_of
 from .topic_selection import REGEX, TopicSelection
 
@@ -73,7 +74,8 @@ FRAMEWORK_SETTINGS = (
 class Configured(NamedTuple):
     """The validated configuration of one connector. ``make`` creates it, with its secrets, for each start.
 
-    With ``use_schema``, the values of a source are serialized with the latest schemas of their topics.
+    With ``use_schema``, the values of a source are serialized with the latest schemas of their topics. ``unresolved``
+    is the connector with the references in its settings, which never runs.
     """
 
     name: str
@@ -83,6 +85,8 @@ class Configured(NamedTuple):
     transforms: list[Callable[[Any], Any]]
     use_schema: bool = False
     topics_regex: str = ""
+    unresolved: Connector | None = None
+    errors_tolerance: str | None = None
 
 
 def read_file(path: Path) -> list[Configured]:
@@ -119,6 +123,7 @@ def read_tables(path: Path) -> dict[str, dict[str, Any]]:
 
 def check_connector(name: str, given: Mapping[str, Any]) -> Configured:
     """Check the settings of one connector. Raises ConfigError."""
+    hide_from_now_on(given)
     use = given.get("use")
     if not isinstance(use, str):
         raise ConfigError("use is missing.", hint=f"Name a connector: {', '.join(BUILT_IN)}, or module:Class.")
@@ -130,7 +135,7 @@ def check_connector(name: str, given: Mapping[str, Any]) -> Configured:
     }
     is_selector = issubclass(kind, Sink) and normal_name(REGEX) not in settings_of(kind)
     regex = str(own.pop(REGEX, "")) if is_selector else ""
-    configured(kind, own, resolves=False)
+    unresolved = configured(kind, own, resolves=False)
     topics = _topics(kind, given, regex)
     TopicSelection(name, topics, regex)  # checks the patterns
     tolerance = next((value for key, value in given.items() if normal_name(key) == "errors_tolerance"), None)
@@ -148,7 +153,7 @@ def check_connector(name: str, given: Mapping[str, Any]) -> Configured:
             connector.errors_tolerance = tolerance
         return connector
 
-    return Configured(name, kind, make, topics, _transforms(given), use_schema, regex)
+    return Configured(name, kind, make, topics, _transforms(given), use_schema, regex, unresolved, tolerance)
 
 
 def _topics(kind: type[Connector], given: Mapping[str, Any], regex: str) -> list[str]:

@@ -13,13 +13,14 @@ import logging
 import time
 import zlib
 from collections import defaultdict, deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
 import msgspec
 
 from ottla.client import Client, ConfigError, ConsumerRecord, NotAuthorized, OttlaError, TopicNotFound, murmur2
+from ottla.client.spi.cluster import Need, require_all
 from ottla.client.spi.dead_letters import error_headers, retried_offsets, waiting_records
 from ottla.client.table_headers import TABLE, TableHeader, header, parse_table
 from ottla.common.dead_letters import retry_group
@@ -401,12 +402,34 @@ async def retry(
     The records and the offset commit that marks all dead letters as handled are one transaction. Dead letters that have
     not passed the transforms or the schema of their source need ``source``.
     """
+    await require_all(client.cluster, f"a retry for {name}", _retry_needs(name, dead_letters))
     for _ in range(ATTEMPTS - 1):
         try:
             return await _retry_once(client, name, dead_letters, source)
         except _Overtaken:
             continue
     return await _retry_once(client, name, dead_letters, source)
+
+
+def _retry_needs(name: str, dead_letters: Sequence[DeadLetter]) -> Iterator[Need]:
+    own = dead_letter_topic(name)
+    yield from (Need("read", "topic", own), Need("read", "group", _group(name)))
+    yield Need("write", "transactional-id", _group(name))
+    yield Need("write", "topic", own, is_optional=True)  # for those that are refused again
+    # Transforms that are still to be applied may choose another topic.
+    final = {each.topic for each in dead_letters if header(each.record.headers, PENDING) is None}
+    for topic in sorted({each.topic for each in dead_letters} - {""}):
+        yield Need("read", "topic", topic, is_optional=topic not in final)
+        yield Need("write", "topic", topic, is_optional=topic not in final)
+        yield Need("describe-configs", "topic", topic, is_optional=True)
+
+
+async def check_may_list(client: Client, name: str, *, for_retry: bool = False) -> None:
+    """Raise NotAuthorized if the client cannot list the dead letters. Their topics are not known before that."""
+    needs = [Need("read", "topic", dead_letter_topic(name)), Need("describe", "group", _group(name))]
+    await require_all(
+        client.cluster, f"handling the dead letters of {name}", [*needs, *(_retry_needs(name, ()) if for_retry else ())]
+    )
 
 
 async def _finish(

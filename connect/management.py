@@ -10,8 +10,9 @@ import msgspec
 
 from ottla.client import Client, TopicNotFound
 
+from .secrets import shown_settings
 from .tasks.dead_letters import dead_letter_topic as dead_letter_topic
-from .tasks.offset_store import read_positions
+from .tasks.offsets_topic import read_positions, shared_positions as shared_positions
 from .workers.configs import ConfigRecords, Configs, TargetState, removed, restarted, targeted
 from .workers.groups import group_of
 from .workers.overview import (
@@ -21,12 +22,11 @@ from .workers.overview import (
     count_workers,
     overview_of,
 )
-from .workers.properties import CLASS, SECRET_NAME, is_sink
+from .workers.properties import CLASS, is_sink
 from .workers.statuses import Statuses
 from .workers.topic_reader import replay
 
 WORK = "-work"
-HIDDEN = "[hidden]"
 TARGETS = {"pause": TargetState.PAUSED, "resume": TargetState.STARTED, "stop": TargetState.STOPPED}
 
 FollowTopic = Callable[[str, Callable[[], Any], Callable[[Any, Any], None]], Awaitable[Any]]
@@ -58,11 +58,8 @@ def class_of(connector: ConnectorOverview) -> str:
 
 
 def shown_config(connector: ConnectorOverview) -> dict[str, str]:
-    """Return the settings with secrets hidden. Ottla stores only references to secrets, but Kafka Connect may not."""
-    return {
-        name: HIDDEN if value and SECRET_NAME.search(name) and "${" not in value else value
-        for name, value in connector.properties.items()
-    }
+    """Return the settings without the secrets that an earlier release or Kafka Connect has stored."""
+    return shown_settings(connector.properties)
 
 
 async def source_positions(client: Client, group: str, name: str) -> list[tuple[str, str]]:

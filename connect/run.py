@@ -3,15 +3,17 @@
 import asyncio
 import logging
 from collections.abc import Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 
-from ottla.client import Client, ConfigError, Fenced, connect
+from ottla.client import Client, ConfigError, Fenced, NotAuthorized, connect
 from ottla.client.captured_tables import TABLES_TOPIC
+from ottla.common.connect_topics import own_offsets_topic
 
 from .capture.topics import CaptureTopics
 from .configuration import Configured
 from .connector import Sink, Source
+from .needs import check_connectors
 from .tasks.dead_letters import dead_letter_topic, write_dead_letter_in_transaction, write_dead_letters
 from .tasks.encoding import SchemaForm
 from .tasks.group_inputs import group_inputs
@@ -23,17 +25,22 @@ from .tasks.subscription import SinkSubscription
 from .tasks.supervisor import ConnectorStatus, Supervisor, code_of, has_recovered
 from .tasks.transforms import chain
 from .topic_selection import TopicSelection
+from .workers.groups import WorkerGroup, group_of
 
 log = logging.getLogger("ottla.connect")
 
 
-async def run(connectors: Sequence[Configured], servers: str, metrics: str | None = None) -> None:
+async def run(
+    connectors: Sequence[Configured], servers: str, metrics: str | None = None, group: WorkerGroup | None = None
+) -> None:
     """Run connectors until cancelled. One that cannot work stops alone. Raises ConfigError if none is left.
 
-    ``metrics`` is the address, HOST:PORT, at which /metrics is served.
+    ``metrics`` is the address, HOST:PORT, at which /metrics is served. The positions are those of the workers'
+    ``group``. Raises NotAuthorized if all connectors lack permissions.
     """
     async with connect(servers) as client, AsyncExitStack() as stack:
-        runs = [_Run(client, each) for each in connectors]
+        runs = [_Run(client, each, group) for each in connectors]
+        await _check_permissions(client, [(each.connector, each.offset_store) for each in runs])
         if metrics is not None:
             from .metrics import serve_metrics  # the processes of workers' tasks need no web server
 
@@ -47,14 +54,29 @@ async def run(connectors: Sequence[Configured], servers: str, metrics: str | Non
             raise failures[0]
 
 
+async def _check_permissions(client: Client, connectors: Sequence[tuple[Configured, ClusterOffsetStore]]) -> None:
+    """Name all missing permissions at once. If some connectors can work, the others wait for theirs."""
+    try:
+        await check_connectors(client, connectors)
+    except NotAuthorized as error:
+        for each in connectors if len(connectors) > 1 else ():
+            with suppress(NotAuthorized):
+                await check_connectors(client, [each])
+                log.error("Not all connectors can work: %s", error)
+                return
+        raise
+
+
 class _Run:
     """One connector with all its attempts."""
 
-    def __init__(self, client: Client, connector: Configured) -> None:
+    def __init__(self, client: Client, connector: Configured, group: WorkerGroup | None = None) -> None:
+        group = group or group_of()
         self.name = connector.name
         self._client = client
-        self._connector = connector
-        self._offset_store = ClusterOffsetStore(client, self.name)
+        self.connector = connector
+        self.offset_store = ClusterOffsetStore(client, self.name, group.name, group.offsets)
+        self._group_topics = group[1:]
         self._supervisor = Supervisor(self.name, self._attempt)
         self._progress = TaskProgress(self.name)
         self._task: SourceTask | SinkTask | None = None
@@ -79,7 +101,9 @@ class _Run:
 
     async def _work(self) -> None:
         """Run the connector until it fails."""
-        task = self._task = make_task(self._client, self._connector, self._offset_store, self._progress)
+        task = self._task = make_task(
+            self._client, self.connector, self.offset_store, self._progress, self._group_topics
+        )
         try:
             await task.run()
         except Fenced as error:  # all further attempts of this process would be fenced, too
@@ -124,11 +148,18 @@ def make_task(
     connector.attach(client)
     progress = progress or TaskProgress(each.name)
     of_group = (f"{offset_store.group}-{kind}" for kind in ("configs", "status", "work"))
-    internal = {*of_group, *group_topics, offset_store.offsets, dead_letter_topic(each.name), TABLES_TOPIC}
+    internal = {
+        *of_group,
+        *group_topics,
+        offset_store.group_offsets,
+        own_offsets_topic(each.name),
+        dead_letter_topic(each.name),
+        TABLES_TOPIC,
+    }
     if isinstance(connector, Source):
         connector.connect_topics |= internal
         connector.capture_topics = CaptureTopics(
-            client, each.name, offset_store.offsets, has_transforms=bool(each.transforms)
+            client, each.name, lambda: offset_store.offsets, has_transforms=bool(each.transforms)
         )
         connector.transactional_id = offset_store.transactional_id
         form = SchemaForm(client).written if each.use_schema else None
@@ -143,7 +174,7 @@ def make_task(
         client,
         each.name,
         subscription,
-        offsets=offset_store.offsets,
+        offsets=offset_store.group_offsets,
         progress=progress,
         has_transforms=bool(each.transforms),
     )

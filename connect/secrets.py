@@ -1,12 +1,16 @@
 """Secrets: settings that are never stored, shown or logged. A configuration has references to them."""
 
+import json
 import logging
 import os
 import re
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Any
 from urllib.parse import quote, unquote, urlsplit
 
-from ottla.client import ConfigError
+from ottla.client import ConfigError, OttlaError
 
 REFERENCE = re.compile(r"\$\{(?:urlencode:)?(env|file|dir):([^}]*)\}")
 ENCODED = "${urlencode:"
@@ -65,20 +69,37 @@ def resolve(setting: str, text: str) -> str:
 
     def known(found: re.Match[str]) -> str:
         text = value(found)
-        if len(text) >= HIDDEN_MIN:
-            _known.update((text, quote(text, safe=""), repr(text)[1:-1]))
-        if len(decoded := unquote(text)) >= HIDDEN_MIN:
-            _known.add(decoded)
+        _known.update(_spellings(text))
         return quote(text, safe="") if found[0].startswith(ENCODED) else text
 
     return REFERENCE.sub(known, text)
 
 
-def hide(text: str) -> str:
-    """Mask the resolved values of secret references with asterisks. Drivers often quote passwords in their errors."""
-    for each in sorted(_known, key=len, reverse=True):
+def _spellings(secret: str) -> set[str]:
+    """Return the forms in which an error may quote a secret."""
+    forms = (
+        secret,
+        unquote(secret),
+        *((quote(secret, safe=""), repr(secret)[1:-1]) if len(secret) >= HIDDEN_MIN else ()),
+    )
+    return {form for form in forms if len(form) >= HIDDEN_MIN}
+
+
+def hide(text: str, others: Iterable[str] = ()) -> str:
+    """Mask the secrets of this process's connectors, and ``others``. Drivers often quote passwords in their errors."""
+    for each in sorted(_known.union(*map(_spellings, others)), key=len, reverse=True):
         text = text.replace(each, "***")
     return text
+
+
+@contextmanager
+def errors_without_secrets() -> Iterator[None]:
+    """Mask secrets in the error that ends a command."""
+    try:
+        yield
+    except OttlaError as error:
+        error.args, error.hint = (hide(str(error.args[0])), *error.args[1:]), hide(error.hint)
+        raise
 
 
 class HidingFormatter(logging.Formatter):
@@ -106,6 +127,98 @@ def check_reference(setting: str, text: str, *, may_be_path: bool = False) -> No
         has_password = True
     if has_password or PASSWORD.search(text) or ("://" not in text and not may_be_path):
         raise ConfigError(f"{setting} contains a secret.", hint="Write a reference to it, such as ${env:PASSWORD}.")
+
+
+# --- secrets that are written in settings -----------------------------------------------------------------------------
+# A setting may have settings inside: NAME=VALUE as in options and URLs, headers, JSON, or the flags of a command.
+
+HIDDEN = "[hidden]"
+SECRET_NAME = re.compile(r"passw|secret|credential|(^|[._-])(token|api[._-]?key|private[._-]?key)($|[._-])", re.I)
+"""Settings whose whole value must be a reference."""
+_ENDS = (
+    r"password|passwd|passphrase|secret|token|credentials?|authorization|key.pem"
+    r"|(?:api|access|secret|private|account|auth|license|subscription|signing|encryption).?key"
+)
+"""How the names of secrets end. So ``token_url`` and ``ssl.key.location`` are none."""
+_INNER_ENDS = _ENDS + r"|cookie|signature|(?<![a-z])(?:pass|pwd|sig|auth)"
+"""A connector's own setting with one of the further names usually selects a method."""
+_OWN_NAME, _INNER_NAME = (re.compile(f"(?:{ends})$", re.I) for ends in (_ENDS, _INNER_ENDS))
+_NAMES_OF_COLUMNS = ("columns", "snapshots")
+"""Settings whose inner names are those of the user's data."""
+_QUOTED = r""" "[^"]*" | '[^']*' """
+_PAIRS = [
+    re.compile(pattern, re.I | re.X)
+    for pattern in (
+        rf"""(?:{_INNER_ENDS}) \s*=\s* ({_QUOTED} | [^\s,;&"']+)""",
+        rf"""(?:{_INNER_ENDS}) ["'] \s*:\s* ({_QUOTED})""",  # JSON that a reference makes invalid
+        rf"""(?<!\S) --[\w-]*? (?:{_INNER_ENDS}) \s+ ({_QUOTED} | [^\s-]\S*)""",
+    )
+]
+_HEADER = re.compile(r"(?:^|,)\s*([\w-]+)\s*:\s*([^,]+)")
+_URL_SECRET = re.compile(r"://[^/\s:@]*:([^\s/]+)@|[?&]key=([^\s&#,]+)")
+_NO_SECRET = re.compile(r"(true|false|null|none|basic|bearer|oauth2?|\{\w*\})?", re.I)
+_ANY_REFERENCE = re.compile(r"\$\{[^}]*\}")
+"""Also those of Kafka Connect's other config providers."""
+_REFERENCED = "\0"
+
+
+def written_secrets(name: str, value: Any) -> list[str]:
+    """Return the secrets that are written in a setting, instead of references to them."""
+    if name in _NAMES_OF_COLUMNS:
+        return []
+    found = list(_secrets_in(name if _OWN_NAME.search(name) else "", value, is_header="header" in name.lower()))
+    if SECRET_NAME.search(name) and isinstance(value, str) and "${" not in value:
+        found.append(value)
+    found = [each.strip().strip("\"'") for each in found if _REFERENCED not in each]
+    found = [each for each in found if not _NO_SECRET.fullmatch(each)]
+    return found + [each.partition(" ")[2] for each in found if re.match(r"(?i)(bearer|basic|token) ", each)]
+
+
+def _secrets_in(name: str, value: Any, *, is_header: bool) -> Iterator[str]:
+    if isinstance(value, str) and value.lstrip().startswith(("{", "[")):
+        with suppress(ValueError, RecursionError):
+            value = json.loads(value)
+    if isinstance(value, Mapping):
+        for key, inner in value.items():
+            if type(inner) is int and _is_secret(str(key), is_header) and inner >= 10 ** (HIDDEN_MIN - 1):
+                yield str(inner)
+            yield from _secrets_in(str(key), inner, is_header=is_header or "header" in str(key).lower())
+    elif isinstance(value, list):
+        for inner in value:
+            yield from _secrets_in(name, inner, is_header=is_header)
+    elif isinstance(value, str):
+        yield from _secrets_in_text(name, _ANY_REFERENCE.sub(_REFERENCED, value), is_header=is_header)
+
+
+def _secrets_in_text(name: str, text: str, *, is_header: bool) -> Iterator[str]:
+    if _is_secret(name, is_header):
+        yield text
+    for pattern in _PAIRS:
+        yield from pattern.findall(text)
+    if is_header:
+        yield from (value for header, value in _HEADER.findall(text) if _is_secret(header, is_header))
+    yield from map("".join, _URL_SECRET.findall(text))
+
+
+def _is_secret(name: str, is_header: bool) -> bool:
+    name = name.lower()
+    return bool(_INNER_NAME.search(name)) or (is_header and name.endswith("-key") and name != "idempotency-key")
+
+
+def shown_value(name: str, value: str) -> str:
+    """Return a setting for display. One with a secret is hidden as a whole, since the secret's end may be unclear."""
+    return HIDDEN if written_secrets(name, value) else value
+
+
+def shown_settings(settings: Mapping[str, str]) -> dict[str, str]:
+    """Return the settings of a connector for display."""
+    return {name: shown_value(name, value) for name, value in settings.items()}
+
+
+def hide_from_now_on(settings: Mapping[str, Any]) -> None:
+    """Let ``hide`` mask the secrets that are written in these settings."""
+    for name, value in settings.items():
+        _known.update(*map(_spellings, written_secrets(name, value)))
 
 
 # --- logins in URLs ---------------------------------------------------------------------------------------------------

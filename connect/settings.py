@@ -14,7 +14,7 @@ import msgspec
 from ottla.client import ConfigError
 
 from .connector import Connector, Sink, Source
-from .secrets import Secret, UrlOrPath, check_reference, check_url_login, resolve
+from .secrets import HIDDEN, Secret, UrlOrPath, check_reference, check_url_login, hide, resolve, written_secrets
 
 BUILT_IN = "ottla.connect.connectors."
 """The package of the connectors whose drivers are known."""
@@ -94,7 +94,8 @@ def _value(setting: ConnectorSetting, given: Any, resolves: bool) -> Any:
     except msgspec.ValidationError as error:
         choices = ", ".join(map(str, get_args(setting.type))) if get_origin(setting.type) is Literal else ""
         hint = f"Give one of {choices}." if choices else ""
-        raise ConfigError(f"{setting.name} is {given!r:.100}: {error}.", hint=hint) from None
+        shown = HIDDEN if written_secrets(setting.name, given) else hide(repr(given))
+        raise ConfigError(f"{setting.name} is {shown:.100}: {error}.", hint=hint) from None
 
 
 def _listed(text: str) -> Any:
@@ -115,6 +116,8 @@ def _resolved(name: str, given: Any) -> Any:
         return resolve(name, given)
     if isinstance(given, list):
         return [_resolved(name, each) for each in given]
+    if isinstance(given, dict):
+        return {key: _resolved(name, each) for key, each in given.items()}
     return given
 
 

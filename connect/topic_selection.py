@@ -8,6 +8,7 @@ from contextlib import suppress
 from ottla.client import Client, ConfigError, TopicNotFound
 from ottla.client.captured_tables import TABLES_TOPIC
 from ottla.client.spi.cluster import matching
+from ottla.common.connect_topics import OWN_OFFSETS_PREFIX
 
 from .tasks.dead_letters import dead_letter_topic
 from .tasks.offset_store import OFFSETS
@@ -73,7 +74,8 @@ class TopicSelection:
         selected, excluded = set[str](), set[str]()
         for text, pattern in self._patterns.items():
             for topic in matching(pattern, topics):
-                is_meant = topic not in internal and all(part in text for part in RESERVED.findall(topic))
+                is_internal = topic in internal or topic.startswith(OWN_OFFSETS_PREFIX)
+                is_meant = not is_internal and all(part in text for part in RESERVED.findall(topic))
                 (selected if is_meant else excluded).add(topic)
         if new := excluded.difference(selected, self._names, self._logged):
             self._logged |= new

@@ -26,6 +26,7 @@ from .admin import (
     TopicChanged,
 )
 from .backups import BackupRequest, BackupResponse
+from .connectors import ConnectAccessRequest, ConnectRecordsRequest, ConnectResponse
 from .dry_runs import CheckPermissionRequest, PermissionGranted, ValidateRequest
 from .error_codes import ErrorCode
 from .fetch import FetchRequest, FetchResponse, ReplicaFetchRequest
@@ -110,6 +111,8 @@ Request = (
     | ValidateRequest
     | CheckPermissionRequest
     | ScrubRequest
+    | ConnectAccessRequest
+    | ConnectRecordsRequest
 )
 
 Response = (
@@ -143,5 +146,6 @@ Response = (
     | MirrorResponse
     | PermissionGranted
     | ScrubResponse
+    | ConnectResponse
     | ErrorResponse
 )

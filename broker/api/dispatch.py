@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import structlog
 
 from ottla.broker.errors import ApiError
+from ottla.common.connect_topics import own_offsets_topic
 from ottla.log.environment.file_region import Content
 from ottla.log.model import TopicId
 from ottla.protocol.admin import (
@@ -25,6 +26,7 @@ from ottla.protocol.admin import (
 )
 from ottla.protocol.backups import BackupRequest
 from ottla.protocol.committed_offsets import OffsetCommitRequest, OffsetCommitResponse
+from ottla.protocol.connectors import ConnectAccess, ConnectAccessRequest, ConnectRecordsRequest, ConnectResponse
 from ottla.protocol.dry_runs import CheckPermissionRequest, PermissionGranted
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchRequest
@@ -137,6 +139,7 @@ class Api:
         self.kafka_metrics: Callable[[bool], Awaitable[KafkaMetricsResponse]]  # set once all components exist
         self.schemas: Callable[[SchemasRequest], Awaitable[SchemasResponse]]  # the same
         self.scrub: Callable[[ScrubRequest], Awaitable[ScrubResponse]]  # the same
+        self.connect_records: Callable[[ConnectRecordsRequest], Awaitable[ConnectResponse]]  # the same
         self.history: MetricsHistory  # the same
         self.client_metrics: ClientTelemetry | None = None  # until a client reports its own
         self._jobs = jobs
@@ -279,6 +282,9 @@ class Api:
                 return await self._configs.describe(request)
             case CheckPermissionRequest():  # a caller without the permission was refused before
                 return PermissionGranted()
+            case ConnectAccessRequest():  # the authorizer adds what the caller may do
+                own = own_offsets_topic(request.connector)
+                return ConnectAccess(bool(request.connector) and await self._metadata.exists_now(own))
             case DescribeNodeRequest():
                 return await self._describe()
             case KafkaMetricsRequest():
@@ -292,6 +298,8 @@ class Api:
             case ClientMetricsRequest():
                 kept = self.client_metrics
                 return ClientMetricsResponse(() if kept is None else kept.reports(request.instance))
+        if isinstance(request, ConnectRecordsRequest):
+            return await self.connect_records(request)
         if isinstance(request, ListTransactionsRequest):
             return await self.transactions.list()
         if isinstance(request, TransactionRequest):

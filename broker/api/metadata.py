@@ -131,6 +131,11 @@ class MetadataApi:
             request, self._manager.image, failures, self._packed.pack if packed else describe_topic
         )
 
+    async def exists_now(self, topic: str) -> bool:
+        """Return whether a topic exists, by the quorum's newest metadata. Raises ApiError."""
+        await self.metadata(MetadataRequest((), current=True))
+        return topic in self._manager.image.topics
+
     async def _create_missing(self, request: MetadataRequest) -> dict[str, ApiError]:
         failures: dict[str, ApiError] = {}
         if not (self._auto_create and request.allow_auto_create) or request.topics is None:

@@ -18,6 +18,7 @@ from ottla.common.clock import Clock
 from ottla.common.errors import OttlaError
 from ottla.log.model import BrokerId, Offset, TopicPartitionKey
 from ottla.protocol.addresses import Address
+from ottla.protocol.connectors import ConnectRecordsRequest, ConnectResponse
 from ottla.protocol.requests import Request, Response
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 from ottla.raft.metadata.feature_levels import level_to_use
@@ -136,6 +137,13 @@ class SdkHandlers:
     async def write_dead_letter(self, share_partition: "SharePartition", offset: Offset) -> None:
         await (await self._opened(NODE)).dead_letters.write_dead_letter(share_partition, offset)
 
+    async def connect_records(self, request: ConnectRecordsRequest) -> ConnectResponse:
+        """Read or write one of Connect's shared topics for an authorized request. Raises ApiError."""
+        client = await (await self._opened(NODE)).records.client()
+        from .connect_topics import handle
+
+        return await handle(client, request)
+
     async def producer(self) -> "Producer":
         """Return the producer with which this node writes for itself."""
         return await (await self._opened(NODE)).records.producer()
@@ -243,6 +251,7 @@ class SdkHandlers:
 def _load() -> None:
     """Import the modules."""
     from . import (
+        connect_topics,  # noqa: F401
         dead_letters,  # noqa: F401
         groups,  # noqa: F401
         keys,  # noqa: F401

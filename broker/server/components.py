@@ -240,6 +240,7 @@ class Components(QuorumComponents):
         )
         self.api.scrub = self.comparison.handle
         self.api.schemas = self.schemas.handle
+        self.api.connect_records = lambda request: self.sdk_handlers.connect_records(request)
         self.sdk_handlers.known_schema = self.schemas.known.get
         self._metrics: ClusterMetrics | None = None
         self.sdk_handlers.surroundings = partial(self._surroundings, formed.cluster_id)

@@ -213,10 +213,13 @@ def _run(
     metrics: Annotated[
         str | None, typer.Option("--metrics", metavar="HOST:PORT", help="Serve /metrics there, without a login")
     ] = None,
+    group: Annotated[  # without the variable of the other commands, which would change where positions are looked for
+        str, typer.Option("--group", metavar="GROUP", help="The group of workers with which positions are shared.")
+    ] = DEFAULT_GROUP,
 ) -> None:
     from .run import run
 
-    run(file, servers, metrics)
+    run(file, servers, metrics, group)
 
 
 def _cutover(

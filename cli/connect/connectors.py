@@ -12,14 +12,16 @@ from pathlib import Path
 from typing import Any
 
 from ottla.client import Client, ConfigError, OttlaError
+from ottla.client.spi.cluster import require_all
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, eprint, show_bytes, visible
 from ottla.connect.configuration import find_connector, installed_connectors, read_tables
 from ottla.connect.connector import Source
+from ottla.connect.secrets import shown_settings, shown_value
 from ottla.connect.tasks.calls import call
 from ottla.connect.tasks.offset_store import OFFSETS, stored_positions
 from ottla.connect.workers.configs import ConfigRecords, Configs, TargetState, created, removed, restarted, targeted
-from ottla.connect.workers.groups import create_topics, group_of
+from ottla.connect.workers.groups import changer_needs, create_topics, creator_needs, group_of, reader_needs
 from ottla.connect.workers.overview import (
     ConnectorOverview,
     DecideConfigChange,
@@ -28,7 +30,15 @@ from ottla.connect.workers.overview import (
     check_may_change,
     overview,
 )
-from ottla.connect.workers.properties import Properties, check_properties, checked, is_sink, properties_of, use_of
+from ottla.connect.workers.properties import (
+    Properties,
+    check_properties,
+    check_storable,
+    checked,
+    is_sink,
+    properties_of,
+    use_of,
+)
 
 from ..cluster.status import CLEAR, REDRAW_S
 from ..options import confirm
@@ -142,7 +152,13 @@ def _print(each: ConnectorOverview, lag: int | None, output: Output) -> None:
     ]
     if output is not Output.table:
         traces = [{**row, "trace": each.tasks[number].trace} for number, row in zip(each.tasks, tasks, strict=True)]
-        about = {**_row(each), "topics": each.topics, "lag": lag, "config": dict(each.properties), "tasks": traces}
+        about = {
+            **_row(each),
+            "topics": each.topics,
+            "lag": lag,
+            "config": shown_settings(each.properties),
+            "tasks": traces,
+        }
         show_document(about, output)
         return
     behind = "" if lag is None else f"  lag {lag}"
@@ -163,12 +179,20 @@ def apply(file: str, servers: str, group_text: str, *, dry_run: bool, yes: bool)
     group, wanted = group_of(group_text), read(Path(file))
 
     async def fetch_overview(client: Client) -> Overview:
+        changing = (need._replace(is_optional=True) for need in changer_needs(group))  # nothing may change
+        needs = [*reader_needs(group), *creator_needs(group), *changing]
+        await require_all(client.cluster, f"applying connectors to {group.name}", needs)
         await create_topics(client, group, validate_only=dry_run)
         return await overview(client, group)
 
     found = with_client(servers, fetch_overview)
     before = {name: each.properties for name, each in found.connectors.items()}
     changed = {name: properties for name, properties in wanted.items() if before.get(name) != properties}
+    for name, properties in changed.items():
+        try:
+            check_storable(properties, before.get(name, {}))
+        except ConfigError as error:
+            raise ConfigError(f"{file}: [{name}]: {error.args[0]}", hint=error.hint) from error
     for name, properties in changed.items():
         for line in difference(name, before.get(name, {}), properties):
             print(visible(line))
@@ -215,9 +239,9 @@ def difference(name: str, before: Properties, after: Mapping[str, str]) -> Itera
     for key in sorted({*before, *after} - {"name"}):
         if before.get(key) != after.get(key):
             if key in before:
-                yield f"  - {key} = {before[key]}"
+                yield f"  - {key} = {shown_value(key, before[key])}"
             if key in after:
-                yield f"  + {key} = {after[key]}"
+                yield f"  + {key} = {shown_value(key, after[key])}"
 
 
 # --- pause, resume, stop, restart and rm ------------------------------------------------------------------------------

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from ottla.client import ConfigError
+from ottla.client import Client, ConfigError
 from ottla.common.command_errors import incomplete
 from ottla.common.messages import counted, eprint, visible
 from ottla.connect.configuration import read_file
@@ -11,6 +11,7 @@ from ottla.connect.dead_letters import (
     REFUSED_AGAIN,
     SUPERSEDED,
     DeadLetter,
+    check_may_list,
     expired_dead_letters,
     retry,
     waiting_dead_letters,
@@ -27,7 +28,7 @@ KEYS_MAX = 5
 
 def show_dead(name: str, servers: str, output: Output) -> None:
     """Print the dead letters of a connector that were not retried yet."""
-    dead_letters = with_client(servers, lambda client: waiting_dead_letters(client, name))
+    dead_letters = with_client(servers, lambda client: _waiting(client, name, for_retry=False))
     rows = [
         {"topic": each.topic, "key": _text(each.record.key), "value": _text(each.record.value), "error": each.error}
         for each in dead_letters
@@ -36,6 +37,11 @@ def show_dead(name: str, servers: str, output: Output) -> None:
         rows = [{**row, "value": (row["value"] or "")[:VALUE_MAX]} for row in rows]
     show_rows(rows, ("topic", "key", "value", "error"), output)
     _report_expired(name, servers)
+
+
+async def _waiting(client: Client, name: str, *, for_retry: bool) -> list[DeadLetter]:
+    await check_may_list(client, name, for_retry=for_retry)
+    return await waiting_dead_letters(client, name)
 
 
 def _report_expired(name: str, servers: str) -> None:
@@ -55,7 +61,7 @@ def retry_dead(name: str, servers: str, *, yes: bool, file: str | None = None) -
     source = None if file is None else next((each for each in read_file(Path(file)) if each.name == name), None)
     if file is not None and source is None:
         raise ConfigError(f"{file} has no connector {name}.")
-    dead_letters: list[DeadLetter] = with_client(servers, lambda client: waiting_dead_letters(client, name))
+    dead_letters = with_client(servers, lambda client: _waiting(client, name, for_retry=True))
     _report_expired(name, servers)
     if not dead_letters:
         eprint(f"{name} has no dead letters.")

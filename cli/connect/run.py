@@ -1,21 +1,23 @@
 """The commands that need no worker: `ottla connect run`, `try`, `settings` and `offsets`."""
 
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from ottla.client import Client, ConfigError, TopicNotFound
+from ottla.client import Client, ConfigError, NotAuthorized, TopicNotFound
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, eprint, visible
 from ottla.connect.configuration import find_connector, installed_connectors, read_file
+from ottla.connect.needs import check_may_reset
 from ottla.connect.preview import preview
 from ottla.connect.run import run as run_connectors
-from ottla.connect.secrets import log_to_stderr
+from ottla.connect.secrets import errors_without_secrets, hide, log_to_stderr
 from ottla.connect.settings import SettingDescription, describe_settings
 from ottla.connect.tasks.offset_store import forget_positions, read_positions
 from ottla.connect.workers.configs import ConfigRecords, Configs, restarted
-from ottla.connect.workers.groups import group_of
+from ottla.connect.workers.groups import DEFAULT_GROUP, group_of
 from ottla.connect.workers.overview import change
 
 from ..options import confirm
@@ -23,22 +25,22 @@ from ..output import Output, Row, show_rows
 from ..sdk import advised, announcing_stop, run_async, with_client
 
 
-def run(file: str, servers: str, metrics: str | None = None) -> None:
+def run(file: str, servers: str, metrics: str | None = None, group: str = DEFAULT_GROUP) -> None:
     """Run the connectors of a file until a signal."""
     connectors = read_file(Path(file))
     log_to_stderr()
-    with advised(servers):
-        run_async(announcing_stop(run_connectors(connectors, servers, metrics)))
+    with advised(servers), errors_without_secrets():
+        run_async(announcing_stop(run_connectors(connectors, servers, metrics, group_of(group))))
 
 
 def show_first(file: str, servers: str, count: int) -> None:
     """Print the first records of each connector."""
     for connector in read_file(Path(file)):
         eprint(f"[{connector.name}]")
-        with advised(servers):
+        with advised(servers), errors_without_secrets():
             lines = run_async(preview(connector, servers, count))
         for line in lines:
-            print(visible(line))
+            print(visible(hide(line)))
 
 
 # --- settings and offsets ---------------------------------------------------------------------------------------------
@@ -72,15 +74,17 @@ def show_offsets(name: str, servers: str, group: str, output: Output) -> None:
 
 def reset_offsets(name: str, servers: str, group: str, *, yes: bool) -> None:
     """Delete the positions of a source, so that it starts from the beginning. Raises NotFound."""
+    worker_group = group_of(group)
+    with_client(servers, lambda client: check_may_reset(client, name, worker_group))
     found = counted(len(_found(name, servers, group)), "position")
     confirm(f"Delete {found} of {name} for good? It then writes again all that its origin still has.", yes)
-    worker_group = group_of(group)
     with_client(servers, lambda client: forget_positions(client, name, worker_group.name, worker_group.offsets))
 
     def restart(configs: Configs) -> ConfigRecords:
         return restarted(name, include_tasks=True, only_failed=False) if name in configs.connectors else {}
 
-    with advised(servers):
+    in_worker = False
+    with advised(servers), suppress(NotAuthorized):  # `ottla connect run` needs no permission on the workers' topics
         in_worker = run_async(change(servers, worker_group, restart)) >= 0
     later = "" if in_worker else " at its next start. If it runs now, restart it"
     eprint(f"Forgot {found}. {name} starts from the beginning{later}.")

@@ -1,5 +1,6 @@
 """The resources that belong to a team's prefix: its own names, and those that Ottla derives from them."""
 
+from ottla.common.connect_topics import own_offsets_topic
 from ottla.common.dead_letters import application_topic, connector_topic, queue_topic
 from ottla.protocol.security.requests import ResourceType
 
@@ -11,7 +12,7 @@ SEPARATORS = (".", "-", "_")
 _CONNECTOR, _WORKERS = "connect-", "connect-cluster-"
 
 DERIVED: dict[ResourceType, tuple[str, ...]] = {
-    "topic": ("", queue_topic(""), application_topic(""), connector_topic("")),
+    "topic": ("", queue_topic(""), application_topic(""), connector_topic(""), own_offsets_topic("")),
     "group": ("", _CONNECTOR, connector_topic("")),
     "transactional-id": ("", _CONNECTOR, _WORKERS, connector_topic("")),
 }

@@ -9,7 +9,7 @@ infers its columns from all of these.
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Mapping
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import aclosing, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Self
 
@@ -17,6 +17,7 @@ import pyarrow as pa
 
 from ottla.protocol.offsets import EARLIEST
 
+from ..administration.connect_topics import connect_access, descriptions_through_node
 from ..administration.schemas import SchemaNotFound
 from ..captured_tables import TABLES_TOPIC, CapturedTable, current_topic_id, inherited_id, parse_captured
 from ..cluster.metadata import Cluster
@@ -279,14 +280,22 @@ class Table:
         """Return the tables that sources have described for the topic. The records of Singer taps have no headers."""
         newest: dict[tuple[str, ...], CapturedTable] = {}
         with suppress(NotAuthorized):
-            if await current_topic_id(self._cluster, TABLES_TOPIC):
-                registry = await find_ranges(self._cluster, TABLES_TOPIC, [0], None, None)
-                async with aclosing(read_range(self._cluster, registry, 0, registry.ranges[0])) as chunks:
-                    async for chunk in chunks:
-                        tables = parse_captured(chunk.values)
-                        newest |= {(it.topic_id, *it.origin): it for it in tables if it.topic == ranges.topic}
+            async for values in self._descriptions():
+                newest |= {(it.topic_id, *it.origin): it for it in parse_captured(values) if it.topic == ranges.topic}
         ids = ranges.topic_id, await inherited_id(self._cluster, newest.values(), ranges.topic_id)
         return list({it.origin: it for it in newest.values() if it.topic_id and it.topic_id in ids}.values())
+
+    async def _descriptions(self) -> AsyncGenerator[Sequence[bytes | None], None]:
+        """Iterate over the values in ``connect-tables``, or over those that a node shows to this user."""
+        access = await connect_access(self._cluster)
+        if access is not None and not access.reads_tables:
+            async for page in descriptions_through_node(self._cluster):
+                yield [each.value for each in page.descriptions]
+        elif await current_topic_id(self._cluster, TABLES_TOPIC):
+            registry = await find_ranges(self._cluster, TABLES_TOPIC, [0], None, None)
+            async with aclosing(read_range(self._cluster, registry, 0, registry.ranges[0])) as chunks:
+                async for chunk in chunks:
+                    yield chunk.values
 
     async def _sampled(self, ranges: TopicRanges) -> AsyncGenerator[Chunk, None]:
         """Iterate over the first records of each partition, and over those at its last offsets."""

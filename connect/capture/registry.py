@@ -2,25 +2,42 @@
 
 import logging
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
+from typing import Literal
 
 import msgspec
 from msgspec.structs import replace
 
 from ottla.client import Client, NotAuthorized, TopicExists
-from ottla.client.captured_tables import TABLES_TOPIC, CapturedTable, current_topic_id, inherited_id, parse_captured
+from ottla.client.captured_tables import (
+    TABLES_CONFIG,
+    TABLES_TOPIC,
+    CapturedTable,
+    captured_key,
+    current_topic_id,
+    inherited_id,
+    parse_captured,
+)
+from ottla.client.spi.connect_topics import connect_access, descriptions_through_node, store_through_node
 from ottla.client.table_headers import KEY, TABLE, header, parse_names, parse_table
 
 log = logging.getLogger("ottla.connect")
 
 
 class TableRegistry:
-    """A copy of ``connect-tables``. If a permission is missing, it logs ``consequence`` and sends no more requests."""
+    """A copy of ``connect-tables``.
 
-    def __init__(self, client: Client, consequence: str = "") -> None:
-        self._client, self._consequence = client, consequence
+    For a user without permissions on that topic, a node reads and writes it. The copy then has only the topics that
+    the user may read, or for one that ``claims``, write. If the node's release cannot do that, the registry logs
+    ``consequence`` and sends no more requests.
+    """
+
+    def __init__(self, client: Client, consequence: str = "", *, claims: bool = False) -> None:
+        self._client, self._consequence, self._claims = client, consequence, claims
         self._is_allowed = True
+        self._has_asked = self._can_use_node = self.uses_node = False
+        self._wanted: set[str] = set()  # the topics that the user could see when the copy was begun
         self._topic_id, self._next_offset = "", 0
         self._by_topic: defaultdict[str, dict[tuple[str, str, str], CapturedTable]] = defaultdict(dict)
         self._inherited_ids: dict[str, str] = {}  # by the id of a topic
@@ -39,50 +56,77 @@ class TableRegistry:
             self._inherited_ids[topic_id] = await inherited_id(self._client.cluster, tables, topic_id)
         return self.tables(topic, topic_id)
 
-    async def refresh(self, *, creates: bool = False) -> None:
-        """Read the new descriptions. With ``creates``, the topic is created if it is missing."""
-        if not self._is_allowed:
-            return
-        with self._optional():
-            topic_id = await current_topic_id(self._client.cluster, TABLES_TOPIC)
-            if topic_id != self._topic_id:
-                self._topic_id, self._next_offset = topic_id, 0
-            if topic_id:
+    async def refresh(self, topics: Collection[str] = ()) -> None:
+        """Read the new descriptions. ``topics`` are those of a sink, whose user may have been allowed one just now."""
+        await self._choose_access()
+        if not self._wanted.issuperset(topics):
+            self._wanted.update(topics)
+            if self.uses_node:
+                self._next_offset = 0
+                self._by_topic.clear()
+        if self._is_allowed and not self.uses_node:
+            with self._directly():
                 await self._read()
-            elif creates:
-                with suppress(TopicExists):
-                    await self._client.admin.create_topic(TABLES_TOPIC, 1, config={"cleanup.policy": "compact"})
+        if self.uses_node:
+            start = self._topic_id, self._next_offset
+            async for page in descriptions_through_node(self._client.cluster, *start, as_writer=self._claims):
+                self._topic_id, self._next_offset = page.topic_id, page.next_offset
+                for each in page.descriptions:
+                    self._apply(each.value, each.timestamp_ms)
+
+    async def _choose_access(self) -> None:
+        if not self._has_asked:
+            if (access := await connect_access(self._client.cluster)) is not None:
+                self._can_use_node = True
+                self.uses_node = not access.reads_tables or (self._claims and not access.writes_tables)
+            self._has_asked = True
 
     async def _read(self) -> None:
-        async with self._client.consumer(
-            TABLES_TOPIC, partitions=[0], start=self._next_offset or "earliest"
-        ) as consumer:
-            async for record in consumer.read_to_end():
-                self._next_offset = record.offset + 1
-                for table in parse_captured([record.value]):
-                    tables = self._by_topic[table.topic]
-                    if tables.get(table.origin, table).topic_id != table.topic_id:
-                        del tables[table.origin]  # a new claim is the last one
-                    tables[table.origin] = table
-                    self.origins.add(table.origin)
-                    self.written_ms[table.topic, *table.origin] = record.timestamp_ms
+        topic_id = await current_topic_id(self._client.cluster, TABLES_TOPIC)
+        if topic_id != self._topic_id:
+            self._topic_id, self._next_offset = topic_id, 0
+        if topic_id:
+            start: int | Literal["earliest"] = self._next_offset or "earliest"
+            async with self._client.consumer(TABLES_TOPIC, partitions=[0], start=start) as consumer:
+                async for record in consumer.read_to_end():
+                    self._next_offset = record.offset + 1
+                    self._apply(record.value, record.timestamp_ms)
+        elif self._claims:
+            with suppress(TopicExists):
+                await self._client.admin.create_topic(TABLES_TOPIC, 1, config=TABLES_CONFIG)
+
+    def _apply(self, value: bytes | None, timestamp_ms: int) -> None:
+        for table in parse_captured([value]):
+            tables = self._by_topic[table.topic]
+            if tables.get(table.origin, table).topic_id != table.topic_id:
+                del tables[table.origin]  # a new claim is the last one
+            tables[table.origin] = table
+            self.origins.add(table.origin)
+            self.written_ms[table.topic, *table.origin] = timestamp_ms
 
     async def put(self, table: CapturedTable) -> None:
         """Store a description, and read all that precede it."""
-        if self._is_allowed:
-            with self._optional():
+        await self._choose_access()
+        value = msgspec.json.encode(table)
+        if self._is_allowed and not self.uses_node:
+            with self._directly():
                 async with self._client.producer() as producer:
-                    key = msgspec.json.encode([table.topic, *table.origin])
-                    await producer.send(TABLES_TOPIC, msgspec.json.encode(table), key, partition=0)
-            await self.refresh()
+                    await producer.send(TABLES_TOPIC, value, captured_key(table), partition=0)
+        if self.uses_node:
+            try:
+                await store_through_node(self._client.cluster, table.topic, value)
+            except NotAuthorized as error:  # an empty table must not stop the others; a row fails with the cause
+                log.warning("%s: %s", self._consequence, error)
+        await self.refresh()
 
     @contextmanager
-    def _optional(self) -> Iterator[None]:
+    def _directly(self) -> Iterator[None]:
+        """Use the topic itself, until a permission on it turns out to be missing."""
         try:
             yield
         except NotAuthorized as error:
-            self._is_allowed = False
-            if self._consequence:
+            self._is_allowed = self.uses_node = self._can_use_node
+            if self._consequence and not self._is_allowed:
                 log.warning("%s: %s", self._consequence, error)
 
 

@@ -10,7 +10,7 @@ rename. A source that wrote to it before there were claims continues, with a war
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -26,11 +26,13 @@ log = logging.getLogger("ottla.connect")
 
 
 class CaptureTopics:
-    """The topics of one source task. ``offsets`` is the topic of its positions."""
+    """The topics of one source task. ``offsets`` returns the topic of its positions."""
 
-    def __init__(self, client: Client, name: str, offsets: str, *, has_transforms: bool) -> None:
-        self._client, self._name, self._offsets, self._has_transforms = client, name, offsets, has_transforms
-        self._registry = TableRegistry(client, f"{name} cannot claim its topics, or describe empty tables for sinks")
+    def __init__(self, client: Client, name: str, offsets: Callable[[], str], *, has_transforms: bool) -> None:
+        self._client, self._name, self.offsets, self._has_transforms = client, name, offsets, has_transforms
+        self._registry = TableRegistry(
+            client, f"{name} cannot claim its topics, or describe empty tables for sinks", claims=True
+        )
         self._lock = asyncio.Lock()
         self._loop = asyncio.get_running_loop()
         self._may_share = False
@@ -93,7 +95,7 @@ class CaptureTopics:
         if prepared.get(table.name) == replace(table, topic_id=(known.topic_id if known else None) or ""):
             return
         async with self._lock:
-            await self._registry.refresh(creates=True)
+            await self._registry.refresh()
             topic_id = ""
             try:
                 topic_id = await current_topic_id(self._client.cluster, table.topic) or await self._create(table)
@@ -118,11 +120,11 @@ class CaptureTopics:
 
     async def _defaults(self) -> TopicConfig:
         """Return the cluster's defaults as a topic of Connect inherits them. That needs no right on the cluster."""
-        for topic in (TABLES_TOPIC, self._offsets):
+        for topic in (self.offsets(),) if self._registry.uses_node else (TABLES_TOPIC, self.offsets()):
             with suppress(NotAuthorized, TopicNotFound):
                 entries = await self._client.admin.topic_config(topic)
                 return {entry.name: entry.value for entry in entries if entry.source != "topic"}
-        log.warning("%s lacks describe-configs on %s, and assumes a retention of 7 days.", self._name, TABLES_TOPIC)
+        log.warning("%s lacks describe-configs on %s, and assumes a retention of 7 days.", self._name, self.offsets())
         return {}
 
     async def _check_config(self, table: CapturedTable) -> None:

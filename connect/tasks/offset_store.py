@@ -1,8 +1,9 @@
 """The offset store of sources: their positions, and the transactions that write them together with records.
 
 It corresponds to Kafka Connect's ``KafkaOffsetBackingStore`` with exactly-once source support (KIP-618), and has the
-same format. The offsets topic, by default ``connect-offsets``, is compacted and is shared by all connectors. A key has
-the connector's name and a source partition (a *unit*). The value is the source offset (a *position*), or a tombstone.
+same format. The offsets topic, by default ``connect-offsets``, is compacted; ``offsets_topic`` says when a connector
+has one of its own. A key has the connector's name and a source partition (a *unit*). The value is the source offset (a
+*position*), or a tombstone.
 
 A task calls ``positions`` once, and then ``begin`` for each transaction. ``positions`` first runs an empty transaction
 with the connector's transactional id, ``GROUP-NAME``. That aborts the open transaction of an earlier task, and fences
@@ -29,8 +30,6 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppres
 from itertools import repeat
 from typing import Any, NamedTuple, Protocol
 
-import msgspec
-
 from ottla.client import (
     BufferFull,
     Client,
@@ -44,16 +43,25 @@ from ottla.client import (
 )
 from ottla.client.spi.dead_letters import raise_dead_letter_limit
 from ottla.client.spi.records import header_list, header_size, smallest_batch_bytes, timestamp_error
+from ottla.common.connect_topics import OFFSETS_TOPIC
 from ottla.common.dead_letters import connector_topic
 
 from ..model import Bad, Headers, Record, Records
-from .encoding import encoded, headers_error, position_of, position_value, unit_key
+from .encoding import encoded, headers_error, position_value, unit_key
+from .offsets_topic import (
+    Copies,
+    move_positions,
+    newest,
+    positions_in,
+    read_copies,
+    read_positions as read_positions,
+    topic_to_write,
+)
 
 log = logging.getLogger("ottla.connect")
 
-OFFSETS = "connect-offsets"
+OFFSETS = OFFSETS_TOPIC
 OFFSETS_PARTITIONS = 25
-PAUSE_S = 0.05
 RECORDS_AT_ONCE, BYTES_AT_ONCE = 2_000, 4 << 20
 TRANSACTION_S = 30.0
 OVERHEAD_BYTES = 100
@@ -215,21 +223,24 @@ class ClusterOffsetStore:
         self._name = name
         self.transactional_id = f"{group}-{name}"
         self.group = group
-        self.offsets = offsets
+        self.group_offsets = offsets
+        self.offsets = offsets  # that of the group, or the connector's own once ``positions`` has found that
         self.partitions: Mapping[bytes, Collection[int]] = {}  # those of ``offsets`` that have each key
         self.limits: dict[str, int] = {}
         self.topics: set[str] = set()
 
     async def positions(self) -> Mapping[bytes, Any]:
-        await create_compacted(self._client, self.offsets, OFFSETS_PARTITIONS)
-        async with self._client.transaction(self.transactional_id):
-            pass  # aborts the open transaction of an earlier task, and fences that task
+        client, name = self._client, self._name
+        async with client.transaction(self.transactional_id) as transaction:  # aborts and fences an earlier task
+            self.offsets = await prepare_offsets(client, name, self.group_offsets)
+            is_own = self.offsets != self.group_offsets
+            copies = await move_positions(client, name, transaction) if is_own else None
         if self.limits:  # a record that is too large for its topic is kept whole as a dead letter
             dead_letters = connector_topic(self._name)
             if (limit := await raise_dead_letter_limit(self._client, dead_letters)) is not None:
                 self.limits[dead_letters] = limit
-        self.partitions = copies = await _read_copies(self._client, self._name, self.offsets)
-        return {unit_key("", unit): position for unit, position in _newest(copies)}
+        self.partitions = copies = await read_copies(client, name, self.offsets) if copies is None else copies
+        return {unit_key("", unit): position for unit, position in positions_in(newest(copies))}
 
     async def fetch_metadata(self, topics: Collection[str]) -> None:
         """Let the producer know these topics, so that it refuses a large record at once, and ``limits`` learns of it.
@@ -269,42 +280,11 @@ async def create_compacted(client: Client, topic: str, partitions: int, *, valid
             ) from None
 
 
-async def read_positions(
-    client: Client, name: str, topic: str = OFFSETS, *, waits: bool = True
-) -> list[tuple[Any, Any]]:
-    """Return each unit of a source with its stored position. Unless ``waits`` is False, wait for open transactions."""
-    return _newest(await _read_copies(client, name, topic, waits=waits))
-
-
-_Copies = dict[bytes, dict[int, tuple[int, bytes | None]]]
-"""By key and partition, the timestamp and the value of the last record.
-
-A key has several partitions if the topic has grown. Once that is known, each position is written to all of them,
-so that neither another machine's clock nor the compaction of a tombstone brings back an old one.
-"""
-
-
-def _newest(copies: _Copies) -> list[tuple[Any, Any]]:
-    """Return each unit with the position that was written last."""
-    values = {key: max(each.values(), key=lambda copy: copy[0])[1] for key, each in copies.items()}
-    found = {key: position_of(value) for key, value in values.items() if value is not None}
-    return [(msgspec.json.decode(key)[1], position) for key, position in found.items() if position is not None]
-
-
-async def _read_copies(client: Client, name: str, topic: str, *, waits: bool = True) -> _Copies:
-    async with client.consumer(topic, isolation="read_uncommitted") as consumer:
-        ends = await consumer.end_offsets()
-    start = b"[" + msgspec.json.encode(name) + b","
-    found: _Copies = {}
-    async with client.consumer(topic) as consumer:
-        while waits and any(  # noqa: ASYNC110
-            end < ends[number] for number, end in (await consumer.end_offsets()).items()
-        ):
-            await asyncio.sleep(PAUSE_S)  # another connector's transaction is still open
-        async for record in consumer.read_to_end():
-            if record.key is not None and record.key.startswith(start):
-                found.setdefault(record.key, {})[record.partition] = record.timestamp_ms, record.value
-    return found
+async def prepare_offsets(client: Client, name: str, group_offsets: str) -> str:
+    """Create the topic to which a connector's positions are written, unless it exists, and return its name."""
+    topic = await topic_to_write(client, name, group_offsets)
+    await create_compacted(client, topic, OFFSETS_PARTITIONS if topic == group_offsets else 1)
+    return topic
 
 
 async def stored_positions(client: Client, name: str, topic: str = OFFSETS, *, waits: bool = True) -> list[Any]:
@@ -328,13 +308,17 @@ async def change_positions(
     A running source is fenced.
     """
     async with client.transaction(f"{group}-{name}") as transaction:
-        copies: _Copies = {}
-        if positions is None:
-            copies = await _read_copies(client, name, topic)
-            positions = {key: None for key, each in copies.items() if any(value for _, value in each.values())}
+        copies: Copies = {}
+        if await topic_to_write(client, name, topic) != topic:
+            topic = await prepare_offsets(client, name, topic)
+            copies = await move_positions(client, name, transaction)
+        elif positions is None:
+            copies = await read_copies(client, name, topic)
         else:
             with suppress(TopicNotFound):
-                copies = await _read_copies(client, name, topic)
+                copies = await read_copies(client, name, topic)
+        if positions is None:
+            positions = {key: None for key, each in copies.items() if any(value for _, value in each.values())}
         for key, position in positions.items():
             value = None if position is None else position_value(position)
             for partition in copies.get(key) or (None,):

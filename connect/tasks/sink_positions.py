@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from ottla.client import Client, ConfigError, GroupConsumer, OttlaError, TopicNotFound
+from ottla.client import Client, ConfigError, GroupConsumer, OttlaError, Producer, TopicNotFound
 from ottla.client.spi.cluster import (
     commit_with_metadata,
     fetch_commits,
@@ -41,7 +41,8 @@ from .inherited_positions import (
     refusal,
     replaced_conflict,
 )
-from .offset_store import OFFSETS, OFFSETS_PARTITIONS, create_compacted, read_positions
+from .offset_store import OFFSETS, prepare_offsets
+from .offsets_topic import move_positions, read_positions, topic_to_write
 from .sink_task import stops_at_recreated_topic, stores_offsets
 
 OTHER_DESTINATION = (
@@ -144,7 +145,7 @@ class TopicIds:
             try:
                 found = await read_positions(self._client, self._name, self._offsets)
             except TopicNotFound:
-                await create_compacted(self._client, self._offsets, OFFSETS_PARTITIONS)
+                await prepare_offsets(self._client, self._name, self._offsets)
                 found = []
         except OttlaError as error:
             self._ignore_denial(error)
@@ -155,7 +156,7 @@ class TopicIds:
         if "AUTHORIZATION" not in error.code:
             raise error
         self._is_needed = False
-        log.warning("%s may not use %s, so it may not notice a recreated topic: %s", self._name, self._offsets, error)
+        log.warning("%s may not use its offsets topic, so it may not notice a recreated topic: %s", self._name, error)
 
     async def check(self, ids: Mapping[str, str]) -> None:
         """Store the ids of topics. Raises ConfigError if the destination has offsets that belong to another id."""
@@ -168,10 +169,18 @@ class TopicIds:
             try:
                 async with self._client.producer() as producer:
                     key = unit_key(self._name, {"topic": topic})
-                    await producer.send(self._offsets, position_value({"topic_id": topic_id}), key)
+                    await producer.send(await self._prepared(producer), position_value({"topic_id": topic_id}), key)
             except OttlaError as error:
                 self._ignore_denial(error)
             self._known[topic] = topic_id
+
+    async def _prepared(self, producer: Producer[bytes, bytes]) -> str:
+        """Return the topic to write to, which has the stored ids."""
+        if await topic_to_write(self._client, self._name, self._offsets) == self._offsets:
+            return self._offsets
+        topic = await prepare_offsets(self._client, self._name, self._offsets)
+        await move_positions(self._client, self._name, producer)
+        return topic
 
     async def _check_others(self, ids: Mapping[str, str]) -> None:
         """Raise ConfigError unless the sink can continue in those topics that have a new id."""

@@ -46,7 +46,7 @@ class SinkSubscription:
         """Return the new definitions in empty topics. Records may be older than a definition, and have their own."""
         if not self._copies_empty_tables:
             return []
-        await self._registry.refresh()
+        await self._registry.refresh(self._topics)
         empty = []
         for topic in filter(None, map(self._client.cluster.known_topic, self._topics)):
             for table in await self._registry.current_tables(topic.name, topic.topic_id or ""):

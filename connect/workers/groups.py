@@ -4,12 +4,14 @@ The names and the content of the topics are those of Kafka Connect.
 """
 
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
 
 from ottla.client import Client, ConfigError
+from ottla.client.spi.cluster import Need
+from ottla.client.spi.connect_topics import connect_access
 
-from ..tasks.offset_store import OFFSETS_PARTITIONS, create_compacted
+from ..tasks.offset_store import OFFSETS, OFFSETS_PARTITIONS, create_compacted
 
 DEFAULT_GROUP = "connect"
 SLOTS = 60
@@ -45,7 +47,45 @@ def group_of(text: str = DEFAULT_GROUP) -> WorkerGroup:
 async def create_topics(client: Client, group: WorkerGroup, *, validate_only: bool = False) -> None:
     """Create the topics that are missing. Raises ConfigError if one of them would lose records."""
     for name, partitions in zip(group[1:], (1, OFFSETS_PARTITIONS, 5, SLOTS), strict=True):
+        if name == OFFSETS and (access := await connect_access(client.cluster)) and not access.writes_offsets:
+            continue  # each connector gets a topic of its own
         await create_compacted(client, name, partitions, validate_only=validate_only)
+
+
+def transactional_id_of(group: WorkerGroup) -> str:
+    """Return the id with which connectors are changed."""
+    return f"connect-cluster-{group.name}"
+
+
+def reader_needs(group: WorkerGroup) -> list[Need]:
+    """Return the permissions that listing a group's connectors needs."""
+    topics = [Need("read", "topic", topic) for topic in (group.configs, group.status)]
+    return [*topics, Need("describe", "group", group.name)]
+
+
+def changer_needs(group: WorkerGroup) -> list[Need]:
+    """Return the permissions that changing a group's connectors needs."""
+    topics = [Need("read", "topic", group.configs), Need("write", "topic", group.configs)]
+    return [*topics, Need("write", "transactional-id", transactional_id_of(group))]
+
+
+def creator_needs(group: WorkerGroup) -> Iterator[Need]:
+    """Yield the permissions that ``create_topics`` needs."""
+    for topic in group[1:]:
+        if topic != OFFSETS:
+            yield Need("create", "topic", topic)
+            yield Need("describe", "topic", topic, is_optional=True)  # once it was created
+            yield Need("describe-configs", "topic", topic, is_optional=True)
+
+
+def worker_needs(group: WorkerGroup) -> Iterator[Need]:
+    """Yield the permissions that a worker needs besides those of its connectors."""
+    yield Need("read", "group", group.name)
+    for topic in (group.configs, group.status):
+        yield from (Need("read", "topic", topic), Need("write", "topic", topic))
+    yield Need("read", "topic", group.work)
+    yield from creator_needs(group)
+    yield Need("write", "transactional-id", transactional_id_of(group), is_optional=True)  # for its REST port
 
 
 # --- assignment of tasks to slots -------------------------------------------------------------------------------------

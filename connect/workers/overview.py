@@ -8,12 +8,12 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ottla.client import Client, Fenced, OttlaError, TopicNotFound, TransactionAborted, connect
-from ottla.client.spi.cluster import check_permission
+from ottla.client.spi.cluster import require_all
 from ottla.client.version import VERSION
 
 from ..tasks.supervisor import ConnectorStatus
 from .configs import STATES, ConfigRecords, Configs, TargetState
-from .groups import WorkerGroup
+from .groups import WorkerGroup, changer_needs, reader_needs, transactional_id_of
 from .properties import Properties
 from .statuses import CONNECTOR, TASK, TOPIC, Status, Statuses, status_record
 from .topic_reader import Replay, replay
@@ -52,6 +52,7 @@ async def read_statuses(client: Client, group: WorkerGroup) -> Statuses:
 
 async def overview(client: Client, group: WorkerGroup) -> Overview:
     """Return the overview of a group from its topics."""
+    await require_all(client.cluster, f"listing the connectors of {group.name}", reader_needs(group))
     configs, statuses = await read_configs(client, group), await read_statuses(client, group)
     return overview_of(configs, statuses, await count_workers(client, group))
 
@@ -62,7 +63,7 @@ def overview_of(configs: Configs, statuses: Statuses, workers: int) -> Overview:
     assignment, unassigned = configs.assignment(), Status(ConnectorStatus.UNASSIGNED, "")
     for task in configs.tasks():
         if task in assignment:
-            status = statuses.present(statuses.tasks.get(task, unassigned))
+            status = statuses.present(statuses.tasks.get(task, unassigned)).without_secrets(configs.connectors[task[0]])
             if workers == 0 and status.state not in (ConnectorStatus.PAUSED, ConnectorStatus.STOPPED):
                 status = status._replace(state=ConnectorStatus.UNASSIGNED)  # the last worker was killed
             tasks[task[0]][task[1]] = status
@@ -154,12 +155,7 @@ async def change(servers: str, group: WorkerGroup, decide: DecideConfigChange) -
 
 async def check_may_change(client: Client, group: WorkerGroup) -> None:
     """Raise NotAuthorized if the client lacks a permission that ``change`` needs."""
-    await check_permission(client.cluster, "write", "transactional-id", _transactional_id(group))
-    await check_permission(client.cluster, "write", "topic", group.configs)
-
-
-def _transactional_id(group: WorkerGroup) -> str:
-    return f"connect-cluster-{group.name}"
+    await require_all(client.cluster, f"changing the connectors of {group.name}", changer_needs(group))
 
 
 async def change_through(new_client: Callable[[], Client], group: WorkerGroup, decide: DecideConfigChange) -> int:
@@ -171,7 +167,8 @@ async def change_through(new_client: Callable[[], Client], group: WorkerGroup, d
     for _ in range(TRIES):
         try:
             async with new_client() as client:
-                async with client.transaction(_transactional_id(group), timeout_s=TIMEOUT_S) as transaction:
+                await check_may_change(client, group)
+                async with client.transaction(transactional_id_of(group), timeout_s=TIMEOUT_S) as transaction:
                     records = decide(await read_configs(client, group))
                     sent = [
                         transaction.send_nowait(group.configs, encoded(value), key=key.encode())

@@ -1,6 +1,5 @@
 """The settings of a connector as workers store them: string properties, as in Kafka Connect."""
 
-import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -10,7 +9,7 @@ from ottla.client import ConfigError
 from ottla.common.sizes import bytes_of
 
 from ..configuration import Configured, check_connector
-from ..secrets import REFERENCE, check_reference
+from ..secrets import REFERENCE, SECRET_NAME, check_reference, written_secrets
 from ..settings import normal_name
 from ..topic_selection import REGEX
 
@@ -24,7 +23,6 @@ CONVERTERS = ("key.converter", "value.converter", "header.converter")
 PLAIN_CONVERTERS = ("StringConverter", "ByteArrayConverter", "SimpleHeaderConverter")
 """Kafka's converters that leave texts as they are."""
 TASKS_MAX = 1000
-SECRET_NAME = re.compile(r"passw|secret|credential|(^|[._-])(token|api[._-]?key|private[._-]?key)($|[._-])", re.I)
 
 _FILES = "ottla.connect.workers.file_stream:FileStream"
 _PACKAGE = "org.apache.kafka.connect.file."
@@ -73,6 +71,17 @@ def check_properties(name: str, properties: Properties) -> None:
     given = _given(name, properties)
     if "python" not in properties:
         check_connector(name, given)
+
+
+def check_storable(properties: Properties, stored: Properties) -> None:
+    """Check that no setting brings a secret into the config topic. Raises ConfigError.
+
+    Those that are ``stored`` already pass, so that a connector of an earlier release can still be changed.
+    """
+    for name, value in properties.items():
+        if stored.get(name) != value and written_secrets(name, value):
+            hint = "Write a reference in its place, such as ${env:PASSWORD}."
+            raise ConfigError(f"{name} contains a secret.", hint=hint)
 
 
 def _given(name: str, properties: Properties) -> dict[str, Any]:

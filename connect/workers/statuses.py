@@ -1,8 +1,10 @@
 """The statuses of connectors and tasks, and the slots of workers, replayed from the status topic."""
 
 import re
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from ..secrets import hide, written_secrets
 from ..tasks.supervisor import ConnectorStatus
 from .groups import ConnectorTaskId
 
@@ -24,6 +26,14 @@ class Status(NamedTuple):
     trace: str | None = None
     waiting: str = ""
     failure: str = ""
+
+    def without_secrets(self, settings: Mapping[str, str]) -> "Status":
+        """Mask the secrets that are written in the connector's settings. Workers of earlier releases report them."""
+        if not (self.trace or self.waiting or self.failure):
+            return self
+        secrets = [secret for name, value in settings.items() for secret in written_secrets(name, value)]
+        trace, waiting, failure = (hide(text or "", secrets) for text in (self.trace, self.waiting, self.failure))
+        return self._replace(trace=trace or self.trace, waiting=waiting, failure=failure)
 
     @property
     def summary(self) -> str:

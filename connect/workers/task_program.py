@@ -17,10 +17,12 @@ from typing import NamedTuple
 import msgspec
 
 from ottla.client import Client, ConfigError, connect
+from ottla.common.connect_topics import own_offsets_topic
 
 from ..configuration import Configured
 from ..connector import Source
 from ..model import DestinationError
+from ..needs import check_connectors
 from ..run import make_task
 from ..secrets import hide, log_to_stderr
 from ..tasks.calls import call
@@ -110,6 +112,7 @@ async def _run(spec: TaskSpec, channel: socket.socket) -> None:
             if spec.is_removed:
                 await _remove(client, connector, spec)
                 return
+            await check_connectors(client, [(connector, offset_store)])
             task = make_task(client, connector, offset_store, group_topics=spec.group_topics)
             reports = _Reports(spec.name, channel, task, offset_store, connector.topics)
             reporting = asyncio.create_task(reports.run())
@@ -168,7 +171,7 @@ class _Reports:
         self._task = task
         self._offset_store = offset_store
         self._topics = [topic for topic in topics if not is_pattern(topic)]
-        self._internal = {offset_store.offsets, dead_letter_topic(name)}
+        self._internal = {offset_store.group_offsets, own_offsets_topic(name), dead_letter_topic(name)}
         self._sent: Report | None = None
 
     async def run(self) -> None:
@@ -185,7 +188,7 @@ class _Reports:
         )
         report.unfit = task.unfit
         lag_s = task.progress.lag_s(report.is_idle)
-        report.lag_s, report.waiting = lag_s if task.progress.was_complete else None, task.progress.waiting
+        report.lag_s, report.waiting = lag_s if task.progress.was_complete else None, hide(task.progress.waiting)
         if (task.has_begun or report.waiting) and report != self._sent:
             with suppress(BlockingIOError):
                 self._channel.send(msgspec.json.encode(report) + b"\n", socket.MSG_DONTWAIT)

@@ -8,8 +8,10 @@ from typing import NamedTuple, get_args
 from msgspec.structs import replace
 
 from ottla.broker.security.authorizer import Filtered
+from ottla.common.connect_topics import OFFSETS_TOPIC, TABLES_TOPIC, own_offsets_topic
 from ottla.log.environment.file_region import Content
 from ottla.log.model import TopicId
+from ottla.protocol.connectors import ConnectAccess, ConnectAccessRequest
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.dry_runs import ALL, CheckPermissionRequest
 from ottla.protocol.error_codes import ErrorCode
@@ -81,9 +83,12 @@ class RequestAuthorizer:
         return self.caller.is_checked
 
     def handles(self, request: Request) -> bool:
-        """Return whether the request must go through ``begin``. For schemas, even a trial must query the registry."""
+        """Return whether the request must go through ``begin``.
+
+        Even a trial must query the registry for schemas, and tell a connector which topics its user will be allowed.
+        """
         mode = self.caller.mode
-        return mode == "on" or (mode == "trial" and isinstance(request, SchemasRequest))
+        return mode == "on" or (mode == "trial" and isinstance(request, SchemasRequest | ConnectAccessRequest))
 
     def check_in_trial(self, request: Request) -> None:
         """Note what mode ``on`` would refuse of this request, in mode ``trial``. It is handled in full."""
@@ -219,6 +224,8 @@ class RequestAuthorizer:
         """Return the response without the elements that the client may not see."""
         if isinstance(response, ErrorResponse):
             return response
+        if isinstance(request, ConnectAccessRequest) and isinstance(response, ConnectAccess):
+            return self._connect_access(request.connector, response.has_own_offsets)
         may = self.caller.may
         for need in PERMISSIONS[type(request)]:
             if isinstance(need, Filtered) and not (need.or_cluster and may(need.operation, "cluster", CLUSTER)):
@@ -228,6 +235,23 @@ class RequestAuthorizer:
                 )
                 response = replace(response, **{need.array: shown})
         return response
+
+    def _connect_access(self, connector: str, has_own_offsets: bool) -> ConnectAccess:
+        """Return which of Connect's topics the ACLs allow the client."""
+        caller, own = self.caller, own_offsets_topic(connector)
+
+        def allows(operation: Operation, topic: str) -> bool:
+            return caller.is_allowed(operation, "topic", topic, caller.host)
+
+        is_free = not caller.is_checked and not allows("write", own)  # a trial moves no positions to a forbidden topic
+        reads = is_free or allows("read", OFFSETS_TOPIC)
+        return ConnectAccess(
+            has_own_offsets and (reads or allows("describe", own)),
+            reads,
+            is_free or allows("write", OFFSETS_TOPIC),
+            allows("read", TABLES_TOPIC),
+            allows("write", TABLES_TOPIC),
+        )
 
     # --- metadata ----------------------------------------------------------------------------------------------------
 

@@ -7,7 +7,9 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, get_args
 
 from ottla.broker.security.authorizer import CheckedByHandler, Filtered, NoPermission
+from ottla.common.connect_topics import own_offsets_topic
 from ottla.protocol import (
+    connectors,
     dry_runs,
     jobs,
     mirrors,
@@ -208,6 +210,10 @@ def _schemas_read(request: Any, image: MetadataImage) -> Iterable[str]:
     return () if is_open else (schema_topic(_subject(path)),)
 
 
+def _own_offsets(request: connectors.ReadPositionsRequest, image: MetadataImage) -> Iterable[str]:
+    return (own_offsets_topic(request.connector),)
+
+
 _READ_GROUP = PerName("read", "group", _field("group_id"))
 _DELETE_GROUP = PerName("delete", "group", _field("group_id"))
 _DESCRIBE_GROUP, _DESCRIBE_GROUPS = (PerName("describe", "group", _field(name)) for name in ("group_id", "group_ids"))
@@ -317,6 +323,12 @@ _ROWS: Mapping[type, SdkPermissions] = {
     hanging.ListHangingRequest: (Filtered("read", "topic", "transactions", "topic"),),
     hanging.AbortHangingRequest: (_ALTER_CLUSTER,),
     dry_runs.CheckPermissionRequest: (NoPermission(),),  # but the permission that it names
+    # Connect's shared topics
+    connectors.ConnectAccessRequest: (NoPermission(),),  # the response is about the caller's own permissions
+    connectors.ReadPositionsRequest: (PerName("read", "topic", _own_offsets),),
+    connectors.ReadTablesRequest: (Filtered("read", "topic", "descriptions", "topic"),),
+    connectors.ReadClaimsRequest: (Filtered("write", "topic", "descriptions", "topic"),),
+    connectors.StoreDescriptionRequest: (PerName("write", "topic", _field("topic")),),
     # the cluster
     DescribeNodeRequest: (_DESCRIBE_CLUSTER,),
     KafkaMetricsRequest: (_DESCRIBE_CLUSTER,),

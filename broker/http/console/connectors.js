@@ -1,5 +1,5 @@
 // The connectors of the workers: what they copy, and whether they do.
-import { Action, Command, Confirm, Dialog, Loaded, Problem, Sort, go, html, link, usePages, usePoll, useRefusal, useState } from './parts.js';
+import { Action, Command, Confirm, Dialog, Loaded, Problem, Sort, go, html, link, useEffect, usePages, usePoll, useRefusal, useState } from './parts.js';
 import { send } from './api.js';
 import { Dead, DeadLetters, Topics } from './programs.js';
 import { whole } from './text.js';
@@ -21,6 +21,8 @@ function Begin() {
 export function Connectors({ query, setQuery }) {
   const { match = '', sort = 'connector', group = '' } = query;
   const poll = usePages(`v1/connectors?limit=200&match=${encodeURIComponent(match)}&sort=${encodeURIComponent(sort)}&${of(group)}`);
+  const own = !group && poll.data?.groups.length && !poll.data.groups.includes('connect') && poll.data.total === 0 ? poll.data.groups[0] : '';
+  useEffect(() => { if (own) setQuery({ ...query, group: own }); }, [own]);
   const by = [sort, (name) => setQuery({ ...query, sort: name })];
   return html`<h1>Connectors</h1><${Loaded} of=${poll}>${({ connectors, total, workers, groups }) => total === 0 && !match && groups.length < 2 ? html`<${Begin} />` : html`
     <div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => setQuery({ ...query, match: event.target.value })} /></label>

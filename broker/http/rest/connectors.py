@@ -71,7 +71,7 @@ class ConnectorTask(msgspec.Struct, kw_only=True):
 class ConnectorState(msgspec.Struct, kw_only=True):
     """A connector. The fields are those of `ottla connect show -o json`, and the dead letters.
 
-    In ``config``, passwords that Kafka Connect has stored are hidden.
+    In ``config``, settings that have a secret instead of a reference are hidden.
     """
 
     connector: str
@@ -110,9 +110,12 @@ def no_connector(name: str) -> RequestFailed:
 
 async def list_connectors(context: RestContext, query: ConnectorQuery) -> ConnectorList:
     """List the connectors of a group of workers."""
-    rows, workers = await rows_of(context, query.group)
+    groups = groups_of(context)
+    # A team's user finds its own group of workers in this list, although it may not see the default one.
+    is_hidden = query.group == WORKERS and groups and not context.may_see("topic", f"{WORKERS}-configs")
+    rows, workers = ([], 0) if is_hidden else await rows_of(context, query.group)
     part = part_of(rows, query, lambda row: row.connector, ConnectorRow.__struct_fields__)
-    return ConnectorList(*part, workers, groups_of(context))
+    return ConnectorList(*part, workers, groups)
 
 
 async def show_connector(context: RestContext, query: OfWorkers, *, connector: str) -> ConnectorState:
@@ -165,7 +168,7 @@ async def rows_of(context: RestContext, group: str) -> tuple[list[ConnectorRow],
             state=str(each.state),
             tasks=len(each.tasks),
             workers=_workers(each),
-            lag=_lag(now, each),
+            lag=_lag(context, now, each),
             dead_letters=await _dead_letters(context, now, each.name),
             error=next((task.summary for task in each.tasks.values() if task.summary), ""),
         )
@@ -186,7 +189,7 @@ async def state_of(context: RestContext, group: str, name: str) -> ConnectorStat
         use=management.class_of(each),
         state=str(each.state),
         workers=_workers(each),
-        lag=_lag(now, each),
+        lag=_lag(context, now, each),
         dead_letters=await _dead_letters(context, now, name),
         topics=list(each.topics),
         config=management.shown_config(each),
@@ -208,9 +211,10 @@ def _workers(each: ConnectorOverview) -> list[str]:
     return sorted({task.worker_id for task in each.tasks.values() if task.worker_id})
 
 
-def _lag(now: ClusterSample, each: ConnectorOverview) -> int | None:
-    """Return what a sink has still to write, if that is known."""
-    return now.lag_of(f"connect-{each.name}") if management.type_of(each) == "sink" else None
+def _lag(context: RestContext, now: ClusterSample, each: ConnectorOverview) -> int | None:
+    """Return what a sink has still to write, if that is known. Anybody can name a connector like another team's."""
+    group = f"connect-{each.name}"
+    return now.lag_of(group) if management.type_of(each) == "sink" and context.may_see("group", group) else None
 
 
 async def _dead_letters(context: RestContext, now: ClusterSample, name: str) -> int:

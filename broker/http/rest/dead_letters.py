@@ -61,7 +61,7 @@ async def waiting_dead_letters(context: RestContext, now: ClusterSample, topic: 
     """
     found = now.topics.get(topic)
     most = 0 if found is None else found.groups.get(retried, found.records)
-    if found is None or not most:
+    if found is None or not most or not context.may_see("topic", topic):
         return 0
     if most > EXACT_MAX or found.bytes > EXACT_BYTES_MAX or not context.may_see("topic", topic, "read"):
         return most

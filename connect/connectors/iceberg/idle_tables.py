@@ -23,7 +23,7 @@ class IdleTables:
 
     async def check(self, topic_ids: Mapping[str, str], batches: Counter[str]) -> None:
         """Run a round. ``batches`` counts the batches that the sink has got for each topic."""
-        await self._registry.refresh()
+        await self._registry.refresh(topic_ids)
         for topic, topic_id in topic_ids.items():
             for table in (await self._registry.current_tables(topic, topic_id))[-1:]:
                 previous, current = self._previous.pop(topic, None), (table, batches[topic])

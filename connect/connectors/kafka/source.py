@@ -14,6 +14,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient
 
 from ottla.client import Client, ConfigError, OttlaError
+from ottla.common.connect_topics import OWN_OFFSETS_PREFIX
 
 from ...connector import Source
 from ...model import CaughtUp, Items, Position, Record, Waiting
@@ -179,7 +180,8 @@ class KafkaSource(Source):
 
     def matches(self, topic: str) -> bool:
         """Return whether a topic of the Kafka cluster is to be copied."""
-        return self._is_selected(topic) and self.target_topic(topic) not in self.connect_topics
+        copy = self.target_topic(topic)
+        return self._is_selected(topic) and copy not in self.connect_topics and not copy.startswith(OWN_OFFSETS_PREFIX)
 
     def excludes(self, topic: str) -> bool:
         """Return whether a pattern that begins with ``!`` matches a topic."""

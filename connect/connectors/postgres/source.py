@@ -387,11 +387,12 @@ class PostgresSource(Source):
             if (each.comment or "").startswith(server.COMMENT) and each.comment != self._comment:
                 other = (each.comment or "").removeprefix(server.COMMENT)
                 raise refusal(f"the slot and the publication {each.name} belong to the source {other}.", hint=OWN)
+        offsets = OFFSETS if self.capture_topics is None else self.capture_topics.offsets()
         is_own = (namesake.exists and namesake.is_ours) or origin.slot == server.named_slot(self.connector_name)
         if slot is None:
             await server.check_free_slots(session)
         elif not is_own and not (
-            self._client and await _had_slot(self._client, self.connector_name, system, origin.slot)
+            self._client and await _had_slot(self._client, offsets, self.connector_name, system, origin.slot)
         ):
             raise refusal(
                 f"the slot {origin.slot} exists, and another source or program may need it.",
@@ -503,12 +504,12 @@ async def _topic_ids(client: Client | None, names: Collection[str]) -> dict[str,
     return absent | {name: it.topic_id for name, it in found.items() if it is not None and it.topic_id}
 
 
-async def _had_slot(client: Client, connector: str, system: str, slot: str) -> bool:
+async def _had_slot(client: Client, offsets: str, connector: str, system: str, slot: str) -> bool:
     """Whether the last position in a slot is that of this connector, before its reset."""
     key, last = unit_key(connector, ""), None
     wanted = b'"slot":"%b"' % slot.encode(), b'"system":"%b"' % system.encode()
     with suppress(TopicNotFound):
-        async with client.consumer(OFFSETS) as consumer:
+        async with client.consumer(offsets) as consumer:
             async for record in consumer.read_to_end():
                 if record.value and all(part in record.value for part in wanted):
                     last = max(last or (0, False), (record.timestamp_ms, record.key == key))

@@ -8,6 +8,7 @@ import re
 from base64 import b64decode
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
 
@@ -16,9 +17,11 @@ from aiohttp.typedefs import Handler, Middleware
 
 from ottla.client import AuthenticationFailed, ConfigError, NotAuthorized, OttlaError
 from ottla.client.spi.http import TLS_REQUIRED, HttpAuthenticator, is_loopback, while_authorized
+from ottla.common.messages import grant_command
 
 from ...configuration import installed_connectors
 from ...secrets import REFERENCE
+from ..groups import WorkerGroup
 from ..properties import OF_KAFKA, Properties, full_class, use_of
 from .problems import RestError
 
@@ -48,16 +51,86 @@ def read_secret(host: str, file: str | None) -> str | None:
     return secret
 
 
-def guard(secret: str | None, authenticator: HttpAuthenticator) -> Middleware:
+Permission = tuple[str, str]
+"""An operation and a resource."""
+ADMINISTRATION, MONITORING = ("alter", "cluster"), ("describe", "cluster")
+"""A user with the first can grant itself any other permission."""
+MONITORED = (
+    "/",
+    "/metrics",
+    "/admin/loggers",
+    "/admin/loggers/{logger}",
+    "/connector-plugins",
+    "/connectors",
+    "/connectors/{name}/status",
+    "/connectors/{name}/tasks/{task}/status",
+)
+"""The routes that show no settings, and that MONITORING may therefore read."""
+
+
+class _Access:
+    """The permissions of one request's caller."""
+
+    def __init__(self, request: web.Request, authenticator: HttpAuthenticator, *, needs_login: bool) -> None:
+        self._request, self._authenticator, self._needs_login = request, authenticator, needs_login
+        self.is_monitor = False
+
+    async def require_any(self, *permissions: Permission) -> Permission:
+        """Return the first permission that the caller has. Raises the errors of ``HttpAuthenticator.check``."""
+        request, refusals = self._request, []
+        header, host = request.headers.get("authorization"), request.remote or ""
+        for permission in permissions:
+            try:
+                caller = await self._authenticator.check(
+                    header, host, *permission, is_strict=self._needs_login, has_tls=request.secure
+                )
+            except NotAuthorized as error:
+                refusals.append(error)
+                continue
+            if self._needs_login and caller.user is None:
+                raise AuthenticationFailed("The secret is missing or wrong")
+            return permission
+        raise refusals[0]
+
+    async def authorize(self, group: WorkerGroup) -> None:
+        """Check that the caller could do the same through the group's topics, or monitors the cluster."""
+        request = self._request
+        route = request.match_info.route.resource
+        is_monitored = request.method in READING and route is not None and route.canonical in MONITORED
+        others = [MONITORING] if is_monitored and "info" not in request.query.getall("expand", ()) else []
+        if request.method not in READING:
+            await self.require_any(("write", f"topic:{group.configs}"), ADMINISTRATION)
+        found = await self.require_any(("read", f"topic:{group.configs}"), ADMINISTRATION, *others)
+        self.is_monitor = found == MONITORING
+
+
+_access: ContextVar[_Access | None] = ContextVar("access", default=None)
+"""That of the current request, or None if its caller has the secret."""
+
+
+def is_monitor() -> bool:
+    """Whether the caller may see only the names and states of connectors."""
+    return (access := _access.get()) is not None and access.is_monitor
+
+
+async def require(operation: str, resource: str) -> None:
+    """Check a further permission of the caller, for what the worker reads with its own login. Raises RestError."""
+    if (access := _access.get()) is not None:
+        with _refusals():
+            await access.require_any((operation, resource), ADMINISTRATION)
+
+
+def guard(secret: str | None, authenticator: HttpAuthenticator, group: WorkerGroup) -> Middleware:
     """Return the middleware that requires the secret, or a login of the cluster.
 
-    A user needs ``describe`` or, for changes, ``alter`` on the cluster. A port without a secret is only for programs of
-    this machine, which need no login unless the cluster is in mode ``on``. Cross-origin requests from a local browser
-    are rejected.
+    A user needs ``read`` and, for changes, ``write`` on the group's config topic. A port without a secret is only for
+    programs of this machine, which need no login unless the cluster is in mode ``on``. Cross-origin requests from a
+    local browser are rejected.
     """
 
     @web.middleware
     async def middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
+        _access.set(None)
         if secret is None:
             host = request.host.rpartition(":")[0] if re.search(r":\d+$", request.host) else request.host
             if "origin" in request.headers or not is_loopback(host.strip("[]")):
@@ -66,7 +139,8 @@ def guard(secret: str | None, authenticator: HttpAuthenticator) -> Middleware:
             return await handler(request)
         if request.path in OPEN:
             return await handler(request)
-        authorize = partial(_authorize, request, authenticator, needs_login=secret is not None)
+        _access.set(access := _Access(request, authenticator, needs_login=secret is not None))
+        authorize = partial(access.authorize, group)
         with _refusals():
             await authorize()
         if request.method not in READING:
@@ -80,26 +154,15 @@ def guard(secret: str | None, authenticator: HttpAuthenticator) -> Middleware:
     return middleware
 
 
-async def _authorize(request: web.Request, authenticator: HttpAuthenticator, *, needs_login: bool) -> None:
-    """Check that the caller has the permission on the cluster. Raises the errors of ``HttpAuthenticator.check``."""
-    operation = "describe" if request.method in READING else "alter"
-    header, host = request.headers.get("authorization"), request.remote or ""
-    caller = await authenticator.check(
-        header, host, operation, "cluster", is_strict=needs_login, has_tls=request.secure
-    )
-    if needs_login and caller.user is None:
-        raise AuthenticationFailed("The secret is missing or wrong")
-
-
 @contextmanager
 def _refusals(*, only_of_logins: bool = False) -> Iterator[None]:
-    """Convert the errors of ``_authorize``. Raises RestError."""
+    """Convert the errors of ``_Access``. Raises RestError."""
     try:
         yield
     except AuthenticationFailed as error:
         raise RestError(401, str(error.args[0]), hint=LOGIN_HINT) from error
     except NotAuthorized as error:
-        hint = "A super user can allow it with ottla acl grant."
+        hint = f"A super user can allow it: {grant_command(error.args[0], error.operation, error.resource)}"
         raise RestError(403, str(error.args[0]), hint=hint, code=error.code) from error
     except OttlaError as error:
         if error.code == TLS_REQUIRED:

@@ -1,7 +1,7 @@
 """The REST handlers for connectors and their tasks."""
 
 import asyncio
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -9,15 +9,16 @@ from aiohttp import web
 
 from ottla.client.version import VERSION
 
+from ...secrets import HIDDEN, shown_settings
 from ...tasks.supervisor import ConnectorStatus
 from ..configs import STATES, ConfigRecords, Configs, TargetState, created, removed, restarted, restarted_task, targeted
 from ..groups import ConnectorTaskId
 from ..overview import DecideConfigChange, change
-from ..properties import Properties, check_properties, is_sink
+from ..properties import Properties, check_properties, check_storable, is_sink
 from ..statuses import TOPIC, Status
 from ..subprocess_runner import separately
 from ..worker import ConnectWorker
-from .access import check_allowed
+from .access import check_allowed, is_monitor
 from .problems import RestError, body_of, json_response, unknown
 
 LATE_S = 10.0
@@ -70,24 +71,27 @@ class ConnectorHandlers:
     def _info(self, name: str) -> dict[str, Any]:
         properties = self._worker.configs.connectors[name]
         tasks = [{"connector": name, "task": number} for _, number in self._tasks_of(name)]
-        return {"name": name, "config": properties, "tasks": tasks, "type": _type(properties)}
+        return {"name": name, "config": shown_settings(properties), "tasks": tasks, "type": _type(properties)}
 
     def _status(self, name: str) -> dict[str, Any]:
         configs, statuses = self._worker.configs, self._worker.statuses
         unassigned = Status(ConnectorStatus.UNASSIGNED, self._worker.location.worker_id, VERSION)
-        found, target = _shown(statuses.present(statuses.connectors.get(name, unassigned))), configs.target(name)
+
+        def shown(status: Status) -> dict[str, Any]:
+            if is_monitor():  # errors quote settings and records
+                status = status._replace(trace=None, waiting="")
+            return _shown(statuses.present(status).without_secrets(configs.connectors[name]))
+
+        found, target = shown(statuses.connectors.get(name, unassigned)), configs.target(name)
         if target is not TargetState.STARTED:  # the workers may not have reported the new status yet
             found["state"] = STATES[target]
-        tasks = [
-            {"id": task[1], **_shown(statuses.present(statuses.tasks.get(task, unassigned)))}
-            for task in self._tasks_of(name)
-        ]
+        tasks = [{"id": task[1], **shown(statuses.tasks.get(task, unassigned))} for task in self._tasks_of(name)]
         return {"name": name, "connector": found, "tasks": tasks, "type": _type(configs.connectors[name])}
 
     async def all(self, request: web.Request) -> web.Response:
         """List connectors, with ``expand`` also their settings and status."""
         names = sorted(self._worker.configs.connectors)
-        shown = {"info": self._info, "status": self._status}
+        shown: dict[str, Callable[[str], Any]] = {"info": self._info, "status": self._status}
         parts = [part for part in request.query.getall("expand", []) if part in shown]
         return json_response({name: {part: shown[part](name) for part in parts} for name in names} if parts else names)
 
@@ -97,7 +101,7 @@ class ConnectorHandlers:
 
     async def config(self, request: web.Request) -> web.Response:
         """Show the settings of a connector."""
-        return json_response(self._worker.configs.connectors[self.find(request)])
+        return json_response(shown_settings(self._worker.configs.connectors[self.find(request)]))
 
     async def status(self, request: web.Request) -> web.Response:
         """Show the state of a connector and its tasks."""
@@ -106,7 +110,7 @@ class ConnectorHandlers:
     async def tasks(self, request: web.Request) -> web.Response:
         """List the tasks of a connector."""
         name = self.find(request)
-        config = self._worker.configs.connectors[name]
+        config = shown_settings(self._worker.configs.connectors[name])
         return json_response(
             [{"id": {"connector": name, "task": task[1]}, "config": config} for task in self._tasks_of(name)]
         )
@@ -153,6 +157,10 @@ class ConnectorHandlers:
         """Store the settings of a connector. With ``before``, the stored settings must still equal those."""
         properties = {key: _text(key, value) for key, value in config.items() if value is not None}
         properties.setdefault("name", name)
+        stored = self._worker.configs.connectors.get(name, {})
+        # A program that reads the settings and sends them back must not replace a secret by its mask.
+        properties |= {key: stored[key] for key, value in properties.items() if value == HIDDEN and key in stored}
+        check_storable(properties, stored)
         if self._allowed is not None:
             check_allowed(properties, self._allowed, Path.cwd())
         await separately(check_properties, name, properties)
@@ -170,8 +178,8 @@ class ConnectorHandlers:
 
         await self._change(decide)
         if not is_new:
-            return json_response({**self._info(name), "config": properties})
-        shown = {"name": name, "config": properties, "tasks": [], "type": _type(properties)}
+            return json_response({**self._info(name), "config": shown_settings(properties)})
+        shown = {"name": name, "config": shown_settings(properties), "tasks": [], "type": _type(properties)}
         return json_response(shown, 201, {"location": f"{request.scheme}://{request.host}/connectors/{name}"})
 
     async def create(self, request: web.Request) -> web.Response:

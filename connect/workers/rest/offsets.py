@@ -13,10 +13,12 @@ from ...configuration import find_connector
 from ...connector import Sink
 from ...tasks.encoding import position_value, unit_key
 from ...tasks.offset_store import change_positions, read_positions
+from ...tasks.offsets_topic import topic_to_write
 from ..configs import TargetState
 from ..properties import OF_KAFKA, full_class, is_sink, use_of
 from ..subprocess_runner import separately
 from ..worker import ConnectWorker
+from .access import require
 from .connectors import ConnectorHandlers
 from .problems import RestError, body_of, json_response
 
@@ -46,15 +48,20 @@ class OffsetHandlers:
         name = self._find(request)
         async with connect(self._worker.location.servers) as client:
             if is_sink(self._worker.configs.connectors[name]):
+                await require("describe", f"group:connect-{name}")
                 committed = await _committed(client, name)
+                for topic in sorted({topic for topic, _ in committed}):
+                    await require("describe", f"topic:{topic}")
                 found = [
                     {"partition": {"kafka_topic": topic, "kafka_partition": number}, "offset": {"kafka_offset": offset}}
                     for (topic, number), offset in committed.items()
                 ]
             else:
+                offsets = self._worker.location.group.offsets
+                await require("read", f"topic:{await topic_to_write(client, name, offsets)}")
                 found = [
                     {"partition": unit, "offset": msgspec.json.decode(position_value(position))}
-                    for unit, position in await _positions(client, name, self._worker.location.group.offsets)
+                    for unit, position in await _positions(client, name, offsets)
                 ]
         return json_response({"offsets": found})
 

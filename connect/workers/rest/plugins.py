@@ -9,9 +9,9 @@ from ottla.client.version import VERSION
 
 from ...configuration import find_connector, installed_connectors
 from ...connector import Connector, Sink
-from ...secrets import Secret, UrlOrPath
+from ...secrets import Secret, UrlOrPath, shown_settings
 from ...settings import check_setting, describe_settings, normal_name, settings_of
-from ..properties import CLASS, CONVERTERS, OF_KAFKA, checked, full_class
+from ..properties import CLASS, CONVERTERS, OF_KAFKA, check_storable, checked, full_class
 from ..subprocess_runner import separately
 from .problems import RestError, body_of, json_response
 
@@ -102,11 +102,12 @@ def validate(use: str, properties: dict[str, str]) -> dict[str, Any]:
     """Return what is wrong with each setting. Raises ConfigError if there is no such connector."""
     kind = find_connector(OF_KAFKA.get(use, use))
     given = {normal_name(name): value for name, value in properties.items() if name not in CONVERTERS}
-    known = definitions(use)
+    known, shown = definitions(use), shown_settings(given)
     errors = {each["name"]: _errors(kind, each, given) for each in known}
     if not any(errors.values()):
         try:
             checked(properties.get("name", ""), {CLASS: use, **properties})
+            check_storable(properties, {})
         except ConfigError as error:  # of a setting that is not known, or of several together
             message = f"{error.args[0]} {error.hint}".strip()
             named = next((name for name in errors if name in message), CLASS)
@@ -120,7 +121,7 @@ def validate(use: str, properties: dict[str, str]) -> dict[str, Any]:
                 "definition": each,
                 "value": {
                     "name": each["name"],
-                    "value": given.get(normal_name(each["name"]), each["default_value"]),
+                    "value": shown.get(normal_name(each["name"]), each["default_value"]),
                     "recommended_values": _choices(kind, each["name"]),
                     "errors": errors[each["name"]],
                     "visible": True,

@@ -163,7 +163,7 @@ async def serve(
     async def root(request: web.Request) -> web.Response:
         return json_response({"version": VERSION, "commit": "", "kafka_cluster_id": await worker.cluster_id()})
 
-    site = web.Application(middlewares=[problems, guard(secret, authenticator)])
+    site = web.Application(middlewares=[problems, guard(secret, authenticator, worker.location.group)])
     site.add_routes([web.get("/", root), web.get("/health", health), web.get("/metrics", metrics)])
     for part in (connectors, OffsetHandlers(worker, connectors), LoggerHandlers(worker)):
         site.add_routes(part.routes())

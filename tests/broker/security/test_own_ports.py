@@ -75,7 +75,7 @@ async def test_a_worker_for_connectors_takes_logins(secured: Secured, secret: st
             ("nobody", "GET"): 403,
             ("nobody", "PUT"): 403,
         }
-        assert await code(url, secured.tokens["nobody"]) == "OTTLA-CLUSTER-AUTHORIZATION-FAILED"
+        assert await code(url, secured.tokens["nobody"]) == "OTTLA-TOPIC-AUTHORIZATION-FAILED"
         assert await status(url) == 401
         assert await status(url, "Basic " + b64encode(b"admin:secret").decode()) == 200
         assert await status(url, "Basic " + b64encode(b"admin:wrong").decode()) == 401

@@ -543,7 +543,7 @@ KINDS = {
     "HTTP search": Kind(http_search, *READ_TOPIC),
     "query of a streams application": Kind(streams_query, "read", "group", GROUP),
     "events of a streams application": Kind(streams_events, "read", "group", GROUP),
-    "a connector's slow body": Kind(connector_with_a_slow_body, "alter", "cluster", "may not alter cluster"),
+    "a connector's slow body": Kind(connector_with_a_slow_body, "alter", "cluster", "may not write topic:connect"),
 }
 
 

@@ -7,6 +7,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from ottla.client.cluster.worker_authentication import HttpAuthenticator
+from ottla.connect.workers.groups import group_of
 from ottla.connect.workers.rest.access import guard
 from ottla.connect.workers.rest.problems import problems
 
@@ -14,7 +15,7 @@ from ottla.connect.workers.rest.problems import problems
 @asynccontextmanager
 async def worker(authenticator: HttpAuthenticator, secret: str | None) -> Any:
     """Open a worker's port without the worker."""
-    site = web.Application(middlewares=[problems, guard(secret, authenticator)])
+    site = web.Application(middlewares=[problems, guard(secret, authenticator, group_of())])
 
     async def handle(request: web.Request) -> web.Response:
         return web.Response()

@@ -336,8 +336,8 @@ async def test_a_sink_stops_at_a_topic_that_is_still_mirrored(client, name, tmp_
 async def test_captured_tables_and_the_ends_of_a_table_hold_in_a_restored_topic(client, name, tmp_path):
     await put(client, name, 0, 1)
     described = CapturedTable(name, "db", TableHeader("shop", "public", "t", 1, False, {}), ("id",))
-    registry = TableRegistry(client)
-    await registry.refresh(creates=True)
+    registry = TableRegistry(client, claims=True)
+    await registry.refresh()
     await registry.put(replace(described, topic_id=await id_of(client, name)))
     before = (await client.table(name)).ends
     await put(client, name, 2)

@@ -29,6 +29,7 @@ ROOT = str(Path(__file__).parents[3])
 def work(servers: str, directory: Path, log: Path, options: dict[str, Any]) -> None:
     """Run a worker in this process, as `ottla connect start` does."""
     os.chdir(directory)
+    os.environ.update(options.pop("environment", {}))
     with log.open("wb") as file:
         os.dup2(file.fileno(), 2)
     start(servers, **{"group": "connect", "http": "127.0.0.1:0", "secret_file": None, "allowed": [], **options})

@@ -1,0 +1,10 @@
+"""The topics in which connectors keep their state, as far as nodes and tools must know them."""
+
+OFFSETS_TOPIC, TABLES_TOPIC = "connect-offsets", "connect-tables"
+"""These are shared by all connectors, so a permission on them is one for the connectors of all teams."""
+OWN_OFFSETS_PREFIX = f"{OFFSETS_TOPIC}."
+
+
+def own_offsets_topic(connector: str) -> str:
+    """Return the topic for the positions of a connector whose user may not use the shared one."""
+    return OWN_OFFSETS_PREFIX + connector

@@ -1,0 +1,107 @@
+"""The permissions that a connector needs. They are checked before it starts, so that one refusal names them all.
+
+Only those without which it cannot work at all are required. The others are part of the advice.
+"""
+
+import re
+from collections.abc import Iterator, Sequence
+
+from ottla.client import Client, OttlaError
+from ottla.client.spi.cluster import Need, require_all
+
+from .configuration import Configured
+from .connector import Sink, Source
+from .secrets import REFERENCE
+from .tasks.dead_letters import dead_letter_topic
+from .tasks.offset_store import ClusterOffsetStore
+from .tasks.offsets_topic import topic_to_write
+from .tasks.sink_task import stops_at_recreated_topic
+from .topic_selection import is_pattern
+from .workers.groups import WorkerGroup
+
+_LISTS = {"tables": "table", "patterns": "topic", "streams": "stream"}
+"""The settings of sources that list what they read, and the placeholder in ``topic`` that an item replaces."""
+
+
+async def check_connectors(client: Client, connectors: Sequence[tuple[Configured, ClusterOffsetStore]]) -> None:
+    """Raise NotAuthorized if a connector cannot work. Its hint has the commands that grant all that is missing."""
+    needs: list[Need] = []
+    try:
+        for each, store in connectors:
+            offsets = await topic_to_write(client, each.name, store.group_offsets)
+            needs += connector_needs(each, offsets, store.transactional_id)
+        names = ", ".join(each.name for each, _ in connectors)
+        await require_all(client.cluster, f"the connector {names}" if len(connectors) == 1 else "this file", needs)
+    except OttlaError as error:
+        if not error.retriable:  # otherwise the connector waits for the cluster, and reports that
+            raise
+
+
+async def check_may_reset(client: Client, name: str, group: WorkerGroup) -> None:
+    """Raise NotAuthorized if the client cannot delete the positions of a connector."""
+    offsets = await topic_to_write(client, name, group.offsets)
+    needs = [Need("read", "topic", offsets), Need("write", "topic", offsets)]
+    needs += [Need("create", "topic", offsets)] if offsets != group.offsets else []  # they may have to move first
+    needs.append(Need("write", "transactional-id", f"{group.name}-{name}"))
+    await require_all(client.cluster, f"a reset of {name}", needs)
+
+
+def connector_needs(each: Configured, offsets: str, transactional_id: str) -> Iterator[Need]:
+    """Yield the permissions of a connector whose positions are in ``offsets``."""
+    connector = each.unresolved or each.kind()
+    if isinstance(connector, Source):
+        yield from _topics_of_source(each, connector)
+        yield Need("write", "transactional-id", transactional_id)
+    else:
+        yield from _topics_of_sink(each)
+        yield Need("read", "group", f"connect-{each.name}")
+    if not isinstance(connector, Sink) or _stores_topic_ids(connector):
+        for operation in ("read", "write", "create"):
+            yield Need(operation, "topic", offsets, is_optional=isinstance(connector, Sink))
+        yield Need("describe-configs", "topic", offsets, is_optional=True)
+    if (each.errors_tolerance or connector.errors_tolerance) != "none":
+        for optional in ("write", "create", "alter-configs"):  # the last raises the limit for a large dead letter
+            yield Need(optional, "topic", dead_letter_topic(each.name), is_optional=True)
+
+
+def _stores_topic_ids(sink: Sink) -> bool:
+    """Whether a sink may keep the ids of its topics with the positions of sources. Its settings may select a class."""
+    return stops_at_recreated_topic(sink) or type(sink).implementation is not Sink.implementation
+
+
+def _topics_of_sink(each: Configured) -> Iterator[Need]:
+    for topic in each.topics:
+        if not is_pattern(topic):
+            yield Need("read", "topic", topic)
+        elif prefix := re.split(r"[*?]", topic)[0]:  # a pattern matches only the topics that the user may see
+            yield Need("read", "topic", prefix, f"{prefix}*", is_optional=True)
+
+
+def _topics_of_source(each: Configured, source: Source) -> Iterator[Need]:
+    """Yield the permissions on the topics that the setting ``topic`` names. A transform may choose others."""
+    template = getattr(source, "topic", None)
+    if not isinstance(template, str):
+        return
+    is_certain = not each.transforms and type(source).__module__.startswith("ottla.")
+    for topic in _expanded(REFERENCE.sub("*", template), source):
+        if not (name := re.split(r"[{*?\[]", topic)[0]):
+            continue
+        granted_as = "" if name == topic else f"{name}*"
+        yield Need("write", "topic", name, granted_as, is_optional=not is_certain or name != template)
+        yield Need("create", "topic", name, granted_as, is_optional=True)
+        if hasattr(source, "share_topics") or hasattr(source, "patterns"):  # it checks the topic's settings
+            yield Need("describe-configs", "topic", name, granted_as, is_optional=True)
+        if hasattr(source, "patterns"):  # a copy gets more partitions with its original
+            yield Need("alter", "topic", name, granted_as, is_optional=True)
+
+
+def _expanded(template: str, source: Source) -> list[str]:
+    """Return a topic's template with each name or pattern that the source reads."""
+    for setting, placeholder in _LISTS.items():
+        if isinstance(items := getattr(source, setting, None), list) and items:
+            topics = []
+            for item in (REFERENCE.sub("*", str(item)) for item in items if not str(item).startswith("!")):
+                schema, _, name = item.rpartition(".") if "{schema}" in template else ("", "", item)
+                topics.append(template.replace("{schema}", schema or "public").replace(f"{{{placeholder}}}", name))
+            return topics
+    return [template]

@@ -1,0 +1,135 @@
+"""Which topic has the positions of a connector, and how they are read.
+
+A worker group has an offsets topic. The default one, ``connect-offsets``, is shared by the connectors of all teams. So
+a connector whose user may not read and write it gets a topic of its own, ``connect-offsets.NAME``, like one with
+``offsets.storage.topic`` in Kafka Connect. Its first writer *moves* the positions: it has a node read them in the
+shared topic, and writes them to the own one, followed by the record MOVED.
+
+Invariants:
+
+* Once the own topic exists, nothing is written to the shared one for this connector, whoever runs it. A user without a
+  permission on the own topic is refused.
+* Until the own topic has MOVED, the positions are those of the shared topic. Afterwards those are never read again.
+* Positions that cannot be read are an error, and never count as absent.
+"""
+
+import asyncio
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, Producer, TopicNotFound, Transaction
+from ottla.client.captured_tables import current_topic_id
+from ottla.client.spi.connect_topics import ConnectAccess, connect_access, positions_through_node
+from ottla.common.connect_topics import OFFSETS_TOPIC, own_offsets_topic
+
+from .encoding import position_of
+
+MOVED = b'["",{"moved":true}]'
+"""A key as Kafka Connect has them, of no connector."""
+PAUSE_S = 0.05
+RECORDS_PER_STEP = 2_000
+"""A node reads positions too, and its event loop must serve others meanwhile."""
+
+Copies = dict[bytes, dict[int, tuple[int, bytes | None]]]
+"""By key and partition, the timestamp and the value of the last record.
+
+A key has several partitions if the topic has grown. Once that is known, each position is written to all of them,
+so that neither another machine's clock nor the compaction of a tombstone brings back an old one.
+"""
+
+
+async def _access(client: Client, name: str) -> ConnectAccess:
+    if (access := await connect_access(client.cluster, name)) is not None:
+        return access
+    try:  # an earlier release cannot move positions, but another node of the cluster may have
+        return ConnectAccess(bool(await current_topic_id(client.cluster, own_offsets_topic(name))))
+    except OttlaError as error:
+        if not isinstance(error, NotAuthorized | ConfigError) and error.code != "OTTLA-INVALID-TOPIC":
+            raise
+        return ConnectAccess(False)
+
+
+async def topic_to_write(client: Client, name: str, topic: str = OFFSETS_TOPIC) -> str:
+    """Return the topic to which a connector's positions are written, given the offsets topic of its group."""
+    if topic != OFFSETS_TOPIC:
+        return topic
+    access = await _access(client, name)
+    is_shared = access.reads_offsets and access.writes_offsets and not access.has_own_offsets
+    return topic if is_shared else own_offsets_topic(name)
+
+
+async def move_positions(
+    client: Client, name: str, writer: Producer[bytes, bytes] | Transaction[bytes, bytes]
+) -> Copies:
+    """Move the positions to the connector's own topic, which must exist, unless that was done. Returns them."""
+    topic = own_offsets_topic(name)
+    copies = await read_copies(client, name, topic)
+    if copies.pop(MOVED, None) is not None:
+        return copies
+    shared = await positions_through_node(client.cluster, name, waits=True)
+    if shared:
+        await writer.send_columns(topic, shared.values(), shared.keys(), partition=0)
+    await writer.send(topic, b"{}", MOVED, partition=0)
+    return {key: {0: (0, value)} for key, value in shared.items()}
+
+
+async def read_positions(
+    client: Client, name: str, topic: str = OFFSETS_TOPIC, *, waits: bool = True
+) -> list[tuple[Any, Any]]:
+    """Return each unit of a source with its stored position. Unless ``waits`` is False, wait for open transactions.
+
+    ``topic`` is the offsets topic of its group. Raises TopicNotFound if that does not exist.
+    """
+    if topic == OFFSETS_TOPIC:
+        access = await _access(client, name)
+        if access.has_own_offsets:
+            copies = await read_copies(client, name, own_offsets_topic(name), waits=waits)
+            if copies.pop(MOVED, None) is not None:
+                return positions_in(newest(copies))
+        if not access.reads_offsets:
+            return positions_in(await positions_through_node(client.cluster, name, waits=waits))
+    return positions_in(newest(await read_copies(client, name, topic, waits=waits)))
+
+
+async def shared_positions(client: Client, name: str, *, waits: bool) -> dict[bytes, bytes]:
+    """Return the keys and values of a connector's positions in the shared topic, for a node."""
+    with suppress(TopicNotFound):
+        await client.cluster.current_topic(OFFSETS_TOPIC, timeout_s=0)
+        copies = await read_copies(client, name, OFFSETS_TOPIC, waits=waits)
+        copies.pop(MOVED, None)
+        return newest(copies)
+    return {}
+
+
+def newest(copies: Copies) -> dict[bytes, bytes]:
+    """Return each key with the value that was written last, unless that is a tombstone."""
+    values = {key: max(each.values(), key=lambda copy: copy[0])[1] for key, each in copies.items()}
+    return {key: value for key, value in values.items() if value is not None}
+
+
+def positions_in(values: dict[bytes, bytes]) -> list[tuple[Any, Any]]:
+    """Return each unit with its position."""
+    found = {key: position_of(value) for key, value in values.items()}
+    return [(msgspec.json.decode(key)[1], position) for key, position in found.items() if position is not None]
+
+
+async def read_copies(client: Client, name: str, topic: str, *, waits: bool = True) -> Copies:
+    """Return the last records of a connector's keys in a topic, and in its own topic that of MOVED."""
+    async with client.consumer(topic, isolation="read_uncommitted") as consumer:
+        ends = await consumer.end_offsets()
+    starts = b"[" + msgspec.json.encode(name) + b",", *([MOVED] if topic == own_offsets_topic(name) else [])
+    found: Copies = {}
+    async with client.consumer(topic) as consumer:
+        while waits and any(  # noqa: ASYNC110
+            end < ends[number] for number, end in (await consumer.end_offsets()).items()
+        ):
+            await asyncio.sleep(PAUSE_S)  # another connector's transaction is still open
+        count = 0
+        async for record in consumer.read_to_end():
+            if record.key is not None and record.key.startswith(starts):
+                found.setdefault(record.key, {})[record.partition] = record.timestamp_ms, record.value
+            if (count := count + 1) % RECORDS_PER_STEP == 0:
+                await asyncio.sleep(0)
+    return found

@@ -1,0 +1,88 @@
+"""Requests for the part of Connect's shared topics that belongs to one connector, or to the topics of one user.
+
+An ACL covers a whole topic. So for users without one on ``connect-offsets`` or ``connect-tables``, a node reads and
+writes the records that their other permissions entitle them to.
+"""
+
+from .message import FetchOffset, Message, Name
+
+
+class ConnectAccessRequest(Message, tag="connect_access"):
+    """Ask which of Connect's topics the caller is to use for a connector. Unlike a refusal, this is not audited."""
+
+    connector: Name
+
+
+class ConnectAccess(Message, tag="connect_access_response"):
+    """Response to ConnectAccessRequest. The last four fields concern the shared topics."""
+
+    has_own_offsets: bool
+    """Whether the connector's own offsets topic exists. False for a caller who may see neither topic of positions."""
+    reads_offsets: bool = True
+    writes_offsets: bool = True
+    reads_tables: bool = True
+    writes_tables: bool = True
+
+
+class ReadPositionsRequest(Message, tag="read_positions"):
+    """Read a connector's positions in ``connect-offsets``, in the order of their keys, from the first ``after`` a key.
+
+    With ``waits``, the transactions that are open in the topic end first.
+    """
+
+    connector: Name
+    waits: bool = True
+    after: bytes = b""
+
+
+class StoredPositions(Message, tag="stored_positions"):
+    """Response to ReadPositionsRequest, with the key and the value of each position."""
+
+    positions: tuple[tuple[bytes, bytes], ...]
+    has_more: bool
+
+
+class ReadTablesRequest(Message, tag="read_tables"):
+    """Read the descriptions in ``connect-tables`` of the topics that the caller may read.
+
+    ``start`` counts only if the topic still has the id ``topic_id``.
+    """
+
+    topic_id: Name
+    start: FetchOffset
+
+
+class ReadClaimsRequest(ReadTablesRequest, tag="read_claims"):
+    """The same for the topics that the caller may write."""
+
+
+class StoredDescription(Message):
+    """A record of ``connect-tables``, and the topic that it describes."""
+
+    topic: str
+    value: bytes
+    timestamp_ms: int
+
+
+class StoredDescriptions(Message, tag="stored_descriptions"):
+    """Response to ReadTablesRequest. ``topic_id`` is empty if ``connect-tables`` does not exist."""
+
+    topic_id: str
+    next_offset: int
+    has_more: bool
+    descriptions: tuple[StoredDescription, ...]
+
+
+class StoreDescriptionRequest(Message, tag="store_description"):
+    """Append the description of a table in ``topic`` to ``connect-tables``, which is created if it is missing."""
+
+    topic: Name
+    value: bytes
+
+
+class DescriptionStored(Message, tag="description_stored"):
+    """Response to StoreDescriptionRequest."""
+
+
+ConnectRecordsRequest = ReadPositionsRequest | ReadTablesRequest | ReadClaimsRequest | StoreDescriptionRequest
+ConnectResponse = ConnectAccess | StoredPositions | StoredDescriptions | DescriptionStored

@@ -1,0 +1,188 @@
+"""Connectors and applications with few permissions: where their positions are, and what one refusal names."""
+
+import logging
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from ottla.broker.http import connect_topics
+from ottla.client import NotAuthorized, OttlaError
+from ottla.client.captured_tables import CapturedTable
+from ottla.client.spi.connect_topics import positions_through_node, store_through_node
+from ottla.client.table_headers import TableHeader
+from ottla.connect.capture.registry import TableRegistry
+from ottla.connect.configuration import Configured, check_connector
+from ottla.connect.run import run
+from ottla.connect.tasks.offset_store import ClusterOffsetStore, forget_positions, read_positions
+from ottla.connect.workers.groups import group_of
+from ottla.connect.workers.start import run_worker
+from ottla.streams import App
+from tests.connect.teams import Shared, in_background, shared_cluster
+from tests.polling import until
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shared]:
+    with shared_cluster(tmp_path_factory.mktemp("cluster")) as running:
+        yield running
+
+
+def lines_source(name: str, file: Path) -> Configured:
+    return check_connector(name, {"use": "files-source", "files": str(file), "topic": name})
+
+
+async def append_and_copy(shared: Shared, user: str, name: str, file: Path, line: str) -> None:
+    with file.open("a") as opened:
+        print(line, file=opened)
+    with shared.login(user):
+        async with in_background(run([lines_source(name, file)], shared.servers)) as task:
+            await shared.has(name, line.encode(), task)
+
+
+async def grant_as_released(shared: Shared, user: str, name: str) -> None:
+    async with shared.client() as admin:
+        await admin.admin.grant(user, "read,write", "topic:connect-offsets")
+        await admin.admin.grant(user, "create", "cluster")
+        await admin.admin.grant(user, "write", [f"topic:{name}", f"transactional-id:connect-{name}"])
+
+
+async def test_positions_stay_whoever_runs_the_connector(shared: Shared, tmp_path: Path) -> None:
+    name, file = "pay.log", tmp_path / "a.log"
+    await shared.add_user("pay", is_team=True)
+    await shared.add_user("before")
+    await grant_as_released(shared, "before", name)
+    await append_and_copy(shared, "before", name, file, "one")
+    assert await shared.values(f"connect-offsets.{name}") == []
+    async with shared.client("pay") as team:
+        assert await read_positions(team, name)  # before they have moved
+    await append_and_copy(shared, "pay", name, file, "two")
+    await append_and_copy(shared, "admin", name, file, "three")
+    with pytest.raises(NotAuthorized, match=f"connect-offsets.{name}"):  # it would find only the position of "one"
+        await append_and_copy(shared, "before", name, file, "four")
+    await append_and_copy(shared, "pay", name, file, "five")
+    assert await shared.values(name) == [b"one", b"two", b"three", b"four", b"five"]
+
+
+async def test_a_move_takes_all_positions_once_and_only_the_connectors_own(
+    shared: Shared, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(connect_topics, "PAGE_BYTES", 1)
+    await shared.add_user("hr", is_team=True)
+    async with shared.client() as admin:
+        for name in ("hr.x", "other.x"):
+            store = ClusterOffsetStore(admin, name)
+            await store.positions()
+            async with store.begin() as outputs:
+                for unit in "abc":
+                    outputs.store(unit, f"{name} {unit}")
+                await outputs.drain()
+        await admin.admin.create_topic("connect-offsets.hr.x", 1, config={"cleanup.policy": "compact"})  # then it died
+        assert len(await read_positions(admin, "hr.x")) == 3
+    async with shared.client("hr") as team:
+        with pytest.raises(NotAuthorized):
+            await positions_through_node(team.cluster, "other.x", waits=False)
+        assert sorted((await ClusterOffsetStore(team, "hr.x").positions()).values()) == ["hr.x a", "hr.x b", "hr.x c"]
+        await forget_positions(team, "hr.x")
+        assert await ClusterOffsetStore(team, "hr.x").positions() == {}
+
+
+async def test_descriptions_follow_the_permissions_on_their_topics(shared: Shared) -> None:
+    def table(topic: str) -> CapturedTable:
+        return CapturedTable(topic, "db", TableHeader("source", "", "t"), ("id",), topic_id="id")
+
+    await shared.add_user("crm", is_team=True)
+    await shared.add_user("bi")
+    async with shared.client("crm") as team, shared.client("bi") as reader, shared.client() as admin:
+        for topic in ("crm.open", "crm.closed", "crm.later"):
+            await TableRegistry(team, claims=True).put(table(topic))
+        foreign = msgspec.json.encode(table("pay.t"))
+        with pytest.raises(NotAuthorized):
+            await store_through_node(team.cluster, "pay.t", foreign)
+        with pytest.raises(OttlaError, match="no description of a table"):
+            await store_through_node(team.cluster, "crm.open", foreign)
+        await admin.admin.grant("bi", "describe", "topic:crm.*")
+        registry = TableRegistry(reader)
+        for topic in ("crm.open", "crm.later"):
+            await admin.admin.grant("bi", "read", f"topic:{topic}")
+            await registry.refresh([topic])
+            assert registry.tables(topic, "id") == [table(topic)]
+        assert registry.tables("crm.closed", "id") == []
+
+
+@pytest.mark.parametrize("use", ["files-source", "sqlite-source"])
+async def test_a_source_works_after_one_refusal(
+    shared: Shared, use: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    user, file = use.partition("-")[0], tmp_path / "origin"
+    if use == "files-source":
+        file.write_text("tea\n")
+        source = lines_source(f"{user}.t", file)
+    else:
+        with closing(sqlite3.connect(file)) as database:
+            database.executescript("CREATE TABLE t(name TEXT PRIMARY KEY); INSERT INTO t VALUES ('tea')")
+        source = check_connector(
+            f"{user}.t", {"use": use, "file": str(file), "tables": ["t"], "topic": "sqlite.{table}"}
+        )
+    await shared.add_user(user)
+    with shared.login(user):
+        with pytest.raises(NotAuthorized) as refused:
+            await run([source], shared.servers)
+        for line in await shared.follow_advice(refused.value.hint):
+            assert all(word.endswith(f"{user}.t") for word in line.split()[4:]), line
+        async with in_background(run([source], shared.servers)) as task:
+            await shared.has(f"{user}.t", b"tea", task)
+    assert [each for each in caplog.records if each.levelno >= logging.WARNING and "ottla.co" in each.name] == []
+
+
+async def test_a_connector_without_permissions_does_not_stop_the_others(
+    shared: Shared, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    await shared.add_user("ads", is_team=True)
+    (file := tmp_path / "a.log").write_text("tea\n")
+    with shared.login("ads"):
+        async with in_background(run([lines_source(name, file) for name in ("x", "ads.x")], shared.servers)) as task:
+            await shared.has("ads.x", b"tea", task)
+    assert "ottla acl grant ads write transactional-id:connect-x" in caplog.text
+
+
+async def test_a_worker_runs_after_one_refusal(shared: Shared, tmp_path: Path) -> None:
+    await shared.add_user("herd")
+    with shared.login("herd"):
+        with pytest.raises(NotAuthorized) as refused:
+            await run_worker(shared.servers, group_of("herd"), "127.0.0.1:0")
+        assert not any("*" in line for line in await shared.follow_advice(refused.value.hint))
+        async with in_background(run_worker(shared.servers, group_of("herd"), "127.0.0.1:0")) as task:
+            await shared.has("herd-status", b"slots", task)
+    assert await shared.command("herd", "connect ls --group herd") == 0
+
+
+@pytest.mark.parametrize("is_stateful", [False, True])
+async def test_a_refused_dead_letter_ends_an_application_with_the_grant(
+    shared: Shared, is_stateful: bool, tmp_path: Path
+) -> None:
+    user, calls = f"words{is_stateful:d}", []
+
+    def checked(word: str) -> str:
+        calls.append(word)
+        return str(1 // (word != "bad"))
+
+    app = App(user)
+    words = app.stream(f"{user}.in", key=str, value=str).map(checked, on_error="dead_letter")
+    (words.count("counts").map(str) if is_stateful else words).to(f"{user}.out")
+    await shared.add_user(user)
+    async with shared.client() as admin, admin.producer() as producer:
+        for word in (b"good", b"bad"):
+            await producer.send(f"{user}.in", word, key=word)
+    with shared.login(user):
+        for lacking in (f"{user}.in", app.dead_letters):
+            with pytest.raises(NotAuthorized, match=lacking) as refused:
+                await app.serve(shared.servers, http=None, data=str(tmp_path))
+            await shared.follow_advice(refused.value.hint)
+        assert calls.count("good") == 1
+        async with in_background(app.serve(shared.servers, http=None, data=str(tmp_path))) as task:
+            await shared.has(app.dead_letters, b"bad", task)
+            await until(lambda: shared.values(f"{user}.out"))
