@@ -112,7 +112,8 @@ class SchemaValidator:
                 return ApiError(ErrorCode.REQUEST_TIMED_OUT, f"{replica.name}: the schema registry does not respond")
             strategy = getattr(replica.log.config, f"confluent_{each.what}_subject_name_strategy")
             if not any(_fits(subject, replica.name.topic, each.what, strategy) for subject in subjects):
-                return _refused(replica, each, f"{where} has the schema {each.schema}, which {_missing(subjects)}")
+                # Its subjects are not named, because they may be those of another team.
+                return _refused(replica, each, f"{where} has the schema {each.schema}, which is not one of this topic")
             if len(self._valid) >= VALID_MAX:
                 self._valid.clear()
             self._valid[replica.topic_id, each.what, each.schema] = self._now_s() + VALID_S
@@ -151,10 +152,6 @@ def _fits(subject: str, topic: str, what: RecordPart, strategy: str) -> bool:
     if strategy == BY_RECORD:
         return True  # the subject has the name of the record, whatever that is
     return subject.startswith(f"{topic}-") if strategy == BY_BOTH else subject == f"{topic}-{what}"
-
-
-def _missing(subjects: list[str]) -> str:
-    return f"belongs to {subjects[0]}" if subjects else "is not in the registry"
 
 
 def _refused(replica: Replica, named: SchemaIdentifier, reason: str) -> ApiError:

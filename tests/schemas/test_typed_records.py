@@ -248,8 +248,8 @@ async def test_a_topic_refuses_records_without_a_registered_schema(servers, regi
         async with client.producer() as producer:
             for value, reason in (
                 (b'{"number": 1}', "the value of record 0 in the batch has no schema id"),
-                (b"\0\0\0\xff\xff1", "has the schema 65535, which is not in the registry"),
-                (b"\0" + own.to_bytes(4, "big"), f"has the schema {own}, which belongs to t-elsewhere"),
+                (b"\0\0\0\xff\xff1", "has the schema 65535, which is not one of this topic"),
+                (b"\0" + own.to_bytes(4, "big"), f"has the schema {own}, which is not one of this topic"),
             ):
                 with pytest.raises(ottla.RequestFailed, match=reason) as refused:
                     await producer.send("checked", value)

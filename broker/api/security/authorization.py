@@ -129,7 +129,7 @@ class RequestAuthorizer:
                 return await self._metadata(request), []
             if isinstance(request, SchemasRequest):
                 access = SchemaAccess(self.caller, self._call, self._image)
-                return await access.handle(request, partial(self._require, request)), []
+                return await access.handle(request), []
             self._require(request)
             if isinstance(request, ConsumerGroupHeartbeatRequest) and request.subscribed_topic_regex:
                 request = self._without_hidden_matches(request, request.subscribed_topic_regex)

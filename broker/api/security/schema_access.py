@@ -1,26 +1,32 @@
-"""Hides schemas from users who may use no topic or subject with them.
+"""Authorizes the requests to the schema registry.
 
-The table of permissions covers requests that name a subject. But consumers request a schema by its id, and then for
+A subject has the permissions of a topic: ``orders-value`` and ``orders-key`` those of ``orders``, and any other subject
+those of a topic of its own name, so that a team's prefix covers it. ``__schemas`` stands for the whole registry.
+
+That decides about requests that name a subject. But consumers request a schema by its id, and then for
 the versions that it refers to. Such a request is allowed if one of the schema's *owners* is: a subject that has the
 schema, or one whose schema refers to it, also through others. A hidden id looks like one that does not exist.
 
 | owner | who may use it |
 |---|---|
 | ``TOPIC-value``, ``TOPIC-key``, ``TOPIC-RECORD`` of an existing topic | whoever may describe it, or ``dlq.TOPIC`` |
-| any other subject to which no schema refers | whoever may read some topic |
+| any other subject | whoever may describe a topic of that name |
+| any other subject to which no schema refers | whoever may read some topic; in a team's prefix, one of the team |
 | all | whoever may describe ``__schemas`` |
 
-The second row is for subjects that are named after records: nothing shows in which topics they are used. A new schema
+The third row is for subjects that are named after records: nothing shows in which topics they are used. A new schema
 may only refer to versions that its author may see, since otherwise a reference would reveal any schema.
 """
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from functools import partial
 from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
 from ottla.broker.errors import ApiError
+from ottla.common.dead_letters import application_topic, queue_topic
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import SCHEMA_OWNERS_LEVEL
 from ottla.protocol.message import SCHEMA_TOPIC
@@ -36,16 +42,16 @@ from ottla.protocol.schemas import (
     without_context,
 )
 from ottla.protocol.security.refusals import refusal_text
+from ottla.protocol.topic_names import topic_name_error
 from ottla.raft.metadata.feature_levels import level_to_use
-from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.image import MetadataImage, Operation
 
 from ...security.access import Caller
-from ..share import DEAD_LETTERS
-from .permissions import schema_topic
 
 REFERENCES_MAX = 1_000
 """Limit of the references that are looked up for one request, because the caller may not describe their subjects."""
 NO_SCHEMA = 40403
+_WITHOUT_SUBJECT = (("schemas", "ids"), ("schemas", "guids"), ("schemas", "types"))
 
 
 class _Unavailable(Exception):
@@ -54,6 +60,38 @@ class _Unavailable(Exception):
     def __init__(self, response: Response) -> None:
         super().__init__()
         self.response = response
+
+
+def _topic_in(subject: str) -> str | None:
+    """Return the topic of a subject such as ``orders-value``. The context does not matter."""
+    topic, _, ending = without_context(subject).rpartition("-")
+    return topic if topic and ending in ("value", "key") else None
+
+
+def _permission(operation: Operation, subject: str) -> tuple[Operation, str]:
+    """Return the operation and the topic that allow this with a subject. An empty subject is the whole registry."""
+    if topic := _topic_in(subject):
+        return operation, topic
+    if name := without_context(subject):  # a producer of a topic with this name does not own the subject
+        return "alter" if operation == "write" else operation, name
+    return operation, SCHEMA_TOPIC
+
+
+def _needs(request: SchemasRequest) -> Iterator[tuple[Operation, str]]:
+    """Yield each operation that a request needs, with its subject. One that includes the others comes first."""
+    path = split_path(request.path)[1]
+    match path:
+        case ("subjects" | "config" | "mode", subject, *_) | ("compatibility", _, subject, *_):
+            pass
+        case _:
+            subject = ""
+    if request.method not in ("GET", "POST"):
+        # Mode IMPORT lets a client choose ids, which all subjects share.
+        yield "alter", "" if path[:1] == ("mode",) else subject
+    elif request.method == "POST" and path[:1] == ("subjects",) and path[2:] == ("versions",):
+        yield "write", subject
+    if path[:1] != ("associations",) and path[:2] not in _WITHOUT_SUBJECT:
+        yield "describe", subject
 
 
 def is_version_read(request: SchemasRequest) -> bool:
@@ -70,6 +108,20 @@ def _within_context(request: SchemasRequest) -> SchemasRequest:
     return replace(request, query=query | {"subject": in_context(context, "")})
 
 
+def _all_pages(request: SchemasRequest) -> SchemasRequest:
+    return replace(
+        request, query={key: value for key, value in request.query.items() if key not in ("offset", "limit")}
+    )
+
+
+def _page(request: SchemasRequest, listed: list[Any]) -> Response:
+    """Return the requested page of a list from which the hidden elements were removed."""
+    from ...coordinator.schemas.reads import page_of  # the registry is loaded at its first use
+    from ...coordinator.schemas.requests import parse_request
+
+    return SchemasResponse(200, msgspec.json.encode(page_of(parse_request(request), listed)))
+
+
 class SchemaAccess:
     """Authorizes one client's requests to the schema registry. ``send`` sends a request without any check."""
 
@@ -79,15 +131,18 @@ class SchemaAccess:
         self._caller = caller
         self._send = send
         self._image = image
-        self._reads_some: bool | None = None  # cached since the last wait, because finding out scans all ACL entries
+        self._readable: set[str] | None = None  # cached since the last wait, because finding out scans all ACL entries
+        self._teams: list[str] = []
 
-    async def handle(self, request: SchemasRequest, require: Callable[[], None]) -> Response:
-        """Handle a request. ``require`` applies the table of permissions. Raises ApiError."""
-        path = split_path(request.path)[1]
+    async def handle(self, request: SchemasRequest) -> Response:
+        """Handle a request. Raises ApiError."""
+        path, require = split_path(request.path)[1], partial(self._require_all, request)
         try:
+            if request.method == "GET" and path == ("subjects",) and not self._describes(SCHEMA_TOPIC):
+                return await self._visible_subjects(request)
             if request.method == "GET" and path[:2] in (("schemas", "ids"), ("schemas", "guids")) and len(path) > 2:
                 return await self._by_id(request, path)
-            if is_version_read(request) and not self._describes(schema_topic(path[1])):
+            if is_version_read(request) and not self._may("describe", path[1]):
                 return await self._referenced(request, require)
             require()
             if request.method == "POST":
@@ -104,12 +159,11 @@ class SchemaAccess:
     async def _by_id(self, request: SchemasRequest, path: tuple[str, ...]) -> Response:
         lists_subjects = path[3:] in (("subjects",), ("versions",))
         if self._describes(SCHEMA_TOPIC) or (lists_subjects and not self._caller.is_checked):
-            with self._caller.while_authorized(lambda: self._require(SCHEMA_TOPIC)):
+            with self._caller.while_authorized(lambda: self._require("describe", "")):
                 return await self._send(request)
         if not lists_subjects and level_to_use(self._image()) < SCHEMA_OWNERS_LEVEL:
             request = _within_context(request)
-        query = {name: value for name, value in request.query.items() if name not in ("offset", "limit")}
-        response = await self._send(replace(request, query=query))
+        response = await self._send(_all_pages(request))
         schema = replace(request, path=request.path[: len(request.path) - len(path) + 3])
         if lists_subjects:
             schema = _within_context(schema)
@@ -131,16 +185,21 @@ class SchemaAccess:
 
     def _visible_page(self, request: SchemasRequest, response: SchemasResponse, owners: list[SchemaOwner]) -> Response:
         """Return the requested page of a schema's subjects or versions, after the hidden ones are removed."""
-        from ...coordinator.schemas.reads import page_of  # the registry is loaded at its first use
-        from ...coordinator.schemas.requests import parse_request
-
         shared = {owner.subject for owner in owners if self._may_use(owner)}
         listed = [
             each
             for each in msgspec.json.decode(response.body)
             if (subject := each if isinstance(each, str) else each["subject"]) in shared or self._owns(subject)
         ]
-        return SchemasResponse(200, msgspec.json.encode(page_of(parse_request(request), listed)))
+        return _page(request, listed)
+
+    async def _visible_subjects(self, request: SchemasRequest) -> Response:
+        if not self._caller.is_checked:
+            return await self._send(request)
+        response = await self._send(_all_pages(request))
+        if not isinstance(response, SchemasResponse) or response.status != 200:
+            return response
+        return _page(request, [each for each in msgspec.json.decode(response.body) if self._may("describe", each)])
 
     async def _referenced(self, request: SchemasRequest, require: Callable[[], None]) -> Response:
         """Return a version of a subject that the caller may not describe, if a visible schema refers to it."""
@@ -170,7 +229,7 @@ class SchemaAccess:
         for index, (subject, number) in enumerate(foreign):
             version = SchemasRequest("GET", ("subjects", subject, "versions", str(number)), {}, b"")
             if index >= REFERENCES_MAX or not (await self._find(version, self._may_use))[1]:
-                self._require(schema_topic(subject))
+                self._require("describe", subject)
 
     # --- owners ------------------------------------------------------------------------------------------------------
 
@@ -210,7 +269,7 @@ class SchemaAccess:
     async def _list(self, request: SchemasRequest) -> list[Any]:
         """Return the list that the registry returns, which is empty for what does not exist. Raises _Unavailable."""
         response = await self._send(request)
-        self._reads_some = None
+        self._readable = None
         if not isinstance(response, SchemasResponse) or response.status >= 500:
             raise _Unavailable(response)
         return msgspec.json.decode(response.body, type=list) if response.status == 200 else []
@@ -219,27 +278,54 @@ class SchemaAccess:
 
     def _may_use(self, owner: SchemaOwner) -> bool:
         if (topic := self._topic_of(owner.subject)) is not None:
-            dead_letters = DEAD_LETTERS + topic
+            dead_letters = queue_topic(topic)
             return self._describes(topic) or (dead_letters in self._image().topics and self._describes(dead_letters))
-        if self._reads_some is None:
-            self._reads_some = self._caller.is_allowed_with_any("read", "topic")
-        return self._reads_some and not owner.is_referenced
+        name = without_context(owner.subject)
+        return self._describes(name) or (not owner.is_referenced and self._reads_beside(name))
+
+    def _reads_beside(self, subject: str) -> bool:
+        """Return whether the caller may read some topic. For a subject of a team, it must be one of that team."""
+        if self._readable is None:
+            allowing = [e for e in self._image().security.acls if (e.resource_type, e.permission) == ("topic", "allow")]
+            names = {"*", *(entry.name for entry in allowing)}
+            self._readable = {name for name in names if self._allows("read", name)}
+            # Only the command for a team grants such a prefix, so other clusters keep their released behaviour.
+            mark = application_topic("")
+            own = (entry.name for entry in allowing if (entry.pattern_type, entry.operation) == ("prefixed", "all"))
+            self._teams = [name.removeprefix(mark) for name in own if name.startswith(mark)]
+        team = max((prefix for prefix in self._teams if subject.startswith(prefix)), key=len, default="")
+        return any(name.startswith(team) for name in self._readable)
 
     def _owns(self, subject: str) -> bool:
         """Return whether the subject belongs to a topic that the caller may describe."""
-        return self._describes(self._topic_of(subject) or SCHEMA_TOPIC)
+        return self._may("describe", subject) or self._describes(self._topic_of(subject) or SCHEMA_TOPIC)
 
     def _topic_of(self, subject: str) -> str | None:
-        if (topic := schema_topic(subject)) != SCHEMA_TOPIC:
-            return topic
         topic = without_context(subject).rpartition("-")[0]
-        return topic if topic in self._image().topics else None
+        return _topic_in(subject) or (topic if topic in self._image().topics else None)
 
     def _describes(self, topic: str) -> bool:
-        """Return whether the ACLs let the caller describe a topic. In mode ``trial``, they decide what is noted."""
-        return self._caller.is_allowed("describe", "topic", topic, self._caller.host)
+        return self._allows("describe", topic)
 
-    def _require(self, topic: str) -> None:
-        if not self._caller.is_permitted("describe", "topic", topic):
-            reason = refusal_text(self._caller.principal, "describe", "topic", topic)
+    def _allows(self, operation: Operation, topic: str) -> bool:
+        """Return whether the ACLs let the caller do this. In mode ``trial``, they decide what is noted."""
+        return self._caller.is_allowed(operation, "topic", topic, self._caller.host)
+
+    def _may(self, operation: Operation, subject: str) -> bool:
+        """Return whether the caller may do this with a subject. Only a topic's writers register its schemas."""
+        by_registry = operation != "write" or _topic_in(subject) is None
+        return self._allows(*_permission(operation, subject)) or (by_registry and self._allows(operation, SCHEMA_TOPIC))
+
+    def _require_all(self, request: SchemasRequest) -> None:
+        for operation, subject in _needs(request):
+            self._require(operation, subject)
+
+    def _require(self, operation: Operation, subject: str) -> None:
+        """Raise ApiError with the narrowest permission that can be granted."""
+        if self._may(operation, subject):
+            return
+        narrow = _permission(operation, subject)
+        operation, topic = (operation, SCHEMA_TOPIC) if topic_name_error(narrow[1]) else narrow
+        if not self._caller.is_permitted(operation, "topic", topic):
+            reason = refusal_text(self._caller.principal, operation, "topic", topic)
             raise ApiError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, reason)

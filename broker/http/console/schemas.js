@@ -1,7 +1,7 @@
 // The schema registry: subjects, their versions and differences, the compatibility level, and a check of a new schema.
-import { Action, Command, Loaded, Paged, Problem, Stat, go, html, link, usePoll, useRef, useRefusal, useState } from './parts.js';
+import { Action, Command, Loaded, Paged, Problem, Stat, html, link, usePoll, useRef, useRefusal, useState } from './parts.js';
 import { Failed, send } from './api.js';
-import { Choice, Field, Form, SLOW_POLL_MS, shell } from './access_forms.js';
+import { Choice, Form, SLOW_POLL_MS, shell } from './access_forms.js';
 import { Diff } from './diff.js';
 import { pretty, whole } from './text.js';
 
@@ -31,13 +31,6 @@ const properties = (version) => ['metadata', 'ruleSet'].filter((name) => version
 // Everything in which two versions can differ.
 const comparedText = (version) => [`type: ${TYPES[version.schemaType]}`, ...(version.references ?? []).map((each) => `reference: ${referenceText(each)}`), ...properties(version), schemaText(version)].join('\n');
 
-// For users who may not list the subjects, but may use those of their topics.
-function OpenSubject() {
-  const [name, setName] = useState('');
-  return html`<p>The list needs <code>ottla acl grant NAME describe topic:__schemas</code>. Without it, you can open the subjects of your topics by name.</p>
-    <form class="tools" onSubmit=${(event) => { event.preventDefault(); go('schemas', name); }}><${Field} name="Subject" value=${name} set=${setName} placeholder="orders-value" required /><button>Open</button></form>`;
-}
-
 export function Subjects({ query, setQuery }) {
   const { match = '' } = query;
   const poll = usePoll('subjects', SLOW_POLL_MS);
@@ -47,7 +40,7 @@ export function Subjects({ query, setQuery }) {
     return html`<div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => setQuery({ match: event.target.value })} /></label></div>
       ${found.length === 0 ? html`<p class="empty">No subject matches.</p>` : html`<${Paged} key=${match} rows=${found} noun="subjects">${(page) => html`<table class="words"><thead><tr><th>Subject</th></tr></thead>
         <tbody>${page.map((subject) => html`<tr class="row" key=${subject}><td><a href=${link('schemas', subject)}>${subject}</a></td></tr>`)}</tbody></table>`}<//>`}`;
-  }}<//>${poll.error?.status === 403 && html`<${OpenSubject} />`}`;
+  }}<//>`;
 }
 
 // A reset sends null. DELETE would also remove the subject's other settings, such as its rules.
@@ -136,7 +129,9 @@ function Registered({ name, numbers, config, tab, query, setQuery }) {
 export function Subject({ name, tab = 'versions', query, setQuery }) {
   const versions = usePoll(`subjects/${inPath(name)}/versions`, SLOW_POLL_MS);
   const config = usePoll(`config/${inPath(name)}?defaultToGlobal=true`, SLOW_POLL_MS);
-  const refusal = useRefusal('alter', 'topic:__schemas');
+  const ofRegistry = useRefusal('alter', 'topic:__schemas');
+  const ofTopic = useRefusal('alter', `topic:${name.replace(/^:\.[^:]*:/, '').replace(/(?<=.)-(value|key)$/, '')}`);
+  const refusal = ofRegistry && ofTopic;
   const [changing, setChanging] = useState(false);
   return html`<div class="head"><h1>${name}</h1><${Action} refusal=${refusal} disabled=${!config.data || !versions.data} onClick=${() => setChanging(true)}>Change compatibility<//></div>
     <${Loaded} of=${versions}>${(numbers) => html`<${Registered} name=${name} numbers=${numbers} config=${config} tab=${tab} query=${query} setQuery=${setQuery} />`}<//>

@@ -132,9 +132,8 @@ def test_a_consumer_follows_references(registry: Registry, end: str) -> None:
     path = "/subjects/{subject}/versions/1" + end
     assert registry.visible("reader", path) == {"orders-value", "orders-key", "Money", "Currency"}
     assert registry.visible("nobody", path) == set()
-    assert registry.ask("reader", f"/subjects/Salary/versions/1{end}") == registry.ask(
-        "reader", f"/subjects/Missing/versions/1{end}"
-    )
+    hidden, missing = (str(registry.ask("reader", path.format(subject=each))) for each in ("Salary", "Missing"))
+    assert hidden == missing.replace("Missing", "Salary")
 
 
 @pytest.mark.parametrize("path", ["/subjects/{}/versions", "/subjects/{}", "/compatibility/subjects/{}/versions"])
