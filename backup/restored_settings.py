@@ -5,18 +5,19 @@ from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import TypeVar
 
-from ottla.broker.api.share import TOPIC_NAME_MAX
 from ottla.broker.replication.log_configs import default_setting, topic_settings
 from ottla.client.administration.configs import CHANGE_TIMEOUT_S, refusal
 from ottla.client.administration.queues import PAUSED
 from ottla.client.client import Client
 from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.common.command_errors import check_complete
+from ottla.common.dead_letters import TOPIC_CONFIG
 from ottla.common.messages import eprint, some_of
 from ottla.common.randomness import new_id
 from ottla.protocol.admin import AlterConfigsRequest, ConfigOp, ConfigsAltered
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.requests import Request, Response
+from ottla.protocol.topic_names import MAX_TOPIC_NAME
 from ottla.raft.metadata.config_rules import MIN_INSYNC, canonical, elements
 from ottla.raft.metadata.config_tables import NEWEST_TABLES, RETENTION_GROUPS, groups_of
 from ottla.raft.metadata.group_configs import DEAD_LETTERS_PREFIX
@@ -146,7 +147,6 @@ async def warn_of_retention(
 
 # --- Settings of groups and of the cluster ----------------------------------------------------------------------------
 
-DEAD_LETTERS = "errors.deadletterqueue.topic.name"
 
 ResponseT = TypeVar("ResponseT", bound=Response)
 
@@ -191,12 +191,12 @@ async def restore_group_settings(
         paused |= {name for name in groups_of(before.get(PAUSED, "")) if name not in topics}
         if paused:
             configs[PAUSED] = ",".join(sorted(paused))
-        if prefix and configs.get(DEAD_LETTERS):  # its name must keep its beginning
-            old = configs[DEAD_LETTERS]
+        if prefix and configs.get(TOPIC_CONFIG):  # its name must keep its beginning
+            old = configs[TOPIC_CONFIG]
             name = old.removeprefix(DEAD_LETTERS_PREFIX)
-            configs[DEAD_LETTERS] = (DEAD_LETTERS_PREFIX + prefix + name)[:TOPIC_NAME_MAX]
+            configs[TOPIC_CONFIG] = (DEAD_LETTERS_PREFIX + prefix + name)[:MAX_TOPIC_NAME]
             where = f"are in {prefix + old}" if prefix + old in topics else f"were in {old}, which was not restored"
-            eprint(f"New dead letters of {prefix + group} go to {configs[DEAD_LETTERS]}. The old ones {where}.")
+            eprint(f"New dead letters of {prefix + group} go to {configs[TOPIC_CONFIG]}. The old ones {where}.")
         await configure(client, configs, group=prefix + group)
         changed = [
             f"{name} from {before.get(name, 'the default')} to {configs.get(name, 'the default')}"

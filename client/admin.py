@@ -507,7 +507,8 @@ class Admin(GroupAdmin, SecurityAdmin):
 
         A job is tried up to ``attempts`` times. A worker has it for ``lock_s``, which the SDK renews. After a failure
         it pauses: ``retry_s`` has the first and the longest pause. Jobs that are given up go to the topic
-        ``dead_letters``; with an empty name, they are only dropped. In topics that are new for the group it begins at
+        ``dead_letters``, which needs the permission to write it. With "dlq.*" they go to ``dlq.TOPIC`` for their own
+        topic, and with an empty name they are dropped. In topics that are new for the group it begins at
         ``start``, as with ``Client.queue``.
 
         In an ``ordered`` queue, jobs with equal keys run one at a time, in the order in which they were sent. ``rate``

@@ -1,5 +1,14 @@
-"""Connect, Streams and queues record their retries as a group's committed offsets in the dead-letter topic."""
+"""The names of dead-letter topics, and of the groups that record their retries.
 
+Connect, Streams and queues record their retries as a group's committed offsets in the dead-letter topic.
+"""
+
+from collections.abc import Mapping
+
+TOPIC_CONFIG, PER_TOPIC_CONFIG = "errors.deadletterqueue.topic.name", "errors.deadletterqueue.per.topic.enable"
+"""The configs of a share group that say where its dead letters go."""
+PER_TOPIC = "dlq.*"
+"""Stands for ``PER_TOPIC_CONFIG`` where a user names a dead-letter topic."""
 _SUFFIX = "-retried"
 _TOPIC_NAME_MAX = 249
 CONNECT_HEADER = "__connect.errors."
@@ -10,6 +19,11 @@ STREAMS_HEADERS = ("__streams.errors.", "ottla.streams.")
 def queue_topic(topic: str) -> str:
     """Return the default dead-letter topic for the jobs of a topic."""
     return f"dlq.{topic}"[:_TOPIC_NAME_MAX]
+
+
+def configured_topic(group_configs: Mapping[str, str], topic: str) -> str:
+    """Return the topic to which a group sends the dead jobs of ``topic``, or "" if it drops them."""
+    return queue_topic(topic) if group_configs.get(PER_TOPIC_CONFIG) == "true" else group_configs.get(TOPIC_CONFIG, "")
 
 
 def application_topic(name: str) -> str:

@@ -15,7 +15,6 @@ from operator import itemgetter
 
 from ottla.backup.log_copier import READ_BYTES
 from ottla.backup.nodes import bounded_gather
-from ottla.broker.api.share import TOPIC_NAME_MAX
 from ottla.client.errors import OttlaError, TopicExists, TopicNotFound, error_for
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.errors import CorruptBatch
@@ -25,6 +24,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.mirror_state import NO_EPOCH, Divergence, PartitionCut, Rewind
 from ottla.protocol.mirrors import MIRROR_WRITER, MirroredLog, OriginChange, Truncation
+from ottla.protocol.topic_names import MAX_TOPIC_NAME
 
 from .batches import Chunks, HoleFinder, mirrored
 from .destination import Destination, LogAppend, id_of, partitions_of, writer_of
@@ -51,9 +51,9 @@ def is_saved(topic: str) -> bool:
 def saved_name(kind: str, stamp: str, topic: str) -> str:
     """Return the name of a topic with saved records. It has a prefix, so that no group reads it by a pattern."""
     name = f"{kind}.{stamp}.{topic}"
-    if len(name) <= TOPIC_NAME_MAX:
+    if len(name) <= MAX_TOPIC_NAME:
         return name
-    return f"{name[: TOPIC_NAME_MAX - 17]}.{hashlib.sha256(topic.encode()).hexdigest()[:16]}"
+    return f"{name[: MAX_TOPIC_NAME - 17]}.{hashlib.sha256(topic.encode()).hexdigest()[:16]}"
 
 
 class Removal:

@@ -2,6 +2,7 @@
 
 from heapq import nlargest
 
+from ottla.common.dead_letters import PER_TOPIC_CONFIG, TOPIC_CONFIG, queue_topic
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import SHARE_GROUPS_LEVEL
@@ -30,6 +31,7 @@ from ottla.protocol.jobs import (
 from ottla.protocol.offsets import EARLIEST
 from ottla.raft.metadata.commands import AlterGroupConfigs, ConfigChange
 from ottla.raft.metadata.feature_levels import for_level, level_to_use
+from ottla.raft.metadata.group_configs import group_configs_at
 
 from ..coordinator.group.coordinator import GroupCoordinator
 from ..errors import ApiError
@@ -204,9 +206,7 @@ def _described(share_partition: SharePartition) -> DescribedJobs:
 # --- new queues -------------------------------------------------------------------------------------------------------
 # The configs of share groups that are created for workers, or with an order or a rate. Kafka has other defaults.
 
-DEAD_LETTERS, DEAD_LETTER_CONFIG = "dlq.", "errors.deadletterqueue.topic.name"
 NOT_IN_KAFKA = ("share.key.ordering.enable", "share.delivery.rate.limit")
-TOPIC_NAME_MAX = 249
 
 
 class QueueDefaults:
@@ -226,14 +226,16 @@ class QueueDefaults:
         known = self._manager.image.group_configs.get(group, {})
         is_left = is_for_kafka and known.keys().isdisjoint(NOT_IN_KAFKA)
         if is_left or not request.topics or self._coordinator.coordinates(group):
-            return DEAD_LETTER_CONFIG in known
+            return TOPIC_CONFIG in known or known.get(PER_TOPIC_CONFIG) == "true"
         defaults = {
-            DEAD_LETTER_CONFIG: (DEAD_LETTERS + request.topics[0])[:TOPIC_NAME_MAX],
+            TOPIC_CONFIG: queue_topic(request.topics[0]),  # the only one that SDKs before 0.4.0 read
             "share.auto.offset.reset": request.start or EARLIEST,
             "share.retry.delay.ms": "1000",
             "share.retry.delay.max.ms": "600000",
         }
         changes = tuple(ConfigChange(name, "set", value) for name, value in defaults.items() if name not in known)
+        if TOPIC_CONFIG not in known and PER_TOPIC_CONFIG in group_configs_at(self._controller.level):
+            changes += (ConfigChange(PER_TOPIC_CONFIG, "set", known.get(PER_TOPIC_CONFIG, "true")),)
         if changes:
             await self._controller.decide(for_level(AlterGroupConfigs(group, changes), self._controller.level), "")
         return True

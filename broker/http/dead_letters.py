@@ -11,6 +11,7 @@ from ottla.client.errors import OttlaError, RecordTooLarge, TopicExists
 from ottla.client.producer import Producer
 from ottla.client.spi.dead_letters import raise_dead_letter_limit
 from ottla.common.backoff import Backoff
+from ottla.common.dead_letters import queue_topic
 from ottla.log.batch.batch_format import Record
 from ottla.log.model import Offset
 from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER, INCOMPLETE_HEADER, REASON_LOST
@@ -41,7 +42,8 @@ class DeadLetterWriter:
             and share_partition.in_flight is not None
             and (job := share_partition.in_flight.archiving.get(offset)) is not None
         ):
-            topic = share_partition.limits().dead_letter_topic
+            limits, source = share_partition.limits(), share_partition.replica.name.topic
+            topic = queue_topic(source) if limits.dead_letters_per_topic else limits.dead_letter_topic
             if not topic:
                 return
             try:

@@ -9,9 +9,11 @@ from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
+from ottla.common.dead_letters import TOPIC_CONFIG
 from ottla.protocol.error_codes import ErrorCode
 
 from ..errors import ApiError
+from .apis.configs import GROUP
 from .codec.errors import refused_element
 from .codec.frames import RequestHeader
 from .codec.messages import HandlerResponse, KafkaMessage, ResponseFields, field, id_of
@@ -138,7 +140,21 @@ def _of_streams_member(
     return ()
 
 
+def _of_dead_letters(
+    view: BrokerView, caller: KafkaClient, request: requests.AlterConfigs | requests.IncrementalAlterConfigs
+) -> Sequence[KafkaPermission]:
+    """Check the dead-letter topics that a request names for groups. Nodes write them on the client's behalf."""
+    configs = (config for each in request.resources if each.resource_type == GROUP for config in each.configs)
+    for name in filter(None, ((config.value or "").strip() for config in configs if config.name == TOPIC_CONFIG)):
+        require(caller, "write", "topic", name)
+        if name not in view.image.topics:
+            require(caller, "create", "topic", name, or_cluster=True)
+    return ()
+
+
 _MORE_NEEDS: Mapping[ApiKey, Callable[[BrokerView, KafkaClient, KafkaMessage], Sequence[KafkaPermission]]] = {
+    ApiKey.ALTER_CONFIGS: _of_dead_letters,
+    ApiKey.INCREMENTAL_ALTER_CONFIGS: _of_dead_letters,
     ApiKey.FIND_COORDINATOR: _of_coordinator,
     ApiKey.INIT_PRODUCER_ID: _of_producer_id,
     ApiKey.STREAMS_GROUP_HEARTBEAT: _of_streams_member,

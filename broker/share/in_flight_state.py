@@ -174,7 +174,7 @@ class InFlightRecords:
         """Dead-letter a job. It is archiving until its dead letter is written."""
         self.counts["dead"] += 1
         self._change(offset)
-        if self._limits().dead_letter_topic:
+        if (limits := self._limits()).dead_letters_per_topic or limits.dead_letter_topic:
             self._begin_archiving(offset, job, reason)
             return
         self._end_dead(offset)

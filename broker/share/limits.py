@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 import msgspec
 
+from ottla.common.dead_letters import PER_TOPIC_CONFIG, TOPIC_CONFIG
 from ottla.raft.metadata.config_rules import canonical
 from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS
 
@@ -15,8 +16,10 @@ class ShareLimits(msgspec.Struct, frozen=True, kw_only=True):
 
     A record is delivered up to ``attempts_max`` times, each time locked for ``lock_s``. ``locks_max`` limits the
     acquired records of one partition. The backoff before a further attempt doubles from ``retry_s`` to ``retry_s_max``.
-    The group begins to read a topic at ``start``; see ``protocol.share_starts``. Without a ``dead_letter_topic``, dead
-    records are only finished. No records of the ``paused`` topics are delivered. An ``ordered`` group gets one record
+    The group begins to read a topic at ``start``; see ``protocol.share_starts``. Dead records go to their own topic's
+    ``dlq.`` topic with ``dead_letters_per_topic``, or else to ``dead_letter_topic``, or else nowhere.
+
+    No records of the ``paused`` topics are delivered. An ``ordered`` group gets one record
     of a key at a time. ``rate`` limits the records per second of the whole group, unless it is 0.
     """
 
@@ -29,6 +32,7 @@ class ShareLimits(msgspec.Struct, frozen=True, kw_only=True):
     isolation_committed: bool = True
     start: str = "latest"
     dead_letter_topic: str = ""
+    dead_letters_per_topic: bool = False
     copy_dead_records: bool = True
     renew_enabled: bool = True
     paused: frozenset[str] = frozenset()
@@ -65,7 +69,8 @@ def share_limits(configs: Mapping[str, str], settings: Settings) -> ShareLimits:
         release_on_disconnect=text("share.release.on.disconnect") == "true",
         isolation_committed=text("share.isolation.level") == "read_committed",
         start=text("share.auto.offset.reset"),
-        dead_letter_topic=text("errors.deadletterqueue.topic.name"),
+        dead_letter_topic=text(TOPIC_CONFIG),
+        dead_letters_per_topic=text(PER_TOPIC_CONFIG) == "true",
         copy_dead_records=text("errors.deadletterqueue.copy.record.enable") == "true",
         paused=frozenset(filter(None, text("share.paused.topics").split(","))),
         renew_enabled=text("share.renew.acknowledge.enable") == "true",

@@ -14,7 +14,8 @@ from ottla.client.administration.security_admin import users_with_old_password
 from ottla.client.cluster.reachability import REMEDY
 from ottla.client.errors import NotAuthorized, OttlaError, TopicNotFound
 from ottla.common.compiled import remedy_for
-from ottla.common.messages import counted, visible
+from ottla.common.dead_letters import PER_TOPIC, configured_topic
+from ottla.common.messages import counted, some_of, visible
 from ottla.protocol.features import RETIRE_NODE_LEVEL
 from ottla.protocol.jobs import BLOCKED_MAX
 from ottla.protocol.keys import is_indexed
@@ -125,7 +126,9 @@ async def queue_problems(client: "Client", mirrored: Collection[str] = ()) -> li
         what = f"Only the queues of {GROUPS_MAX} of {len(groups):,} groups were examined."
         found.append((False, what, "List all: ottla queue ls"))
     for group in described:
-        for topic in dict.fromkeys(partition.topic for partition in group.partitions):
+        topics = list(dict.fromkeys(partition.topic for partition in group.partitions))
+        found += await _mixed_dead_letters(client, group.group_id, topics)
+        for topic in topics:
             if topic in mirrored and not group.members:
                 continue  # its workers run in the source
             try:
@@ -138,6 +141,25 @@ async def queue_problems(client: "Client", mirrored: Collection[str] = ()) -> li
                 continue
             found += _problems(queue, configs, now_ms)
     return found
+
+
+async def _mixed_dead_letters(client: "Client", group: str, topics: Sequence[str]) -> list[QueueProblem]:
+    """Return a problem if the dead letters of a group go to a topic whose readers may not read all its topics."""
+    if len(topics) < 2:
+        return []
+    try:
+        configs = {entry.name: entry.value for entry in await client.admin.group_config(group)}
+    except NotAuthorized as error:
+        return [_not_examined(f"The dead letters of {visible(group)} were", error)]
+    except OttlaError:
+        return []
+    if len(targets := {configured_topic(configs, topic) for topic in topics}) > 1 or "" in targets:
+        return []
+    what = (
+        f"{visible(group)} sends the dead letters of {some_of(topics)} to {targets.pop()}, whose readers see them all."
+    )
+    change = f"ottla queue set -g {visible(quote(group))} --dead-letters {quote(PER_TOPIC)}"
+    return [(False, what, f"Retry its dead jobs, and then give each topic its own: {change}")]
 
 
 def _not_examined(subject: str, error: NotAuthorized) -> QueueProblem:

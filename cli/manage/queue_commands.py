@@ -173,7 +173,10 @@ def _set(
         typer.Option(metavar="DURATION,DURATION", help="Initial and maximum retry backoff, such as 1s,10m."),
     ] = None,
     dead_letters: Annotated[
-        str | None, typer.Option(metavar="TOPIC", help="Dead-letter topic. Its name begins with dlq.")
+        str | None,
+        typer.Option(
+            metavar="TOPIC", help="Dead-letter topic, whose name begins with dlq. 'dlq.*': one for each topic."
+        ),
     ] = None,
     start: Annotated[
         str | None,

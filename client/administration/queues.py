@@ -5,6 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from ottla.common.dead_letters import PER_TOPIC, PER_TOPIC_CONFIG, TOPIC_CONFIG
 from ottla.common.durations import Duration, seconds_from_zero
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
@@ -266,7 +267,7 @@ async def set_queue(
         changes["share.retry.delay.ms"] = _ms("retry_s", retry_s[0])
         changes["share.retry.delay.max.ms"] = _ms("retry_s", retry_s[1])
     if dead_letters is not None:
-        changes["errors.deadletterqueue.topic.name"] = dead_letters
+        changes |= {PER_TOPIC_CONFIG: True} if dead_letters == PER_TOPIC else {TOPIC_CONFIG: dead_letters}
     if start is not None:
         changes["share.auto.offset.reset"] = share_group_start(start)
     if ordered is not None:

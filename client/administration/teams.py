@@ -12,7 +12,14 @@ SEPARATORS = (".", "-", "_")
 _CONNECTOR, _WORKERS = "connect-", "connect-cluster-"
 
 DERIVED: dict[ResourceType, tuple[str, ...]] = {
-    "topic": ("", queue_topic(""), application_topic(""), connector_topic(""), own_offsets_topic("")),
+    "topic": (
+        "",
+        queue_topic(""),
+        queue_topic(queue_topic("")),
+        application_topic(""),
+        connector_topic(""),
+        own_offsets_topic(""),
+    ),
     "group": ("", _CONNECTOR, connector_topic("")),
     "transactional-id": ("", _CONNECTOR, _WORKERS, connector_topic("")),
 }

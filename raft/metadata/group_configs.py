@@ -5,6 +5,7 @@ Messages are results and so part of the replicated state.
 
 from collections.abc import Mapping, Sequence
 
+from ottla.common.dead_letters import PER_TOPIC_CONFIG, TOPIC_CONFIG
 from ottla.protocol.features import at_level
 from ottla.protocol.share_groups import START_SHOWN, is_start
 
@@ -124,6 +125,9 @@ _LEVEL_3: Mapping[str, ConfigRule] = {
 # The level that is not released yet: add new configs here.
 _LEVEL_5: Mapping[str, ConfigRule] = {
     **_LEVEL_3,
+    PER_TOPIC_CONFIG: _choice(
+        "false true", "whether dead records go to dlq.TOPIC, for their own topic; naming a topic unsets it", "boolean"
+    ),
     "share.delivery.rate.limit": _Rate("double", "0.0", description="records per second for all workers; 0: no limit"),
     "share.key.ordering.enable": _choice(
         "false true", "whether records with equal keys are delivered one at a time, in order", "boolean"
@@ -162,6 +166,8 @@ def altered_group(
     """Return a group's configs after these changes. Raises IllegalConfigs."""
     rules = group_configs_at(level)
     configs = altered(present, changes, rules, "group", replace=replace, level=level)
+    if {change.key for change in changes} & {TOPIC_CONFIG, PER_TOPIC_CONFIG} == {TOPIC_CONFIG}:
+        configs.pop(PER_TOPIC_CONFIG, None)  # or the name that Kafka's tools and older SDKs set would have no effect
     for protocol in _PROTOCOLS:
         beat, session = f"{protocol}.heartbeat.interval.ms", f"{protocol}.session.timeout.ms"
         values = [int(configs.get(key, rules[key].default)) for key in (beat, session)]

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple, get_args
 
 from ottla.broker.security.authorizer import CheckedByHandler, Filtered, NoPermission
 from ottla.common.connect_topics import own_offsets_topic
+from ottla.common.dead_letters import TOPIC_CONFIG
 from ottla.protocol import (
     connectors,
     dry_runs,
@@ -149,6 +150,16 @@ def _without_owner(request: Any, image: MetadataImage) -> Iterable[str]:
     return (CLUSTER,) if request.topic is None and request.group is None else ()
 
 
+def _dead_letter_topic(request: Any, image: MetadataImage) -> Iterable[str]:
+    """Return the dead-letter topic that a change of a group names. Nodes write it on behalf of whoever chose it."""
+    named = (change.value.strip() for change in request.changes if change.key == TOPIC_CONFIG and change.op != "delete")
+    return () if request.group is None else tuple(filter(None, named))
+
+
+def _new_dead_letter_topic(request: Any, image: MetadataImage) -> Iterable[str]:
+    return [name for name in _dead_letter_topic(request, image) if name not in image.topics]
+
+
 def _of_node(request: Any, image: MetadataImage) -> Iterable[str]:
     return () if request.topic else (CLUSTER,)
 
@@ -171,43 +182,6 @@ def _read_by_application(request: Any, image: MetadataImage) -> Iterable[str]:
 def _created_by_application(request: Any, image: MetadataImage) -> Iterable[str]:
     parts = () if request.topology is None else request.topology.subtopologies
     return {topic.name for part in parts for topic in part.internal_topics} - image.topics.keys()
-
-
-def schema_topic(subject: str) -> str:
-    """Return the topic whose records have a subject's schemas, or that of the registry. The context does not matter."""
-    subject = schemas.without_context(subject)
-    for ending in ("-value", "-key"):
-        if subject.endswith(ending) and len(subject) > len(ending):
-            return subject.removesuffix(ending)
-    return "__schemas"
-
-
-def _subject(path: tuple[str, ...]) -> str:
-    """Return the subject in a path of the registry, or an empty text."""
-    at = (
-        1 if path[:1] in (("subjects",), ("config",), ("mode",)) else 2 if path[:1] == ("compatibility",) else len(path)
-    )
-    return path[at] if at < len(path) else ""
-
-
-def _registered(request: Any, image: MetadataImage) -> Iterable[str]:
-    _, path = schemas.split_path(request.path)
-    is_new = request.method == "POST" and path[:1] == ("subjects",) and path[2:] == ("versions",)
-    return (schema_topic(_subject(path)),) if is_new else ()
-
-
-def _registry_altered(request: Any, image: MetadataImage) -> Iterable[str]:
-    return ("__schemas",) if request.method not in ("GET", "POST") else ()
-
-
-_WITHOUT_SUBJECT = (("schemas", "ids"), ("schemas", "guids"), ("schemas", "types"))
-
-
-def _schemas_read(request: Any, image: MetadataImage) -> Iterable[str]:
-    """Return the topic of a subject, or that of the registry for lists. ``schema_access`` decides about ids."""
-    _, path = schemas.split_path(request.path)
-    is_open = path[:1] == ("associations",) or path[:2] in _WITHOUT_SUBJECT
-    return () if is_open else (schema_topic(_subject(path)),)
 
 
 def _own_offsets(request: connectors.ReadPositionsRequest, image: MetadataImage) -> Iterable[str]:
@@ -253,6 +227,8 @@ _ROWS: Mapping[type, SdkPermissions] = {
         PerName("alter-configs", "topic", _field("topic")),
         PerName("alter-configs", "group", _field("group")),
         PerName("alter-configs", "cluster", _without_owner),
+        PerName("write", "topic", _dead_letter_topic),
+        PerName("create", "topic", _new_dead_letter_topic, or_cluster=True),
     ),
     DescribeConfigsRequest: (
         PerName("describe-configs", "topic", _field("topic")),
@@ -349,10 +325,10 @@ _ROWS: Mapping[type, SdkPermissions] = {
     SetLevelRequest: (_ALTER_CLUSTER,),
     RetireNodeRequest: (_ALTER_CLUSTER,),
     # schemas
-    schemas.SchemasRequest: (
-        PerName("describe", "topic", _schemas_read),
-        PerName("write", "topic", _registered),
-        PerName("alter", "topic", _registry_altered),
+    schemas.SchemasRequest: (  # see ``schema_access``
+        CheckedByHandler("describe", "topic"),
+        CheckedByHandler("write", "topic"),
+        CheckedByHandler("alter", "topic"),
     ),
     # backups, which have all records and the keys that check passwords
     **dict.fromkeys(get_args(BackupRequest), (PerName("cluster-action", "cluster", _cluster),)),

@@ -4,7 +4,7 @@ import { get, send } from './api.js';
 import { Choice, Field, Form, SLOW_POLL_MS, shell } from './access_forms.js';
 
 const SINGLE = ['read', 'write', 'create', 'delete', 'alter', 'describe', 'alter-configs', 'describe-configs'];
-const BUNDLES = { produce: 'produce to topics', consume: 'consume topics, in groups', manage: 'manage topics and groups' };
+const BUNDLES = { produce: 'produce to topics', consume: 'consume topics, in groups', manage: 'manage topics and groups', team: 'do all work under a prefix, as a team' };
 const OPERATIONS = { ...BUNDLES, ...Object.fromEntries(SINGLE.map((each) => [each, `only ${each}`])), all: 'all operations on a resource' };
 const words = (text) => text.split(/\s+/).filter(Boolean);
 const person = (principal) => (principal === 'User:*' ? 'everybody' : principal.replace(/^User:/, ''));
@@ -33,8 +33,8 @@ function Grant({ first, close, done }) {
       run=${() => send('POST', 'v1/acls', { user, operations: what, resources: words(resources), groups: named, deny })}>
     <${Field} name="User (* is everybody)" value=${user} set=${setUser} required />
     <${Choice} name="Operations" value=${what} set=${setWhat} of=${OPERATIONS} />
-    ${what in BUNDLES ? html`<${Field} name="Topics (logs-* is every name that begins with logs-)" value=${resources} set=${setResources} />
-        ${what !== 'produce' && html`<${Field} name="Groups" value=${groups} set=${setGroups} />`}`
+    ${what in BUNDLES ? html`<${Field} name=${what === 'team' ? 'Prefix, such as pay.*' : 'Topics (logs-* is every name that begins with logs-)'} value=${resources} set=${setResources} />
+        ${(what === 'consume' || what === 'manage') && html`<${Field} name="Groups" value=${groups} set=${setGroups} />`}`
       : html`<${Field} name="Resource, such as topic:orders, group:billing or cluster" value=${resources} set=${setResources} required />`}
     <${Choice} name="Permission" value=${permission} set=${setPermission} of=${{ allow: 'allow', deny: 'deny, overriding any allow' }} /><//>`;
 }

@@ -4,9 +4,9 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
-from ottla.client.dead_letters import DEAD_LETTER_TOPIC, QueueDeadJobs, list_dead_letters, retried_offsets
+from ottla.client.dead_letters import QueueDeadJobs, list_dead_letters, retried_offsets
 from ottla.client.records import ConsumerRecord
-from ottla.common.dead_letters import queue_retry_group
+from ottla.common.dead_letters import configured_topic, queue_retry_group
 from ottla.protocol.jobs import DEAD_LETTER_HEADER
 
 from .cluster import Nothing
@@ -40,7 +40,7 @@ class QueueDeadLetters(msgspec.Struct, kw_only=True):
 async def count_dead_jobs(context: RestContext, query: Nothing, *, topic: str, group: str) -> QueueDeadLetters:
     """Count the dead letters of a queue."""
     configs = {entry.name: entry.value for entry in await (await context.admin()).group_config(group)}
-    stored_in, retried = configs.get(DEAD_LETTER_TOPIC), queue_retry_group(topic, group)
+    stored_in, retried = configured_topic(configs, topic), queue_retry_group(topic, group)
     if not stored_in:
         return QueueDeadLetters(topic=None, count=0)
     found = (await context.around.metrics.now()).topics.get(stored_in)
