@@ -6,7 +6,7 @@ import os
 import re
 import signal
 import threading
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from shlex import quote
@@ -30,6 +30,7 @@ from .signals import clean_up_on_ctrl_c
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription
     from ottla.client.client import Client
+    from ottla.client.grants import Need
     from ottla.protocol.security.requests import Operation, ResourceType
 
 T = TypeVar("T")
@@ -57,21 +58,24 @@ def with_client(
     is_removal: bool = False,
     secret_file: Path | None = None,
     login: tuple[str, str] | None = None,
+    needs: "Sequence[Need]" = (),
 ) -> T:
     """Run ``work`` with a connected client, and close the client. Raises ConnectFailed if no node responds.
 
     With the cluster's secret in ``secret_file``, the client may do everything. ``login`` has a user and a password that
-    replace the command's own login.
+    replace the command's own login. ``needs`` are checked first, so that one refusal names all that is missing.
 
     The hints of errors name commands and options instead of the SDK's methods. With ``is_removal``, the hint for a
     missing topic does not suggest to create it.
     """
 
     async def run() -> T:
+        from ottla.client.administration.permissions import require_all
         from ottla.client.client import connect
 
         user, password = (login or (None, None)) if secret_file is None else _owner(secret_file)
         async with connect(servers, user=user, password=password) as client:
+            await require_all(client.cluster, "this command", needs)
             return await work(client)
 
     try:

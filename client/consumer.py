@@ -31,6 +31,7 @@ from .consume.start_offsets import StartOffsets
 from .consume.starts import Start
 from .consume.unfinished_records import Delivery
 from .errors import ConfigError, OttlaError, TopicNotFound
+from .grants import advising_grants, to_consume
 from .interrupts import hide_sdk_frames
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, V
@@ -77,7 +78,8 @@ class Consumer(BaseConsumer[K, V]):
         self._cluster.check_loop()
         if self._topic_id is not None:
             return self._topic_id
-        topic = await self._cluster.current_topic(self.topic, timeout_s=self._options.request_timeout_s)
+        with advising_grants(to_consume([self.topic])):
+            topic = await self._cluster.current_topic(self.topic, timeout_s=self._options.request_timeout_s)
         topic_id, count = topic.topic_id, len(topic.partitions)
         assert topic_id is not None
         numbers = range(count) if self._numbers is None else self._numbers

@@ -18,17 +18,21 @@ from ottla.common.dead_letters import (
     CONNECT_HEADER,
     STREAMS_HEADERS,
     application_topic,
+    configured_topic,
     connector_topic,
     queue_retry_group,
+    queue_topic,
     retry_group,
 )
 from ottla.log.model import TopicPartitionKey
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER, REASON_LOST, DeadJob
 from ottla.protocol.message import pieces
+from ottla.protocol.security.requests import Operation
 
 from .administration.configs import describe_configs
 from .administration.group_admin import GroupAdmin
+from .administration.permissions import Need, require_all
 from .administration.queues import ORDERED, DeadLetterDescription, RetriedJobs, describe_queue, revive_jobs
 from .cluster.metadata import Cluster
 from .consume.options import ConsumerOptions
@@ -156,7 +160,6 @@ async def list_dead_letters(
 
 # --- queues -----------------------------------------------------------------------------------------------------------
 
-DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 JOBS_PER_REQUEST = 200
 RETRIED = ErrorCode.NONE, ErrorCode.INVALID_RECORD_STATE
 JobResults = Mapping[tuple[int | None, int | None], ErrorCode]
@@ -180,12 +183,28 @@ class QueueDeadJobs:
         self._warn = warn
         self._retry_group = queue_retry_group(topic, group)
 
-    async def _config(self, name: str) -> str | None:
-        return next((e.value for e in await describe_configs(self._cluster, group=self._group) if e.name == name), None)
+    async def _configs(self) -> dict[str, str]:
+        return {entry.name: entry.value for entry in await describe_configs(self._cluster, group=self._group)}
+
+    async def require_permissions(self, *, retries: bool) -> None:
+        """Raise NotAuthorized, with all that is missing, if the user may not list the dead jobs, or retry them."""
+        try:
+            stored_in = configured_topic(await self._configs(), self._topic)
+        except NotAuthorized:  # the advice then assumes the default
+            stored_in = queue_topic(self._topic)
+        operation: Operation = "read" if retries else "describe"
+        needs = [
+            Need("describe-configs", "group", self._group),
+            Need(operation, "topic", self._topic, is_optional=True),
+            Need(operation, "group", self._group, is_optional=not retries),
+            Need(operation, "group", self._retry_group, is_optional=retries or self._warn is not None),
+            *([Need("read", "topic", stored_in)] if stored_in else []),
+        ]
+        await require_all(self._cluster, f"the dead letters of {self._topic}", needs)
 
     async def read(self, limit: int | None = None, bytes_max: int | None = None) -> list[DeadLetterDescription]:
         """Return the dead letters that wait, each partition in order. A job may have several."""
-        if not (stored_in := await self._config(DEAD_LETTER_TOPIC)):
+        if not (stored_in := configured_topic(await self._configs(), self._topic)):
             await describe_queue(self._cluster, self._topic, self._group)  # a mistyped group has no settings either
             raise NoDeadLetterTopic(
                 f"{self._group} has no dead-letter topic, so its failed jobs are dropped",
@@ -240,7 +259,7 @@ class QueueDeadJobs:
             DeadJob(each.partition or 0, each.offset or 0, each.acquisition) for each in newest_of_each_job(letters)
         ]
         # Nodes of 0.2.0, which have no ordered queues, refuse the dead jobs that follow a revived one.
-        jobs.sort(key=lambda job: job.offset, reverse=await self._config(ORDERED) != "true")
+        jobs.sort(key=lambda job: job.offset, reverse=(await self._configs()).get(ORDERED) != "true")
         results: dict[tuple[int | None, int | None], ErrorCode] = {}
         for some in pieces(jobs, JOBS_PER_REQUEST):
             results.update((await revive_jobs(self._cluster, self._topic, self._group, some)).items())

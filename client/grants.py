@@ -4,10 +4,15 @@ import re
 import shlex
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+from contextlib import contextmanager
+from typing import NamedTuple, TypeVar, cast
 
 from ottla.protocol.security.refusals import resource_text
 from ottla.protocol.security.requests import Operation, ResourceType
+
+from .errors import NotAuthorized
+
+E = TypeVar("E", bound=BaseException)
 
 _USER = re.compile(r"User:(.+?) may not ")
 _CONSUME, _PRODUCE = frozenset({"read"}), frozenset({"write", "create"})
@@ -28,6 +33,39 @@ class Need(NamedTuple):
     name: str
     granted_as: str = ""
     is_optional: bool = False
+
+
+def to_produce(topic: str) -> list[Need]:
+    """Return the permissions of a producer. Its first record may create the topic."""
+    return [Need("write", "topic", topic), Need("create", "topic", topic, is_optional=True)]
+
+
+def to_consume(topics: Iterable[str], group: str | None = None) -> list[Need]:
+    """Return the permissions of a consumer, or of a queue's worker."""
+    return [*(Need("read", "topic", topic) for topic in topics), *([Need("read", "group", group)] if group else [])]
+
+
+def advise_grants(error: E, needs: Iterable[Need]) -> E:
+    """Return the error. If it is a refusal, its hint names these permissions, and the refused one.
+
+    A node names only the first permission that a request lacks, and that is often ``describe``, which never suffices.
+    """
+    if isinstance(error, NotAuthorized) and error.operation and not error.hint:
+        resource_type, _, name = error.resource.partition(":")
+        refused = Need(cast(Operation, error.operation), cast(ResourceType, resource_type), name)
+        # Whoever may write to any topic gets a producer id.
+        error.hint = grants_hint(error.args[0], needs if refused.operation == "idempotent-write" else (*needs, refused))
+    return error
+
+
+@contextmanager
+def advising_grants(needs: Iterable[Need]) -> Iterator[None]:
+    """Apply ``advise_grants`` to the error of a block."""
+    try:
+        yield
+    except NotAuthorized as error:
+        advise_grants(error, needs)
+        raise
 
 
 def grants_hint(refusal: str, needs: Iterable[Need], purpose: str = "") -> str:

@@ -25,6 +25,7 @@ from .consume.start_offsets import StartOffsets
 from .consume.starts import Start
 from .consume.unfinished_records import ColumnDelivery
 from .errors import ConfigError, ConnectFailed, OttlaError
+from .grants import advising_grants, to_consume
 from .group.commits import OffsetAndMetadata
 from .group.options import GroupOptions
 from .group.partitions import Consumed, GroupPartitions, MakeMembership, in_callback
@@ -84,6 +85,7 @@ class GroupConsumer(BaseConsumer[K, V]):
         )
         self._commits, self._membership = self._assigned.commits, self._assigned.membership
         self._fetcher.continues_without = self._continues_without
+        self._fetcher.needs = to_consume(subscribed.topics, group)
         self._watches_loops = True
         self._tasks: set[asyncio.Task[Any]] = set()
         self._started = self._gone = False
@@ -105,8 +107,9 @@ class GroupConsumer(BaseConsumer[K, V]):
         else:
             with suppress(ConnectFailed):  # requested again below
                 await self._cluster.refresh(self._subscribed.topics)  # a cached topic may have been recreated
-            for topic in self._subscribed.topics:
-                await self._cluster.topic(topic, timeout_s=self._options.request_timeout_s)
+            with advising_grants(self._fetcher.needs):
+                for topic in self._subscribed.topics:
+                    await self._cluster.topic(topic, timeout_s=self._options.request_timeout_s)
         await self._start.look_up(self._subscribed.topics)
         await self._start.check_offsets(in_group=True)
         if self.closed:  # another task may have closed it meanwhile

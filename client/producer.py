@@ -16,6 +16,7 @@ from ottla.common.durations import Duration, seconds_from_zero
 from .cluster.metadata import Cluster
 from .cluster.tasks import despite_cancellation
 from .errors import BufferFull, ConfigError, DeliveryTimeout, OttlaError
+from .grants import advise_grants, to_produce
 from .interrupts import hide_sdk_frames
 from .keys import NO_CONDITIONS, After, KeyCalls, conditional_batch
 from .metrics import ProducerCounters, ProducerMetrics
@@ -627,7 +628,7 @@ class Producer(SendsColumns[K, V]):
 
     def _on_failed(self, batch: PendingBatch, error: OttlaError) -> None:
         topic = self._placement.names.get(batch.target.topic_id, batch.target.topic_id)
-        self._failures.report_batch(topic, batch, error)
+        self._failures.report_batch(topic, batch, advise_grants(error, to_produce(topic)))
         self._appender.note_resolved(topic, batch)
         self._progress.note()
 

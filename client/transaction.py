@@ -36,6 +36,7 @@ from .cluster.tasks import despite_cancellation
 from .consume.arguments import by_pair, check_offset
 from .consume.options import check_name
 from .errors import BufferFull, ConfigError, Fenced, OttlaError, TransactionAborted
+from .grants import Need, advising_grants
 from .group.commits import OffsetAndMetadata, commit_in_transaction
 from .group.partitions import Consumed
 from .group_consumer import GroupConsumer
@@ -109,7 +110,8 @@ class Transaction(SendsColumns[K, V]):
         self._loop = self._cluster.check_loop()
         await self._id.acquire(owner, self._timeout_ms / 1000)
         try:
-            identity = await self._id.begin(self._timeout_ms, timeout_s=self._options.delivery_timeout_s)
+            with advising_grants([Need("write", "transactional-id", self._id.name)]):
+                identity = await self._id.begin(self._timeout_ms, timeout_s=self._options.delivery_timeout_s)
             self._stopping, self._is_empty = None, True
             self._open = CurrentTransaction(self._id.name, identity, self._close_producer)
             self._producer = Producer(self._cluster, self._options, self._encoding, self._open)

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
+from ottla.client.grants import Need
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import eprint
 
@@ -57,7 +58,7 @@ def plan_trim(servers: str, topic: str, to: str, partitions: Sequence[int]) -> T
                 targets = ends
         return TrimPlan(topic, {number: (start, max(start, targets[number])) for number, start in starts.items()})
 
-    return with_client(servers, fetch_plan, is_removal=True)
+    return with_client(servers, fetch_plan, is_removal=True, needs=[Need("delete", "topic", topic)])
 
 
 def _warn_of_ends(topic: str, offset: int, ends: Mapping[int, int]) -> None:

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ottla.client.errors import RequestFailed
+from ottla.client.grants import Need, to_consume
 from ottla.common.command_errors import NotFound, UsageProblem, check_complete, incomplete
 from ottla.common.messages import counted, eprint, some_of, visible
 from ottla.protocol.message import SHARE
@@ -85,6 +86,7 @@ def seek(
         name,
         lambda client: client.admin.set_offsets(name, target, topics=list(topics) or None, validate_only=True),
         hint="Name its topics with -t TOPIC, or use --to TOPIC:PARTITION:OFFSET.",
+        needs=to_consume(topics if isinstance(target, str) else [topic for topic, _ in target], name),
     )
     if not dry_run:
         confirm(f"Change the offsets of {name} for {counted(len(plan), 'partition')}?{_effect(plan)}", yes)
@@ -104,7 +106,13 @@ def _effect(plan: "Sequence[OffsetChange]") -> str:
 def forget(servers: str, name: str, what: Sequence[str], *, dry_run: bool, yes: bool, output: Output) -> None:
     """Delete a group's committed offsets for some topics or partitions. Raises UsageProblem, NotFound."""
     requested = [_parse_what(text) for text in what]
-    found = _of_group(servers, name, lambda client: client.admin.delete_offsets(name, requested, validate_only=True))
+    needs = [
+        Need("delete", "group", name),
+        *to_consume(each if isinstance(each, str) else each[0] for each in requested),
+    ]
+    found = _of_group(
+        servers, name, lambda client: client.admin.delete_offsets(name, requested, validate_only=True), needs=needs
+    )
     if not found:
         raise NotFound(
             f"group {name} has no committed offsets for {', '.join(what)}",
@@ -125,11 +133,12 @@ def remove(servers: str, name: str, *, dry_run: bool, yes: bool, output: Output)
         await client.admin.delete_group(name, validate_only=True)
         return await client.admin.describe_group(name)
 
+    needs = [Need("delete", "group", name)]
     if dry_run:
-        show_description(_of_group(servers, name, fetch), output)
+        show_description(_of_group(servers, name, fetch, needs=needs), output)
         return
     confirm(f"Delete group {name} with all its committed offsets, or its progress in queues? {NO_OFFSETS}", yes)
-    _of_group(servers, name, lambda client: client.admin.delete_group(name))
+    _of_group(servers, name, lambda client: client.admin.delete_group(name), needs=needs)
     eprint(f"Removed {name}.")
 
 
@@ -214,10 +223,12 @@ def show_description(
         show_table(members, MEMBER_COLUMNS, ("host",))
 
 
-def _of_group(servers: str, name: str, work: "Callable[[Client], Awaitable[T]]", *, hint: str = "") -> T:
+def _of_group(
+    servers: str, name: str, work: "Callable[[Client], Awaitable[T]]", *, hint: str = "", needs: Sequence[Need] = ()
+) -> T:
     """Run ``work`` for a group. Raises NotFound, with ``hint``, if the coordinator does not know the group."""
     with _with_cli_hints(name, hint):
-        return with_client(servers, work)
+        return with_client(servers, work, needs=needs)
     raise AssertionError("unreachable")
 
 

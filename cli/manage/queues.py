@@ -8,7 +8,9 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from ottla.client.errors import OttlaError
+from ottla.client.grants import Need, to_produce
 from ottla.common.command_errors import NotFound, UsageProblem, check_complete, incomplete
+from ottla.common.dead_letters import PER_TOPIC
 from ottla.common.messages import counted, eprint, some_of
 from ottla.common.units import DURATION, amount
 from ottla.log.model import BrokerId
@@ -69,7 +71,8 @@ def show(servers: str, topic: str, group: str, watch: bool, output: Output) -> N
     """Print the jobs of a queue. With ``watch``, repeat this every second."""
     while True:
         with _known_queue():
-            document = with_client(servers, lambda client: _describe(client, topic, group))
+            needs = [Need("describe", "topic", topic), Need("describe", "group", group)]
+            document = with_client(servers, lambda client: _describe(client, topic, group), needs=needs)
         if watch and sys.stdout.isatty():
             sys.stdout.write(CLEAR)
         if output is Output.table:
@@ -136,7 +139,10 @@ def change(servers: str, group: str, retry: str | None, **settings: Any) -> None
         await client.admin.set_queue(group, retry_s=pauses, **settings)
         await _warn_if_unknown(client, group)
 
-    with_client(servers, apply)
+    needs = [Need("alter-configs", "group", group), Need("describe", "group", group, is_optional=True)]
+    if (dead_letters := settings.get("dead_letters")) and dead_letters != PER_TOPIC:
+        needs += to_produce(dead_letters)
+    with_client(servers, apply, needs=needs)
     eprint(f"Changed {group}.")
 
 
@@ -172,7 +178,8 @@ def pause(servers: str, topic: str, group: str, *, paused: bool) -> None:
         await _warn_if_unknown(client, group)
         return changed
 
-    changed = with_client(servers, apply)
+    needs = [Need("describe", "topic", topic), Need("alter-configs", "group", group)]
+    changed = with_client(servers, apply, needs=[*needs, Need("describe", "group", group, is_optional=True)])
     state = "paused" if paused else "delivered again"
     eprint(
         f"The jobs of {topic} are {state} for {group}." if changed else f"Nothing changed: they were {state} before."
@@ -203,15 +210,20 @@ def dead_letters_text(count: int | None) -> str:
     return f"{count}+" if count == COUNTED_MAX else plain(count)
 
 
-def _read_dead_letters(servers: str, topic: str, group: str, bytes_max: int) -> "list[DeadLetterDescription]":
+def _read_dead_letters(
+    servers: str, topic: str, group: str, bytes_max: int, *, retries: bool = False
+) -> "list[DeadLetterDescription]":
     """Return the dead letters of a queue that were not retried. Raises NotFound."""
     from ottla.client.dead_letters import NoDeadLetterTopic, QueueDeadJobs
 
+    async def read(client: "Client") -> "list[DeadLetterDescription]":
+        jobs = QueueDeadJobs(client.cluster, topic, group, eprint)
+        await jobs.require_permissions(retries=retries)
+        return await jobs.read(bytes_max=bytes_max)
+
     try:
         with _known_queue():
-            return with_client(
-                servers, lambda client: QueueDeadJobs(client.cluster, topic, group, eprint).read(bytes_max=bytes_max)
-            )
+            return with_client(servers, read)
     except NoDeadLetterTopic as error:
         raise NotFound(str(error.args[0]), hint=error.hint) from error
 
@@ -247,7 +259,7 @@ def retry_dead(servers: str, topic: str, group: str, *, yes: bool) -> None:
     """Redeliver dead jobs to the group's workers. Those that are waiting or held stay as they are."""
     from ottla.client.dead_letters import QueueDeadJobs, newest_of_each_job
 
-    dead_letters = _read_dead_letters(servers, topic, group, 0)
+    dead_letters = _read_dead_letters(servers, topic, group, 0, retries=True)
     if not dead_letters:
         eprint(f"{topic} has no dead letters of {group}.")
         return

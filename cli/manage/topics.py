@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from ottla.client.errors import NotAuthorized
+from ottla.client.grants import Need
 from ottla.common.messages import counted, eprint, show_bytes
 from ottla.common.streams_topics import application_of
 
@@ -32,19 +33,26 @@ REMOTE_COLUMNS = ("local_start", "remote_end", "remote_size", "not_uploaded")
 def create(servers: str, name: str, partitions: int | None, replication: int | None, configs: Sequence[str]) -> None:
     """Create a topic. For None the cluster's defaults apply."""
     config = without_units(parse_pairs(configs))
-    created = with_client(servers, lambda client: client.admin.create_topic(name, partitions, replication, config))
+    # The permission to create may also be one for the cluster, so its request decides.
+    needs = [Need("describe", "topic", name), Need("create", "topic", name, is_optional=True)]
+    created = with_client(
+        servers, lambda client: client.admin.create_topic(name, partitions, replication, config), needs=needs
+    )
     eprint(f"Created {name}: {_shape(created)}.")
 
 
 def grow(servers: str, name: str, partitions: int) -> None:
     """Raise a topic's partition count."""
-    grown = with_client(servers, lambda client: client.admin.grow_topic(name, partitions))
+    grown = with_client(
+        servers, lambda client: client.admin.grow_topic(name, partitions), needs=[Need("alter", "topic", name)]
+    )
     eprint(f"Grew {name}: {_shape(grown)}. Keys map to other partitions from now on.")
 
 
 def remove(servers: str, name: str, *, yes: bool) -> None:
     """Delete a topic with its records, after saying what that loses."""
-    topic = with_client(servers, lambda client: describe_if_possible(client, name), is_removal=True)
+    needs = [Need("delete", "topic", name)]
+    topic = with_client(servers, lambda client: describe_if_possible(client, name), is_removal=True, needs=needs)
     confirm(f"{removal_loss(name, topic)}\nDelete topic {name} with all its records?", yes)
     with_client(servers, lambda client: client.admin.delete_topic(name), is_removal=True)
     eprint(f"Removed {name}. {uploaded_records(name, topic)}".rstrip())
@@ -90,7 +98,8 @@ def show(servers: str, name: str, everything: bool, output: Output) -> None:
             eprint(f"The settings are left out: {str(error.args[0]).rstrip('.')}.")
             return topic, ()
 
-    topic, configs = with_client(servers, fetch)
+    needs = [Need("describe", "topic", name), Need("describe-configs", "topic", name, is_optional=not everything)]
+    topic, configs = with_client(servers, fetch, needs=needs)
     document = describe(topic, configs)
     if output is not Output.table:
         show_document(document, output)

@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from ottla.client.errors import BufferFull, OttlaError, RequestFailed
+from ottla.client.grants import to_consume, to_produce
 from ottla.common.messages import counted, eprint
 from ottla.common.progress import Bar, progress
 
@@ -47,7 +48,7 @@ class BenchOptions(NamedTuple):
 
 def bench_produce(servers: str, options: BenchOptions, output: Output) -> None:
     """Run the benchmark and print its result."""
-    result = with_client(servers, lambda client: measure_produce(client, options))
+    result = with_client(servers, lambda client: measure_produce(client, options), needs=to_produce(options.topic))
     if output is not Output.table:
         show_document(result, output)
         return
@@ -197,7 +198,8 @@ class EndToEndOptions(NamedTuple):
 
 def bench_consume(servers: str, topic: str, records: int | None, group: str | None, output: Output) -> None:
     """Read a topic, decode every record, and print the measured speed."""
-    result = with_client(servers, lambda client: measure_consume(client, topic, records, group))
+    needs = to_consume([topic], group)
+    result = with_client(servers, lambda client: measure_consume(client, topic, records, group), needs=needs)
     if output is not Output.table:
         show_document(result, output)
         return
@@ -296,7 +298,8 @@ async def next_within(iterator: AsyncIterator[T], seconds: float) -> T | None:
 
 def bench_end_to_end(servers: str, options: EndToEndOptions, output: Output) -> None:
     """Send and receive records in this process, by one clock, and print how long they took."""
-    result = with_client(servers, lambda client: measure_end_to_end(client, options))
+    needs = [*to_produce(options.topic), *to_consume([options.topic])]
+    result = with_client(servers, lambda client: measure_end_to_end(client, options), needs=needs)
     if output is not Output.table:
         show_document(result, output)
         return

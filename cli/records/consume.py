@@ -8,6 +8,7 @@ from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from ottla.client.errors import OttlaError, RequestFailed, TopicNotFound
+from ottla.client.grants import to_consume
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import eprint
 from ottla.common.progress import Bar, progress
@@ -242,7 +243,7 @@ def consume(servers: str, options: ConsumeOptions, show: "Callable[[ConsumerReco
             await asyncio.gather(*readers, flushing, return_exceptions=True)
             printer.flush()
 
-    with_client(servers, work)
+    with_client(servers, work, needs=to_consume(options.topics, options.group))
 
 
 def _check_order(options: ConsumeOptions, start: StartPosition, end: str | int | TimestampPosition | None) -> None:

@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.client.errors import BufferFull, OttlaError, RecordTooLarge, RequestFailed
+from ottla.client.grants import Need, to_produce
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import eprint
 from ottla.common.progress import Bar, progress
@@ -301,7 +302,7 @@ def produce(servers: str, options: ProduceOptions) -> None:
     """Send all records, and report their number and rate on standard error. Raises the first refused record's error."""
     _check(options)
     fixed = tuple(parse_header(header) for header in options.headers)
-    writer = _newest_writer(servers, options.topic) if options.by_schema else None
+    writer = _newest_writer(servers, options) if options.by_schema else None
     with open_inputs(options.files) as descriptors:
         inputs = [
             ProduceInput(descriptor, _reader_for(options, name_of(descriptor), writer)) for descriptor in descriptors
@@ -316,13 +317,18 @@ def produce(servers: str, options: ProduceOptions) -> None:
             if sending.oldest_ms is not None:
                 await _warn(client, options.topic, sending.oldest_ms)
 
-        with_client(servers, work)
+        with_client(servers, work, needs=_needs(options))
 
 
-def _newest_writer(servers: str, topic: str) -> "JsonWriter":
+def _needs(options: ProduceOptions) -> list[Need]:
+    transaction = [Need("write", "transactional-id", options.transaction)] if options.transaction else []
+    return [*to_produce(options.topic), *transaction]
+
+
+def _newest_writer(servers: str, options: ProduceOptions) -> "JsonWriter":
     from ottla.client.schemas.from_json import newest_writer
 
-    return with_client(servers, lambda client: newest_writer(client.cluster, topic))
+    return with_client(servers, lambda client: newest_writer(client.cluster, options.topic), needs=_needs(options))
 
 
 async def _send(

@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, closing, suppress
 from typing import IO, TYPE_CHECKING, Any, NamedTuple
 
+from ottla.client.grants import to_consume
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import counted, eprint
 from ottla.protocol.jobs import DELIVER_AT
@@ -73,7 +74,8 @@ def work(servers: str, options: WorkOptions) -> int:
     if options.around and (is_program or not TARGET.fullmatch(options.around)):
         raise UsageProblem("--around is for Python functions.", hint="Name both as module:function.")
     function = None if is_program or options.processes else load_function(name, options.around)
-    return with_client(servers, lambda client: _Worker(options, function).run(client))
+    needs = to_consume([options.topic], options.group)
+    return with_client(servers, lambda client: _Worker(options, function).run(client), needs=needs)
 
 
 class _Worker:

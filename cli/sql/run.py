@@ -15,6 +15,7 @@ import duckdb
 
 from ottla.client import sync
 from ottla.client.errors import NotAuthorized, OttlaError
+from ottla.client.grants import advising_grants, grants_hint, to_consume
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.messages import eprint
 from ottla.common.progress import Bar, progress
@@ -136,7 +137,11 @@ class _QueryRun:
         sources = {topic: f"ottla topic {topic}" for topic in names.values()}
         self._flags.check(sources)
         for topic, source in sources.items():
-            self._topics.append(ScannedTopic(client, topic, self._flags.arguments(topic), self._skips, self._draw))
+            try:
+                self._topics.append(ScannedTopic(client, topic, self._flags.arguments(topic), self._skips, self._draw))
+            except NotAuthorized as error:
+                error.hint = grants_hint(error.args[0], to_consume(sources))  # those of a join, too
+                raise
             database.register(source, self._topics[-1])
         for name, topic in {tuple(map(str.lower, name)): topic for name, topic in names.items()}.items():
             _create_view(database, name, sources[topic], topic)
@@ -173,7 +178,8 @@ def _check_permission(client: sync.Client, error: duckdb.Error) -> None:
     """Raise NotAuthorized if a table is missing because the list of topics has only those that the user may see."""
     if missing := _MISSING_TABLE.search(str(error)):
         try:
-            client.admin.describe_topic(missing[1])
+            with advising_grants(to_consume([missing[1]])):
+                client.admin.describe_topic(missing[1])
         except NotAuthorized:
             raise
         except OttlaError:  # DuckDB's error is reported

@@ -101,11 +101,7 @@ def entries_for(
                 f"{operations} needs no permission for groups.", hint="Name groups with consume or manage."
             )
     else:
-        for text in operations.split(","):
-            if _plain(text) in (*BUNDLES, TEAM):
-                raise ConfigError(f"{_plain(text)} cannot stand in a list.", hint="Grant one after the other.")
-            if _plain(text) not in get_args(Operation):
-                raise ConfigError(f"there is no operation {text.strip()!r}.", hint=_ANY_OPERATION)
+        _check_list(operations)
         if groups:
             raise ConfigError("only consume and manage take a list of groups.", hint="Add the resource group:NAME.")
         patterns = [resource_of(text) for text in resources]
@@ -113,6 +109,15 @@ def entries_for(
     if not wanted:
         raise ConfigError("no topic, group or other resource is named.")
     return tuple(AclEntry(*pattern, principal, host, operation, permission) for pattern, operation in wanted)
+
+
+def _check_list(operations: str) -> None:
+    """Raise ConfigError unless this is a list of single operations."""
+    for text in operations.split(","):
+        if _plain(text) in (*BUNDLES, TEAM):
+            raise ConfigError(f"{_plain(text)} cannot stand in a list.", hint="Grant one after the other.")
+        if _plain(text) not in get_args(Operation):
+            raise ConfigError(f"there is no operation {text.strip()!r}.", hint=_ANY_OPERATION)
 
 
 def check_topics(entries: Iterable[AclEntry]) -> None:

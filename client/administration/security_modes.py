@@ -1,17 +1,17 @@
 """Changes the security mode, unless mode ``on`` would refuse clients that are served now."""
 
 import re
-import shlex
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from ottla.protocol.nodes import DescribeNodeResponse, PlainClient
 from ottla.protocol.security.refusals import resource_text
 from ottla.protocol.security.requests import LOG_IN, Mode, Refusal
 
 from ..errors import OttlaError, RequestFailed
+from ..grants import Need, grant_commands
 from .security_admin import SecurityAdmin
 
 # --- remedies ---------------------------------------------------------------------------------------------------------
@@ -20,8 +20,6 @@ from .security_admin import SecurityAdmin
 ANONYMOUS = "User:ANONYMOUS"
 _SECURING = " ottla secure"
 """The end of the program name of the commands that change the mode. They must not block themselves."""
-_CONSUME, _PRODUCE = frozenset({"read", "describe"}), frozenset({"write", "create", "describe"})
-"""The operations that these shorthands of ``ottla acl grant`` cover."""
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9._-]*")
 _NUMBER = re.compile(r"[-_.]?\d+$")
 _SDK = re.compile(r"Ottla \S+ (.+?)(?:\.py)?$")
@@ -80,28 +78,12 @@ def remedy(client: UnauthorizedClient, refusals: Sequence[Refusal]) -> str:
     if client.principal == ANONYMOUS:
         who = _suggested_name(client.program)
         commands.append(f"ottla user add {who}")
-    commands += [shlex.join(["ottla", "acl", "grant", who, *words]) for words in _grants(refusals)]
-    return "; ".join(commands)
-
-
-def _grants(refusals: Sequence[Refusal]) -> Iterator[list[str]]:
-    """Yield the arguments of the grants that end these refusals. Consume and produce come first, being shorter."""
-    lacking: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
-    for refusal in filter(_is_acl, refusals):
-        lacking[refusal.resource_type, refusal.name].add(refusal.operation)
-    topics = {name: operations for (kind, name), operations in lacking.items() if kind == "topic"}
-    read, written = ([name for name in topics if operation in topics[name]] for operation in ("read", "write"))
-    groups = [name for (kind, name), operations in lacking.items() if kind == "group" and operations <= _CONSUME]
-    if read or groups:
-        yield ["consume", *read, *(word for group in groups for word in ("-g", group))]
-    if written:
-        yield ["produce", *written]
-    for kind, names, granted in (("topic", read, _CONSUME), ("group", groups, _CONSUME), ("topic", written, _PRODUCE)):
-        for name in names:
-            lacking[kind, name] -= granted
-    for (kind, name), operations in lacking.items():
-        if operations:
-            yield [",".join(sorted(operations)), resource_text(kind, name)]
+    needs = [
+        Need(cast(Any, each.operation), cast(Any, each.resource_type), each.name) for each in filter(_is_acl, refusals)
+    ]
+    # The shorthand for a producer includes the creation of its topic, which a trial notes only at the first use.
+    needs += [need._replace(operation="create") for need in needs if need[:2] == ("write", "topic")]
+    return "; ".join([*commands, *grant_commands(who, needs)])
 
 
 def _suggested_name(program: str) -> str:

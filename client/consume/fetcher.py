@@ -43,6 +43,7 @@ from ..cluster.connection import ConnectionLost
 from ..cluster.metadata import Cluster, ClusterReplaced
 from ..cluster.tasks import TaskSupervisor
 from ..errors import AuthenticationFailed, NotAuthorized, OttlaError, TopicNotFound
+from ..grants import Need, advise_grants, to_consume
 from .fetch_exchange import METADATA_AGE_S, FetchBuffer, FetchExchange, FetchTarget
 from .offsets import learn_ends, list_offsets_of
 from .options import ConsumerOptions, FetchedBatch, FetchFailure, PartitionState, consumer_closed
@@ -83,6 +84,7 @@ class Fetcher:
         self.skips_unreadable = options.skip_unreadable
         self.partitions: dict[TopicPartition, PartitionState] = {}
         self.growing: dict[str, TopicId] = {}
+        self.needs: list[Need] = []  # the permissions of a consumer in a group, for the hint of a refusal
         self.read_ahead = FetchBuffer()
         self.memory: BatchMemory | None = None
         # Whether a batch was dropped to wait for memory. Its reservation must then outlast the empty buffer.
@@ -119,7 +121,7 @@ class Fetcher:
 
     def end(self, error: OttlaError) -> None:
         """Make every current and future read of records raise this error."""
-        self._ended = error
+        self._ended = advise_grants(error, self.needs)
         self.read_ahead.changed.set()
 
     def shut(self) -> None:
@@ -210,7 +212,7 @@ class Fetcher:
                 for other in self.partitions.values()
                 if other.topic == partition.topic or isinstance(error, AuthenticationFailed)
             ]
-        return error
+        return advise_grants(error, self.needs or to_consume([partition.topic]))
 
     def _retry_denied(self) -> None:
         """Fetch the partitions again after a backoff, because access may have been granted meanwhile."""

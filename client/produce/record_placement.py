@@ -15,6 +15,7 @@ from ottla.protocol.metadata import TopicMetadata
 from ..cluster.backoff import backoff_s
 from ..cluster.metadata import Cluster
 from ..errors import BufferFull, OttlaError, RecordTooLarge, TopicNotFound
+from ..grants import advise_grants, to_produce
 from ..serializers import Unframed
 from .accumulator import (
     Accumulator,
@@ -341,7 +342,7 @@ class Staging:
             await self._cluster.topic(topic.name, auto_create=True, timeout_s=self._options.delivery_timeout_s)
             await self._append_staged(topic, deadline_s)
         except OttlaError as error:
-            self.fail(topic, error)
+            self.fail(topic, advise_grants(error, to_produce(topic.name)))
         except Exception as error:  # a bug, which the waiting senders must learn of
             self.fail(topic, unsent(topic.name, error))
             raise

@@ -23,10 +23,10 @@ import logging
 import math
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
+from copy import copy
 from dataclasses import dataclass
 from functools import partial
 
-from ottla.common.messages import grant_command
 from ottla.log.errors import StorageFull
 from ottla.log.model import BrokerId, ProducerIdAndEpoch, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
@@ -257,16 +257,8 @@ class Sender:
     def _refuse_all(self, error: OttlaError) -> None:
         """Fail all waiting records, because the cluster refuses this client."""
         for batch in self._accumulator.give_up_all():
-            self._on_failed(batch, self._with_remedy(error, batch))
-
-    def _with_remedy(self, error: OttlaError, batch: PendingBatch) -> OttlaError:
-        """Name the grant for a refused producer id. Whoever may write to any topic gets one."""
-        if not isinstance(error, NotAuthorized) or error.operation != "idempotent-write":
-            return error
-        refused = NotAuthorized(error.error, error.args[0])
-        command = grant_command(error.args[0], "produce", self._topic_name(batch.target))
-        refused.hint = f"A super user can allow it: {command}"
-        return refused
+            # The producer adds the grant for the batch's own topic.
+            self._on_failed(batch, copy(error) if isinstance(error, NotAuthorized) else error)
 
     # --- sending -----------------------------------------------------------------------------------------------------
 

@@ -22,6 +22,7 @@ from ..cluster.tasks import despite_cancellation
 from ..consume.reader import Decoding, decoded
 from ..consume.starts import Start, share_group_start
 from ..errors import LockLost, OttlaError, TopicNotFound, error_for
+from ..grants import advising_grants, to_consume
 from ..handlers import Around, describe, with_hook
 from ..holders import Holder, current_holder
 from ..interrupts import hide_sdk_frames
@@ -118,8 +119,9 @@ class Queue(Generic[K, V]):
         self._cluster.check_loop()
         if self._closed:
             raise OttlaError("the queue is closed.", code="OTTLA-CLOSED", hint="Make a new one.")
-        found = [await self._find(topic) for topic in self.topics]
-        await self._open()
+        with advising_grants(to_consume(self.topics, self.group)):
+            found = [await self._find(topic) for topic in self.topics]
+            await self._open()
         self._worker = QueueCallbacks(
             self._free_slots, self._wanted, self._arrived, self._fail, self._open_again, self._jobs, self._may_block
         )

@@ -16,6 +16,7 @@ from ..consume.options import ConsumerOptions, FetchedBatch, PartitionState
 from ..consume.reader import Decoding, RecordReader
 from ..consume.starts import START_HINT, Time, parse_start
 from ..errors import ConfigError, OttlaError, TopicNotFound
+from ..grants import advising_grants, to_consume
 from ..origins import continues, origin_of
 from ..records import RecordColumns
 
@@ -94,7 +95,8 @@ async def find_ranges(
 ) -> TopicRanges:
     """Look up the committed offsets between two results of ``parse_bound``. Raises OttlaError."""
     timeout_s = _OPTIONS.request_timeout_s
-    metadata = await cluster.current_topic(topic, timeout_s=timeout_s)
+    with advising_grants(to_consume([topic])):
+        metadata = await cluster.current_topic(topic, timeout_s=timeout_s)
     topic_id, count = metadata.topic_id, len(metadata.partitions)
     assert topic_id is not None
     numbers = sorted(range(count) if partitions is None else set(partitions))

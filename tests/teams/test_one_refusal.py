@@ -1,0 +1,147 @@
+"""A user without any permission is told all the grants for a job at once, and nothing broader."""
+
+import itertools
+import re
+from collections.abc import Callable
+
+import pytest
+
+from ottla.client import ConfigError, NotAuthorized, TransactionAborted, sync
+from ottla.client.administration.acl_texts import entries_for, resource_text
+from ottla.client.grants import Need, grant_commands
+
+from .shared_cluster import Shared, shared
+
+__all__ = ["shared"]  # fixtures
+
+NUMBERS = itertools.count()
+
+
+@pytest.fixture(scope="module")
+def filled(shared: Shared) -> Shared:
+    (shared.directory / "line").write_text("key:tea\n")
+    (shared.directory / "int.avsc").write_text('"int"')
+    for words in (
+        "topic create orders -c key.index=true",
+        "produce orders -k : < line",
+        "produce spare < line",
+        "queue put jobs < line",
+        "queue work jobs -g workers -n 1 -- sh -c 'exit 65'",
+    ):
+        assert shared.command("admin", words)[0] == 0, words
+    return shared
+
+
+def new_user(shared: Shared) -> str:
+    shared.add_user(name := f"user{next(NUMBERS)}")
+    return name
+
+
+def follow(shared: Shared, user: str, advice: str) -> list[str]:
+    """Run the commands in the advice, and return their arguments."""
+    grants = re.findall(rf"ottla acl grant {user} (.*)", advice)
+    for words in grants:
+        assert shared.command("admin", f"acl grant {user} {words}")[0] == 0, words
+    return grants
+
+
+@pytest.mark.parametrize(
+    ("words", "grants"),
+    [
+        ("sql 'from orders'", ["consume orders"]),
+        ("produce fresh < line", ["produce fresh"]),
+        ("produce orders --transaction t < line", ["produce orders", "write transactional-id:t"]),
+        ("consume orders -g billing -n 1", ["consume orders -g billing"]),
+        ("get orders key", ["consume orders"]),
+        ("group seek billing --to start -t orders -y", ["consume orders -g billing"]),
+        ("group forget billing orders -y", ["consume orders", "delete group:billing"]),
+        (
+            "queue dead jobs -g workers --retry -y",
+            ["consume dlq.jobs jobs -g workers -g workers:jobs-retried", "describe-configs group:workers"],
+        ),
+        ("queue work jobs -g workers -n 1 -- true", ["consume jobs -g workers"]),
+        ("queue show jobs -g workers", ["describe topic:jobs group:workers"]),
+        ("queue resume jobs -g workers", ["describe topic:jobs", "alter-configs,describe group:workers"]),
+        ("queue set -g others --dead-letters dlq.own", ["produce dlq.own", "alter-configs,describe group:others"]),
+        ("schema add orders-value int.avsc", ["write topic:orders"]),
+        ("schema set orders-value compatibility=FULL", ["alter topic:orders"]),
+        ("topic show orders", ["describe,describe-configs topic:orders"]),
+        ("topic set orders retention.ms=9d", ["alter-configs topic:orders"]),
+        ("topic create another", ["create,describe topic:another"]),
+        ("topic grow spare -p 2", ["alter topic:spare"]),
+        ("topic trim spare --to end -y", ["delete topic:spare"]),
+        ("topic rm spare -y", ["delete topic:spare"]),
+    ],
+)
+def test_a_command(filled: Shared, words: str, grants: list[str]) -> None:
+    user = new_user(filled)
+    code, output = filled.command(user, words)
+    assert code == 1, output
+    assert follow(filled, user, output) == grants
+    code, output = filled.command(user, words)
+    assert (code, "may not" in output) == (0, False), output
+
+
+def produce(client: sync.Client) -> None:
+    with client.producer() as producer:
+        producer.send("orders", b"tea")
+
+
+def consume(client: sync.Client, group: str | None = "readers") -> None:
+    with client.consumer("orders", group=group, start="earliest") as consumer:
+        next(iter(consumer))
+
+
+def transact(client: sync.Client) -> None:
+    with client.transaction("payments") as transaction:
+        transaction.send("orders", b"tea")
+
+
+def work(client: sync.Client) -> None:
+    with client.queue("orders", group="crew") as queue:
+        queue.take().ack()
+
+
+@pytest.mark.parametrize(
+    ("before", "operation", "grants"),
+    [
+        ("", produce, ["produce orders"]),
+        ("describe topic:orders", produce, ["produce orders"]),
+        ("write,describe topic:ord topic:other", produce, ["produce orders"]),
+        ("", consume, ["consume orders -g readers"]),
+        ("describe topic:orders", lambda client: consume(client, None), ["consume orders"]),
+        ("consume orders", consume, ["consume orders -g readers"]),
+        ("produce orders", transact, ["write transactional-id:payments"]),
+        ("write transactional-id:payments", transact, ["produce orders"]),
+        ("", work, ["consume orders -g crew"]),
+    ],
+)
+def test_an_operation_of_the_sdk(filled: Shared, before: str, operation: Callable, grants: list[str]) -> None:
+    user = new_user(filled)
+    follow(filled, user, before and f"ottla acl grant {user} {before}")
+    with filled.connect(user) as client, pytest.raises((NotAuthorized, TransactionAborted)) as refused:
+        operation(client)
+    assert follow(filled, user, str(refused.value)) == grants
+    with filled.connect(user) as client:
+        operation(client)
+
+
+def test_the_advice_is_safe_for_a_shell_and_no_broader_than_the_need() -> None:
+    needs = [Need("write", "topic", "out"), Need("describe", "topic", "out"), Need("read", "topic", "-in")]
+    needs += [Need("read", "group", "a b; c"), Need("write", "transactional-id", "app-5f3a", granted_as="app-*")]
+    assert grant_commands("ann", needs) == [
+        "ottla acl grant ann consume topic:-in -g 'a b; c'",
+        "ottla acl grant ann write topic:out 'transactional-id:app-*'",
+    ]
+
+
+def test_a_team_gets_only_names_with_its_prefix() -> None:
+    resources = {resource_text(entry) for entry in entries_for("ann", "team", ["pay."], (), "*", "allow")}
+    assert all(each.endswith("pay.*") for each in resources)
+    assert {"topic:pay.*", "topic:dlq.pay.*", "group:pay.*", "transactional-id:pay.*"} < resources
+
+
+@pytest.mark.parametrize("prefix", ["*", "pay", "pay*", "dlq.", "dlq.b.*", "connect-", "streams-*", "cluster-", "__"])
+def test_a_prefix_that_reaches_other_teams_is_refused(prefix: str) -> None:
+    with pytest.raises(ConfigError, match="prefix"):
+        entries_for("ann", "team", [prefix], (), "*", "allow")
