@@ -60,6 +60,7 @@ nav:
   - Operate:
       - guides/operations.md
       - guides/security.md
+      - guides/teams.md
       - guides/backups.md
       - guides/standby.md
       - guides/tiered-storage.md

@@ -12,15 +12,15 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import typer
 
-from ottla.cli.app import make_app
 from ottla.cli.main import run
 from ottla.cli.schemas import copy
 from ottla.client import connect, sync
 from ottla.client.testing import cluster
 from ottla.protocol.admin import DrainBrokerRequest
 from ottla.protocol.message import INTERNAL_TOPICS
+
+from .command_names import commands_with, without_row
 
 PROGRAM = """
 from ottla.streams import App
@@ -138,20 +138,6 @@ def ottla(secured: Shell, capfd: pytest.CaptureFixture[str], monkeypatch: pytest
     monkeypatch.chdir(secured.directory)
     secured.capfd = capfd
     return secured
-
-
-def commands_with(option: str) -> set[str]:
-    def walk(command, path: tuple[str, ...]) -> Iterator[str]:
-        if any(option in parameter.opts for parameter in command.params):
-            yield " ".join(path)
-        for name, child in getattr(command, "commands", {}).items():
-            yield from walk(child, (*path, name))
-
-    return set(walk(typer.main.get_command(make_app()), ()))
-
-
-def without_row(commands: set[str], rows) -> set[str]:
-    return {name for name in commands if not any(f"{row} ".startswith(f"{name} ") for row in rows)}
 
 
 def error_code(output: str) -> str | None:

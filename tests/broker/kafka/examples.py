@@ -11,12 +11,12 @@ from kio.schema.errors import ErrorCode
 TOPIC = "there"
 
 
-def example(schema: Any, rng: random.Random) -> Any:
-    """Return an instance of one of kio's classes."""
-    return schema(**{field.name: _value(field, field.type, rng) for field in fields(schema)})
+def example(schema: Any, rng: random.Random, name_for: Any = None, topic_id: UUID | None = None) -> Any:
+    """Return an instance of one of kio's classes. ``name_for`` chooses each text by the name of its field."""
+    return schema(**{field.name: _value(field, field.type, rng, name_for, topic_id) for field in fields(schema)})
 
 
-def _value(field: Any, annotation: Any, rng: random.Random) -> Any:
+def _value(field: Any, annotation: Any, rng: random.Random, name_for: Any, topic_id: UUID | None) -> Any:
     options = getattr(annotation, "__args__", ())
     if type(annotation).__name__ == "UnionType":
         if rng.random() < 0.2:
@@ -24,16 +24,18 @@ def _value(field: Any, annotation: Any, rng: random.Random) -> Any:
         [annotation] = [each for each in options if each is not type(None)]
     if getattr(annotation, "__origin__", None) is tuple:
         inner = annotation.__args__[0]
-        return tuple(_value(field, inner, rng) for _ in range(rng.choice((0, 1, 1, 2))))
+        return tuple(_value(field, inner, rng, name_for, topic_id) for _ in range(rng.choice((0, 1, 1, 2))))
     if hasattr(annotation, "__dataclass_fields__"):
-        return example(annotation, rng)
+        return example(annotation, rng, name_for, topic_id)
     match field.metadata["kafka_type"]:
+        case "string" if name_for:
+            return name_for(field.name)
         case "string":
             return rng.choice((TOPIC, TOPIC, "missing", "1", "consumer", "range", ""))
         case "bytes" | "records":
             return rng.randbytes(rng.randrange(80))
         case "uuid":
-            return UUID(bytes=rng.randbytes(16))
+            return topic_id or UUID(bytes=rng.randbytes(16))
         case "bool":
             return rng.random() < 0.5
         case "uint8" | "uint16" | "uint32":

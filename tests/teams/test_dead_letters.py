@@ -1,0 +1,63 @@
+"""A node writes a dead letter only where the users of its job could expect it."""
+
+import pytest
+
+from ottla.broker.kafka.versions import ApiKey
+from ottla.client import NotAuthorized
+from tests.broker.kafka.kio_bytes import inner, request_class
+from tests.polling import wait_until
+
+from .shared_cluster import Shared, shared
+
+__all__ = ["shared"]  # fixtures
+
+
+def reject_one_of_each(shared: Shared, group: str, topics: list[str]) -> dict[str, list[str]]:
+    """Return the topics in which the dead letters of each topic are listed."""
+    with shared.connect("admin") as client, client.producer() as producer:
+        for topic in topics:
+            producer.send(topic, b"job")
+    with shared.connect("a") as client, client.queue(topics, group=group) as queue:
+        for _ in topics:
+            queue.take().reject("no")
+    with shared.connect("admin") as client:
+        found = {topic: wait_until(lambda t=topic: client.admin.list_dead_letters(t, group)) for topic in topics}
+    return {topic: [each.record.topic for each in letters] for topic, letters in found.items()}
+
+
+def test_each_job_goes_to_the_dead_letters_of_its_own_topic(shared: Shared) -> None:
+    assert shared.command("admin", "acl grant a consume b.events")[0] == 0
+    found = reject_one_of_each(shared, "a.new", ["b.events", "a.payroll"])
+    assert found == {"b.events": ["dlq.b.events"], "a.payroll": ["dlq.a.payroll"]}
+    assert "a.new" not in shared.command("admin", "doctor")[1]
+
+
+def test_a_group_keeps_a_named_topic_and_the_doctor_says_that_it_mixes(shared: Shared) -> None:
+    with shared.connect("a") as client:
+        client.admin.set_queue("a.old", dead_letters="dlq.*")
+        client.admin.set_queue("a.old", dead_letters="dlq.a.one")
+    assert reject_one_of_each(shared, "a.old", ["a.one", "a.two"]) == {"a.one": ["dlq.a.one"], "a.two": ["dlq.a.one"]}
+    remedy = "queue set -g a.old --dead-letters 'dlq.*'"
+    assert f"ottla {remedy}" in shared.command("admin", "doctor")[1]
+    assert shared.command("a", remedy)[0] == 0
+    assert "a.old" not in shared.command("admin", "doctor")[1]
+
+
+@pytest.mark.parametrize("topic", ["dlq.b.jobs", " dlq.b.jobs "])
+def test_naming_a_topic_needs_the_permission_to_write_it(shared: Shared, topic: str) -> None:
+    with shared.connect("a") as client, pytest.raises(NotAuthorized, match=r"may not write topic:dlq\.b\.jobs"):
+        client.admin.set_queue("a.other", dead_letters=topic)
+
+
+@pytest.mark.parametrize("key", [ApiKey.ALTER_CONFIGS, ApiKey.INCREMENTAL_ALTER_CONFIGS])
+def test_the_same_holds_for_kafkas_tools(shared: Shared, key: ApiKey) -> None:
+    request = request_class(key, 1)
+    resource = inner(request, "resources")
+    operation = {"config_operation": 0} if key is ApiKey.INCREMENTAL_ALTER_CONFIGS else {}
+    with shared.kafka("a") as raw:
+        for topic, error in (("dlq.b.jobs", 29), ("dlq.a.jobs", 0)):
+            config = inner(resource, "configs")(name="errors.deadletterqueue.topic.name", value=topic, **operation)
+            change = resource(resource_type=32, resource_name="a.java", configs=(config,))
+            assert [
+                each.error_code for each in raw.ask(request(resources=(change,), validate_only=False)).responses
+            ] == [error]
