@@ -68,6 +68,7 @@ from ..metrics.topic_traffic import STEP_S, MetricsHistory
 from ..replication.replica_manager import ReplicaManager
 from ..resources.memory_budget import MemoryBudget
 from ..security.audit import SecurityLog
+from ..security.quota_gates import QuotaGates
 from ..security.quotas import QuotaManager
 from ..settings import Settings
 from .backups import BackupApi
@@ -149,6 +150,7 @@ class Api:
         self._security = security
         self.meter = QuotaManager()
         self.now_s = manager.clock.monotonic
+        self.gates = QuotaGates(self.meter, self.now_s, memory.limit)
         self.clients = ConnectedClients(self.meter, self.now_s)
         self.security_log = security_log
         self.queues = jobs.queues
@@ -206,10 +208,14 @@ class Api:
                 log.warning("produce.dropped", host=source.host, client=source.client_id, problem=result.message)
 
     def fetch(
-        self, request: FetchRequest, sessions: dict[int, FetchSession] | None = None, authorize: Authorize | None = None
+        self,
+        request: FetchRequest,
+        sessions: dict[int, FetchSession] | None = None,
+        authorize: Authorize | None = None,
+        admit: Callable[[int], bool] | None = None,
     ) -> Awaitable[FetchOutput]:
         """Handle a fetch of the SDK. ``sessions`` are those of its connection."""
-        return fetch(self.reads, request, self.polls, sessions, authorize)
+        return fetch(self.reads, request, self.polls, sessions, authorize, admit)
 
     def begin_commit(
         self, request: OffsetCommitRequest, on_response: Callable[[OffsetCommitResponse], None]

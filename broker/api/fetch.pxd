@@ -73,5 +73,8 @@ cdef class LongPoll:
     cdef bint _has_enough(self)
     cdef _end(self)
 
+    @cython.locals(entry=SessionPartition, size=i64)
+    cpdef apply_quota(self, admit)
+
     @cython.locals(entry=SessionPartition, sent_bytes=i64)
     cpdef dict results(self, bint changed_only)

@@ -499,6 +499,19 @@ class LongPoll:
             self._waiting_for = None
         self._session.on_dirty = _nothing  # it stays in use until its results are taken
 
+    def apply_quota(self, admit: Callable[[int], bool] | None) -> None:
+        """Ask a quota for the bytes of a fetch that is done. If it refuses them, the results have no records."""
+        if admit is None:
+            return
+        size = 0
+        for result, _ in self._reads.values():
+            size += result.size
+        if not size or admit(size):
+            return
+        for entry, (result, _) in self._reads.items():
+            if result.size:
+                self._reads[entry], entry.read_to = self._reader.read(entry, 0, self._request, None), -1
+
     def results(self, changed_only: bool) -> dict[SessionPartition, PartitionRead]:
         """Return the partitions that were read, and note them as sent. Call this once, when the fetch is done.
 
@@ -540,8 +553,12 @@ async def fetch(
     polls: LongPolls,
     sessions: dict[int, FetchSession] | None = None,
     authorize: Authorize | None = None,
+    admit: Callable[[int], bool] | None = None,
 ) -> FetchOutput:
-    """Handle a fetch of the SDK. ``sessions`` are those of its connection; without them it gets none."""
+    """Handle a fetch of the SDK. ``sessions`` are those of its connection; without them it gets none.
+
+    ``admit`` returns whether the client's quota allows so many bytes.
+    """
     is_full = request.session_epoch in (INITIAL_EPOCH, FINAL_EPOCH)
     session = None if sessions is None else sessions.get(request.session_id)
     if session is not None and (is_full or session.on_dirty is not None or session.next_epoch != request.session_epoch):
@@ -566,6 +583,7 @@ async def fetch(
     poll = LongPoll(reader, polls, session, authorize)
     poll.begin(request)
     await poll.wait()
+    poll.apply_quota(admit)
     found = poll.results(changed_only=not is_full)
     reads = [_take(found, entry) for entry in entries] if is_full else found.values()
     return FetchResponse(tuple([result for result, _ in reads]), session.id), [data for _, data in reads]

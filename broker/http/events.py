@@ -19,7 +19,7 @@ from ottla.protocol.error_codes import ErrorCode
 
 from .authentication import current_caller, when_revoked
 from .event_format import HEADERS, RETRY_MS, event
-from .middleware import count_errors, sending
+from .middleware import count_errors, may_send
 from .read_options import PARTITIONS_MAX, EventPosition, OpenConsumer, id_of_partition, id_of_positions
 
 log = structlog.get_logger(__name__)
@@ -177,7 +177,11 @@ class EventStream:
         return f"id: {id_of_positions(self._topic_id, self._positions, states=self._states)}\n".encode()
 
     async def _write(self, block: bytes) -> None:
-        await sending(len(block))
+        while not await may_send(len(block)):
+            await self._write_now(b": over the quota\n\n")
+        await self._write_now(block)
+
+    async def _write_now(self, block: bytes) -> None:
         try:
             await write_while_read(self._request, self.response, block, STALL_S)
         except TimeoutError:

@@ -16,6 +16,7 @@ from ..api.dispatch import Api
 from ..metrics.request_metrics import RequestMetrics, status_error
 from ..metrics.request_timing import RequestTiming, current_timing
 from ..security.access import ANONYMOUS, Caller
+from ..security.quota_gates import QuotaGate
 from .permissions import KEY_PATH
 from .problem import CLIENT_LEFT, CONTENT_TYPE, problem
 
@@ -78,7 +79,9 @@ def _measure(timing: RequestTiming, response: web.StreamResponse) -> None:
 # A client over its quota is refused with status 429, and the response contains the time to wait.
 
 PAUSE_S_MAX = 5.0
-"""A stream of events pauses at most for this long, since proxies close a silent one."""
+"""A stream of events is silent at most for this long, since proxies would close it."""
+WAIT_S_MAX, RETRY_S_MAX = 1.0, 60
+"""A request waits for its quota instead of being refused if that takes less. Otherwise it should come back in time."""
 _QUEUE = "/v1/queues/{topic}"
 _QUOTAS: Mapping[tuple[str, str], str] = {
     ("POST", "/v3/clusters/{cluster}/topics/{topic}/records"): PRODUCE,
@@ -92,41 +95,65 @@ _QUOTAS: Mapping[tuple[str, str], str] = {
     ("GET", f"{KEY_PATH}/history"): CONSUME,
     ("POST", f"{_QUEUE}/groups/{{group}}/leases"): CONSUME,
 }
-_pause: ContextVar[Callable[[int], Awaitable[None]] | None] = ContextVar("pause", default=None)
+_gate: ContextVar[QuotaGate | None] = ContextVar("gate", default=None)
 
 
-async def sending(size: int) -> None:
-    """Count bytes that a stream sends, and wait if they exceed the quota."""
-    if (pause := _pause.get()) is not None:
-        await pause(size)
+async def may_send(size: int) -> bool:
+    """Wait until the quota allows a stream to send so many bytes. After PAUSE_S_MAX, return False instead."""
+    gate = _gate.get()
+    return gate is None or (await gate.reserve_within(size, PAUSE_S_MAX) and gate.admit(size))
 
 
 async def within_quota(
     api: Api, caller: Caller, request: web.Request, reply: Callable[[], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
-    """Handle a request within the caller's quota."""
+    """Handle a request within the caller's quota. After a refusal, the client's retry has its place in the queue."""
     resource = request.match_info.route.resource
     name = None if resource is None else _QUOTAS.get((request.method, resource.canonical))
     if name is None or caller.is_node or not api.meter.is_set:
         return await reply()
-    user = caller.principal.removeprefix("User:")
+    gate = api.gates.open(name, caller.principal.removeprefix("User:"), "", caller.host)
+    token = _gate.set(gate if name == CONSUME else None)
+    try:
+        response = await (_read(gate, reply) if request.method == "GET" else _change(gate, request, reply))
+        return _refusal(name, gate.user, _retry_s(gate)) if response is None else response
+    finally:
+        _gate.reset(token)
+        if gate.is_waiting:
+            api.gates.park(gate, caller.host, _retry_s(gate))
+        else:
+            gate.close()
 
-    def use(amount: int) -> float:
-        return api.meter.use(name, user, "", amount, api.now_s())
 
-    async def pause(size: int) -> None:
-        await asyncio.sleep(min(use(size), PAUSE_S_MAX))
-
-    if wait_s := use(0):
-        return _refusal(name, user, math.ceil(wait_s))
-    if name == CONSUME:
-        _pause.set(pause)
+async def _read(gate: QuotaGate, reply: Callable[[], Awaitable[web.StreamResponse]]) -> web.StreamResponse | None:
+    """Handle a request without side effects. Its response is dropped if the quota does not allow it."""
     response = await reply()
-    if name == PRODUCE:
-        use(request.content.total_bytes)
-    elif not response.prepared:
-        use(response.content_length or 0)
+    if response.prepared:  # a stream, which has asked for each of its writes
+        return response
+    if not await _reserve(gate, size := response.content_length or 0):
+        return None
+    gate.spend(size)
     return response
+
+
+async def _change(
+    gate: QuotaGate, request: web.Request, reply: Callable[[], Awaitable[web.StreamResponse]]
+) -> web.StreamResponse | None:
+    """Handle a write or a lease, unless the quota does not allow it. An unknown size is paid for afterwards."""
+    writes = gate.name == PRODUCE
+    if not await _reserve(gate, (writes and request.content_length) or gate.advance_bytes() or 0):
+        return None
+    response = await reply()
+    gate.spend(request.content.total_bytes if writes else response.content_length or 0)
+    return response
+
+
+async def _reserve(gate: QuotaGate, size: int) -> bool:
+    return gate.reserve(size) or (gate.pause_s <= WAIT_S_MAX and await gate.reserve_within(size, WAIT_S_MAX))
+
+
+def _retry_s(gate: QuotaGate) -> int:
+    return max(1, min(RETRY_S_MAX, math.ceil(gate.pause_s)))
 
 
 def _refusal(name: str, user: str, wait_s: int) -> web.Response:

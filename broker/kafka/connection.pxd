@@ -37,9 +37,9 @@ cdef class KafkaConnection(ExtensionBase):
     cdef public list _queue
     cdef public i64 requests, _begun, _queued_bytes, _held, _requests_max, _bytes_max
     cdef public double opened_s, deadline_s, log_in_by_s, _idle_s
-    cdef public bint _is_beginning, _paused, _finishing, _is_output_closed, _closing, _is_orphaned
+    cdef public bint _is_beginning, _paused, _finishing, _is_output_closed, _closing, _is_orphaned, _has_dropped
     cdef public object caller, _server, _limits, _loop, _metrics, _now_s, _unsent, _transport
-    cdef public object _serving, _capacity_wait, _muted
+    cdef public object _serving, _capacity_wait, _muted, _quota_wait
     cdef object __weakref__
 
     cpdef get_buffer(self, sizehint)

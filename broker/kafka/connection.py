@@ -17,6 +17,10 @@ task. The connection itself has three states:
 Reading pauses while the queue is at its limit of requests or bytes, while the node lacks memory or its disk is behind,
 and while the client is throttled.
 
+A Produce that is over its quota waits, and blocks later requests. If it would outlast its client's timeout, or there is
+no room for it, it is dropped with all later ones, and the connection finishes. The client then sends them again in
+their order. After an error response it would not: requests that it has sent meanwhile would overtake the refused one.
+
 Invariants:
 
 * The requests that are begun are at the front of the queue.
@@ -30,6 +34,7 @@ Invariants:
 import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any, Protocol, cast
 
 import structlog
@@ -48,10 +53,11 @@ from ..metrics.request_timing import RequestTiming
 from ..resources.idle_timer import LazyTimeout
 from ..resources.memory_budget import ArrivingMessage, MemoryBudget
 from ..security.accounts import certified_login
-from .apis.produce import KafkaProduce, is_unacknowledged
+from .apis.produce import KafkaProduce, acks_and_timeout, is_unacknowledged
 from .codec.frames import SMALLEST_REQUEST, HttpRequestDetected, RequestFrameReader, RequestHeader, read_header
 from .data_path import DataPath, Handler
 from .request_context import CloseConnection, ConnectionLimits, FinalResponse, KafkaClient, ResponseBuffers
+from .throttling import ProduceWait
 from .versions import OF_LOGINS, ApiKey
 
 log = structlog.get_logger(__name__)
@@ -238,6 +244,8 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
         self._is_beginning = False  # while true, no response is sent; see _begin
         self._paused = False
         self._muted: asyncio.TimerHandle | None = None
+        self._quota_wait: ProduceWait | None = None  # of the first request that is not begun
+        self._has_dropped = False  # it has dropped requests because of a quota, so no later one may be handled
         self._finishing = False  # reads no more requests, and completes those it has
         self._is_output_closed = False
         self._closing = False
@@ -267,6 +275,7 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
     def connection_lost(self, error: Exception | None) -> None:
         """Release everything that belongs to the connection."""
         was_closing, self._closing = self._closing, True
+        self._cancel_quota_wait()
         self._server.closed(self)
         self._drop_incomplete()
         self._writer.close()
@@ -286,7 +295,7 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         """Handle the requests that are complete now."""
-        if self._closing or self._finishing:
+        if self._closing or self._finishing or self._has_dropped:
             return  # the bytes are read nevertheless, or the client would see a reset instead of the end
         reader, was_between = self._reader, self._reader.between_requests
         try:
@@ -401,6 +410,8 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
     def _may_begin(self) -> bool:
         """Return whether it is the turn of the first request that waits."""
         request = self._queue[self._begun]
+        if self._quota_wait is not None:
+            return False
         if not self._begun:
             return request.is_pipelined or not self._writer.unread_bytes
         previous = self._queue[self._begun - 1]
@@ -421,6 +432,10 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
             self._is_beginning = False
         if handler is None and not request.is_done:
             request.connection = None  # tasks that its handler starts keep the request in their context
+            if request.is_pipelined:
+                self._begun -= 1
+                self._wait_for_quota(request)
+                return
             self._serving = self._loop.create_task(self._serve(request))
             return
         if request.is_pipelined and handler.postponed is not None:
@@ -429,7 +444,7 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
         request.subject, caller.subject, request.ready_s = caller.subject, None, self._now_s()
         request.queue_s, request.local_s = started_s - request.received_s, request.ready_s - started_s
         if caller.pause_ms:
-            request.throttle_s = caller.pause_ms / 1000
+            request.throttle_s += caller.pause_ms / 1000
 
     async def _serve(self, request: _Request) -> None:
         caller, header = self.caller, request.header
@@ -454,7 +469,7 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
         if self._is_beginning:
             return
         if pause_ms := self.caller.pause_ms:
-            request.throttle_s = pause_ms / 1000
+            request.throttle_s = max(request.throttle_s, pause_ms / 1000)
         self._send_done()
         if self._begun < len(self._queue) and self._may_begin():
             self._loop.call_soon(self._resume)
@@ -540,6 +555,46 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
         self._closing = True
         self._loop.call_later(after_s, self.disconnect)
 
+    def _wait_for_quota(self, request: _Request) -> None:
+        acks, timeout_ms = acks_and_timeout(request.header, request.frame)
+        size = self._held
+        for later in self._queue[self._begun :]:
+            size += later.size
+        on_end = partial(self._end_quota_wait, request, self._now_s())
+        wait = self._quota_wait = self._server.data_path.wait_for_quota(self.caller, size, timeout_ms, on_end)
+        self.deadline_s = max(self.deadline_s, self._loop.time() + wait.seconds + self._limits.frame_timeout_s)
+        if self._closing or self._finishing or (acks == ACKS_NONE and not wait.is_kept):  # it is never sent again
+            self._cancel_quota_wait()
+            wait.gate.overdraw(request.size)
+        elif not wait.is_kept:
+            self._drop_waiting()
+
+    def _end_quota_wait(self, request: _Request, since_s: float, is_paid: bool) -> None:
+        self._quota_wait = None
+        if self._has_dropped or not (is_paid or _is_unacknowledged(request)):
+            self._drop_waiting()
+            self.finish()
+        else:
+            request.delay(self._now_s() - since_s)
+            self._advance()
+
+    def _cancel_quota_wait(self) -> None:
+        if self._quota_wait is not None:
+            self._quota_wait.cancel()
+            self._quota_wait = None
+
+    def _drop_waiting(self) -> None:
+        """Drop the requests that are not begun. Those before them still get their responses."""
+        if not self._has_dropped:
+            log.info("kafka.over_quota", client=self.caller.client_id, host=self.caller.host)
+        self._has_dropped = True
+        self._drop_incomplete()
+        while len(self._queue) > self._begun:
+            request = self._queue.pop()
+            request.frame = b""
+            self._queued_bytes -= request.size
+            self._memory.give(request.size)
+
     def _mute(self) -> None:
         """Do not read the connection for as long as the client's quotas demand."""
         until_s = self._loop.time() + self.caller.pause_ms / 1000
@@ -564,7 +619,7 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
             self._mute()
         full = len(self._queue) >= self._requests_max or self._queued_bytes >= self._bytes_max
         waits = self._capacity_wait is not None or self._muted is not None or self._arriving.is_waiting
-        wanted = (full or waits) and not self._finishing
+        wanted = (full or waits or self._quota_wait is not None) and not self._finishing
         if wanted == self._paused or self._transport is None:
             return
         self._paused = wanted
@@ -588,6 +643,7 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
         if self._finishing or self._closing:
             return
         self._finishing = True
+        self._cancel_quota_wait()
         self._drop_incomplete()
         self._advance()
 

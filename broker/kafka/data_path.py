@@ -1,17 +1,18 @@
 """Begins the requests of the data path without a task: Produce, Fetch and OffsetCommit.
 
 Every request of a connection comes here first, when its turn has come. So this is the one place that checks its login,
-and it charges its own CPU time to the client's quota. Handlers check ACLs and the quotas of bytes.
+and it charges its own CPU time to the client's quota. It admits the bytes of a Produce. Handlers check ACLs.
 
 docs/internals/data-path.md follows a batch from here to its consumer.
 """
 
 import time
+from collections.abc import Callable
 from typing import Protocol
 
 from ottla.log.model import Buffer
 from ottla.protocol.primitives import TooLarge
-from ottla.raft.metadata.image import REQUESTS
+from ottla.raft.metadata.image import PRODUCE, REQUESTS
 
 from ..api.fetch import LongPolls
 from ..metrics.node_metrics import Metrics
@@ -22,7 +23,7 @@ from .apis.small_commit import begin_commit
 from .authentication import SaslAuthenticator
 from .codec.frames import RequestHeader
 from .request_context import BrokerView, KafkaClient, Respond
-from .throttling import charge
+from .throttling import ProduceWait, charge, gate_of
 from .versions import OF_LOGINS, ApiKey
 
 _PRODUCE, _FETCH, _OFFSET_COMMIT = ApiKey.PRODUCE, ApiKey.FETCH, ApiKey.OFFSET_COMMIT
@@ -59,7 +60,7 @@ class DataPath:
     ) -> Handler | None:
         """Begin a request. If the result is None and ``respond`` was not called, the request needs a task.
 
-        A Produce always gets a KafkaProduce. Raises Malformed and CloseConnection.
+        A Produce gets a KafkaProduce, or None if it must ``wait_for_quota``. Raises Malformed and CloseConnection.
         """
         key = header.key
         caller.client_id = header.client_id or caller.client_id
@@ -68,6 +69,8 @@ class DataPath:
         started_s = time.thread_time() if self._meter.counts_time else None
         try:
             if key is _PRODUCE:
+                if self._meter.is_set and not gate_of(self._view, caller, PRODUCE).admit(len(frame)):
+                    return None
                 return KafkaProduce(self._view, caller, header, frame, respond)
             if key is _OFFSET_COMMIT:
                 return self._begin_commit(caller, header, frame, respond)
@@ -82,6 +85,12 @@ class DataPath:
         finally:
             if started_s is not None:
                 charge(self._view, caller, REQUESTS, 100 * (time.thread_time() - started_s))
+
+    def wait_for_quota(
+        self, caller: KafkaClient, size: int, timeout_ms: int, on_end: Callable[[bool], None]
+    ) -> ProduceWait:
+        """Begin the wait of a Produce that ``begin`` has declined. The connection has ``size`` bytes in memory."""
+        return ProduceWait(self._view, caller.gates[PRODUCE], size, timeout_ms, on_end)
 
     def _begin_commit(
         self, caller: KafkaClient, header: RequestHeader, frame: Buffer, respond: Respond

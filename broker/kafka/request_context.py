@@ -21,6 +21,7 @@ from ..errors import ApiError
 from ..peers.coordinator_messages import SharePartitionKey
 from ..security.access import ANONYMOUS, AccessControl
 from ..security.accounts import NO_ROLES, Authentication
+from ..security.quota_gates import QuotaGate
 from ..settings import Settings, is_loopback
 from .codec.frames import RequestHeader
 from .codec.messages import HandlerResponse, KafkaMessage
@@ -43,6 +44,7 @@ class KafkaClient(BatchSource):
         "access",
         "certified",
         "fetch_session",
+        "gates",
         "granted",
         "has_fetched",
         "has_tls",
@@ -72,6 +74,7 @@ class KafkaClient(BatchSource):
         self.certified: Authentication | None = None  # the login by certificate, which counts without another one
         self.is_member = False  # it has sent requests of a group's member on this connection
         self.pause_ms = 0  # for so long the connection must not be read, because of the client's quotas
+        self.gates: dict[str, QuotaGate] = {}  # by the name of their quota
         self.access: AccessControl | None = None  # None: everything is allowed
         self.granted: set[tuple[Operation, ResourceType, str]] | None = None  # to the request that is being handled
 

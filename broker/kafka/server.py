@@ -67,7 +67,7 @@ from .connection import KafkaConnection
 from .data_path import DataPath
 from .request_context import BrokerView, KafkaClient, ResponseBuffers, limits_of
 from .router import handle_too_large, handle_uncached, read_body
-from .throttling import OF_MEMBERS, timed
+from .throttling import OF_MEMBERS, close_gates, timed
 from .versions import OF_LOGINS, OF_WHOLE_GROUPS, ApiKey
 
 log = structlog.get_logger(__name__)
@@ -338,6 +338,8 @@ class KafkaServer:
             self._components.view.close_share_sessions(connection.caller)
         if self._components is not None and connection.caller.fetch_session is not None:
             self._components.view.api.reads.sessions.remove(connection.caller.fetch_session)
+        if self._components is not None:
+            close_gates(self._components.view, connection.caller)
         connection.caller.fetch_session = connection.caller.subject = None  # they refer to the client
         if self._last_closed is not None and not self._connections and not self._last_closed.done():
             self._last_closed.set_result(None)

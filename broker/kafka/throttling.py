@@ -1,17 +1,21 @@
 """Applies quotas to Kafka clients.
 
 As in Kafka, the response is sent at once and contains the throttle time. The connection is then muted for that time,
-since most clients only log it.
+since most clients only log it. That slows clients down, but does not limit many of them. So bytes also pass a gate
+(security/quota_gates.py): a Produce waits for it in its connection, and a fetch that it refuses gets no records.
 """
 
+import asyncio
+import math
 import time
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, TypeVar
 
 from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
-from ottla.raft.metadata.image import MUTATIONS, REQUESTS
+from ottla.raft.metadata.image import MUTATIONS, PRODUCE, REQUESTS
 
+from ..security.quota_gates import QuotaGate
 from ..security.quotas import CpuTime
 from .codec.frames import RequestHeader
 from .request_context import BrokerView, KafkaClient
@@ -20,7 +24,7 @@ from .versions import ApiKey
 T = TypeVar("T")
 
 PAUSE_S_MAX, GROUP_PAUSE_S_MAX = 10.0, 2.0
-"""The longest pauses. What is left is added to the next one.
+"""The longest pauses.
 
 Requests would time out in a longer one, and on connections with heartbeats, groups would lose their members.
 """
@@ -49,7 +53,32 @@ def charge(view: BrokerView, caller: KafkaClient, name: str, amount: float) -> i
     if not meter.is_set:
         return 0
     over_s = meter.use(name, caller.principal.removeprefix("User:"), caller.client_id, amount, view.api.now_s())
-    pause_ms = int(1000 * min(over_s, GROUP_PAUSE_S_MAX if caller.is_member else PAUSE_S_MAX))
+    return pause(caller, over_s)
+
+
+def gate_of(view: BrokerView, caller: KafkaClient, name: str) -> QuotaGate:
+    """Return the connection's gate for a quota of bytes. Call this only while a quota is set."""
+    user, gate = caller.principal.removeprefix("User:"), caller.gates.get(name)
+    if gate is None or gate.user != user or gate.client != caller.client_id:
+        if gate is not None:
+            gate.close()
+        gate = caller.gates[name] = view.api.gates.open(name, user, caller.client_id, caller.host)
+    return gate
+
+
+def close_gates(view: BrokerView, caller: KafkaClient) -> None:
+    """Close the gates of a closed connection. A producer that connects again finds its place in the queue."""
+    while caller.gates:
+        name, gate = caller.gates.popitem()
+        if name == PRODUCE:
+            view.api.gates.park(gate, caller.host)
+        else:
+            gate.close()
+
+
+def pause(caller: KafkaClient, over_s: float) -> int:
+    """Have the connection of a client pause that is over a quota for so long. Returns the pause in milliseconds."""
+    pause_ms = math.ceil(1000 * min(over_s, GROUP_PAUSE_S_MAX if caller.is_member else PAUSE_S_MAX))
     caller.pause_ms = max(caller.pause_ms, pause_ms)
     return pause_ms
 
@@ -70,3 +99,37 @@ def check_mutations(view: BrokerView, caller: KafkaClient, header: RequestHeader
         raise ApiError(
             ErrorCode.THROTTLING_QUOTA_EXCEEDED, f"the quota {MUTATIONS} is used up; try again in {caller.pause_ms} ms"
         )
+
+
+WAIT_S_MIN, WAIT_S_MAX, WAIT_SHARE = 1.0, 25.0, 5 / 6
+"""A Produce waits for at most this share of its timeout, within these limits."""
+
+
+class ProduceWait:
+    """The wait of a connection's next Produce for its gate. ``on_end`` gets whether the request may be begun.
+
+    The wait ends before the client's timeout, since a node does not notice that the client of an unread connection has
+    left, and would store the batches besides their retry. If there is no room for ``size`` bytes, ``is_kept`` is false.
+    """
+
+    def __init__(
+        self, view: BrokerView, gate: QuotaGate, size: int, timeout_ms: int, on_end: Callable[[bool], None]
+    ) -> None:
+        self._gates, self.gate, self._size, self._on_end = view.api.gates, gate, size, on_end
+        self.is_kept = self._gates.hold(gate.user, size)
+        self.seconds = max(WAIT_S_MIN, min(WAIT_S_MAX, WAIT_SHARE * timeout_ms / 1000))
+        self._timer: asyncio.TimerHandle | None = asyncio.get_running_loop().call_later(self.seconds, self._end)
+        gate.on_paid = self._end
+
+    def _end(self) -> None:
+        if self._timer is not None:
+            self.cancel()
+            self._on_end(not self.gate.is_waiting)
+
+    def cancel(self) -> None:
+        """End the wait without a callback."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = self.gate.on_paid = None
+            if self.is_kept:
+                self._gates.release(self.gate.user, self._size)

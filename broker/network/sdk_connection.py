@@ -14,6 +14,8 @@ The stream pauses if its StreamBudget or the node's memory budget is used up, if
 or if the disk is behind. A Produce with acks=0 also pauses it while it is throttled or waits for a new partition,
 because there is no response that could be delayed or carry an error.
 
+A Produce that is over its quota waits in ``sdk_quotas``, while the stream is read.
+
 Invariants:
 
 * A request that gets a response counts against the StreamBudget until that is sent and the stream is writable.
@@ -25,15 +27,14 @@ Invariants:
 import asyncio
 import contextlib
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
-from typing import Any, Protocol, cast, get_args
+from typing import Any, Protocol, cast
 
 import structlog
 
 from ottla.log.errors import LogError
 from ottla.log.model import TopicIdPartition
-from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest, TopicChanged
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchRequest
 from ottla.protocol.frames import (
@@ -46,12 +47,9 @@ from ottla.protocol.frames import (
     request_batches,
     split_batches,
 )
-from ottla.protocol.groups import GroupRequest
-from ottla.protocol.jobs import TakeJobsRequest
-from ottla.protocol.keys import AppendIfRequest, KeysResponse, ReadKeysRequest
 from ottla.protocol.produce import ACKS_NONE, ProduceRequest, ProduceResponse
-from ottla.protocol.requests import ErrorResponse, Request, Response
-from ottla.raft.metadata.image import CONSUME, MUTATIONS, PRODUCE, REQUESTS
+from ottla.protocol.requests import ErrorResponse, Response
+from ottla.raft.metadata.image import REQUESTS
 from ottla.wire.frames import CloseCode, Payload
 from ottla.wire.stream import StreamEnded, WebSocketStream
 from ottla.wire.traffic import sent_bytes
@@ -59,82 +57,21 @@ from ottla.wire.zero_copy import MessagePart, copied_bytes
 
 from ..api.batch_validator import BatchSource
 from ..api.dispatch import Api, ApiResponse
+from ..api.fetch import Authorize
 from ..api.fetch_session import FetchSession
 from ..api.produce import DelayedProduce
 from ..api.security.authorization import RequestAuthorizer
 from ..metrics.request_metrics import errors_in
-from ..metrics.request_timing import RequestTiming, waiting_as
+from ..metrics.request_timing import RequestTiming
 from ..replication.replica_session import RESPONSE_BYTES_MAX
 from ..resources.idle_timer import LazyTimeout
 from ..resources.memory_budget import ArrivingMessage, MemoryBudget
-from ..security.access import Caller
 from ..security.audit import acting
 from ..security.http_logins import BY_HTTP
-from ..security.quotas import CpuTime
 from ..settings import Settings
+from .sdk_quotas import ClientQuota
 
 log = structlog.get_logger(__name__)
-
-
-# --- quotas -----------------------------------------------------------------------------------------------------------
-# A throttled request gets a delayed response, and its stream is still read, so that heartbeats and pings pass.
-
-PAUSE_S_MAX = 10.0
-"""A request waits at most for so long, since the client gives up at some time. The rest is added to the next one."""
-_NAMES: Mapping[type, str] = {
-    FetchRequest: CONSUME,
-    TakeJobsRequest: CONSUME,
-    ReadKeysRequest: CONSUME,
-    AppendIfRequest: PRODUCE,
-    CreateTopicRequest: MUTATIONS,
-    DeleteTopicRequest: MUTATIONS,
-    CreatePartitionsRequest: MUTATIONS,
-}
-_OF_GROUPS = frozenset(get_args(GroupRequest))
-
-
-class ClientQuota:
-    """The quotas of one client. Other nodes are exempt, and HTTP requests count where they arrive."""
-
-    def __init__(self, api: "Api", caller: Caller | None) -> None:
-        self._api = api
-        self._is_exempt = caller is None or caller.is_node or caller.program == BY_HTTP
-        self._user = "" if caller is None else caller.principal.removeprefix("User:")
-
-    @property
-    def applies(self) -> bool:
-        """Whether the client may have quotas."""
-        return self._api.meter.is_set and not self._is_exempt
-
-    def use(self, name: str, amount: float) -> float:
-        """Count what the client uses. Returns for how many seconds its next request must wait."""
-        return min(PAUSE_S_MAX, self._api.meter.use(name, self._user, "", amount, self._api.now_s()))
-
-    def produced(self, size: int, cpu_s: float) -> float:
-        """Count a produce request. Returns the seconds by which its response should be delayed."""
-        return max(self.use(PRODUCE, size), self.use(REQUESTS, 100 * cpu_s))
-
-    async def handle(self, request: Request, begin: Callable[[], Awaitable[ApiResponse]]) -> ApiResponse:
-        """Wait until the client's quotas allow the request, then handle it."""
-        name = _NAMES.get(type(request))
-        wait_s = 0.0 if name is None else self.use(name, 0)
-        if type(request) not in _OF_GROUPS:  # a member whose requests wait would lose its partitions
-            wait_s = max(wait_s, self.use(REQUESTS, 0))
-        if wait_s:
-            with waiting_as("throttle"):
-                await asyncio.sleep(wait_s)
-        work = CpuTime(cast(Coroutine[Any, Any, ApiResponse], begin()), time.thread_time)
-        try:
-            response, parts = await work
-        finally:
-            self.use(REQUESTS, 100 * work.spent_s)
-        if isinstance(response, KeysResponse) and name is not None:
-            self.use(name, response.size)
-        elif name == CONSUME:
-            self.use(CONSUME, sum(map(len, parts)))
-        elif isinstance(response, TopicChanged):
-            self.use(MUTATIONS, max(1, response.partitions))
-        return response, parts
 
 
 # --- requests in flight -----------------------------------------------------------------------------------------------
@@ -184,6 +121,8 @@ UNCOUNTED_TASKS, TASK_BYTES = 4, 4 << 10
 
 WIDE_PARTITIONS, NEXT_TURN_S = 500, 1e-6
 """A Produce request with more partitions takes tens of milliseconds, so the next one waits for another turn."""
+PAUSE_S_MAX = 10.0
+"""Longest time by which the response to a Produce is delayed, so that its producer slows down before it must wait."""
 UNREAD_S_MAX = 2.0
 """Longest time for which a client with acks=0 is not read when it is over its quota.
 
@@ -202,9 +141,8 @@ class DiskBackpressure(Protocol):
         """Wait until more data may be appended."""
 
 
-async def _refusal(reason: str) -> ApiResponse:
-    """Return the error for an invalid frame that has a correlation id."""
-    return ErrorResponse(ErrorCode.INVALID_REQUEST, reason), []
+async def _ready(response: ErrorResponse) -> ApiResponse:
+    return response, []
 
 
 def _respond_completed(
@@ -280,6 +218,8 @@ class SdkConnection:
             self._watchdog.stop()
             for timer in self._throttle_timers:
                 timer.cancel()
+            self._is_over = True
+            self._quota.close()
             self._forget_produces()
             for session in list(self._fetch_sessions.values()):
                 self._api.reads.sessions.remove(session)
@@ -305,6 +245,7 @@ class SdkConnection:
     def finish(self) -> None:
         """Start no more requests. Those that have been started still get responses."""
         self._finished = True
+        self._quota.refuse_produces()
         self._stream.pause()
 
     async def leave(self) -> None:
@@ -323,7 +264,9 @@ class SdkConnection:
                 self.end(str(error))
                 return
             timing = RequestTiming(self._metrics[None], self._caller, received_s)
-            self._respond_later(error.correlation_id, _refusal(str(error)), timing, len(message))
+            self._respond_later(
+                error.correlation_id, _ready(ErrorResponse(ErrorCode.INVALID_REQUEST, str(error))), timing, len(message)
+            )
         is_full = self._own.full or (self._total.full and not self._is_node) or not self._stream.writable
         if is_full or self._pause_s or not self._disk.has_capacity or self._postponed:
             self._stream.pause()
@@ -355,9 +298,46 @@ class SdkConnection:
 
     # --- Produce: the hot path, which needs no task ----------------------------------------------------------------
 
-    def _begin_produce(
+    def _admit_produce(
         self, correlation_id: int, request: ProduceRequest, body: memoryview, size: int, timing: RequestTiming
     ) -> None:
+        """Begin a Produce of a client that may have a quota, now or when the quota allows it."""
+        produces, number = self._quota.produces, self.requests
+        if request.acks == ACKS_NONE:  # it can neither be refused nor keep its stream unread for long
+            produces.charge(size)
+        elif not produces.admit(size):
+            split_batches(body, [target.size for target in request.partitions])  # raises BadFrame now, not later
+            kept = TASK_BYTES
+
+            def end_wait() -> None:
+                self._release(size, kept)
+                timing.delay(self._now_s() - timing.received_s)
+
+            def begin() -> None:
+                end_wait()
+                self._begin_produce(number, correlation_id, request, body, size, timing)
+
+            def refuse(response: ErrorResponse) -> None:
+                end_wait()
+                if not self._is_over:
+                    self._respond_later(correlation_id, _ready(response), timing, 0)
+
+            kept += size if produces.add(size, request.timeout_ms, begin, refuse) else 0
+            self._own.take(size)
+            self._total.take(kept)
+            return
+        self._begin_produce(number, correlation_id, request, body, size, timing)
+
+    def _begin_produce(
+        self,
+        number: int,
+        correlation_id: int,
+        request: ProduceRequest,
+        body: memoryview,
+        size: int,
+        timing: RequestTiming,
+    ) -> None:
+        """``number`` counts the requests of the stream."""
         targets, checks = request.partitions, self._checks
         if len(targets) == 1 and targets[0].size == len(body):
             batches = [body]
@@ -366,9 +346,13 @@ class SdkConnection:
             if len(targets) > WIDE_PARTITIONS:
                 self._pause_s = NEXT_TURN_S
         if request.acks == ACKS_NONE and (keys := self._new_partitions(request)):
-            self._postponed = keys, timing, partial(self._begin_produce, correlation_id, request, body, size, timing)
+            self._postponed = (
+                keys,
+                timing,
+                partial(self._begin_produce, number, correlation_id, request, body, size, timing),
+            )
             return
-        on_done: Callable[[ProduceResponse], None] = partial(self._produced, self.requests, timing)
+        on_done: Callable[[ProduceResponse], None] = partial(self._produced, number, timing)
         if checks is not None and (mode := checks.caller.mode) != "open":
             if mode == "trial":
                 checks.check_in_trial(request)
@@ -383,26 +367,31 @@ class SdkConnection:
         started_s = time.thread_time() if has_quota else 0.0
         by_node = checks is not None and checks.caller.is_node
         pending = self._api.begin_produce(request, batches, self._source, by_node=by_node)
-        wait_s = self._quota.produced(size, time.thread_time() - started_s) if has_quota else 0.0
+        wait_s = self._produce_pause_s(time.thread_time() - started_s, timing) if has_quota else 0.0
         timing.ready_s = self._now_s()
         timing.local_s = timing.ready_s - timing.received_s - timing.queue_s
         if request.acks == ACKS_NONE:
             timing.throttle_s = min(wait_s, UNREAD_S_MAX)
             self._pause_s = max(self._pause_s, timing.throttle_s)
             if pending.deferred or pending.refusals:  # the batches count as bytes in flight until they are appended
-                self._producing[self.requests] = pending, correlation_id, size, size
+                self._producing[number] = pending, correlation_id, size, size
                 self._own.take(size)
                 self._total.take(size)
-                pending.when_done(partial(self._appended, self.requests, timing))
+                pending.when_done(partial(self._appended, number, timing))
             else:
                 timing.finish(timing.ready_s)
             return
-        self._producing[self.requests] = pending, correlation_id, size, size
+        self._producing[number] = pending, correlation_id, size, size
         self._own.take(size)
         self._total.take(size)
         if wait_s:
-            on_done = partial(self._respond_throttled, wait_s, self.requests, timing, on_done)
+            on_done = partial(self._respond_throttled, wait_s, number, timing, on_done)
         pending.when_done(on_done)
+
+    def _produce_pause_s(self, cpu_s: float, timing: RequestTiming) -> float:
+        """Count the CPU time of a Produce, and return by how much to delay its response, besides its earlier wait."""
+        pause_s = max(self._quota.produces.pause_s, self._quota.use(REQUESTS, 100 * cpu_s))
+        return max(0.0, min(pause_s, PAUSE_S_MAX) - timing.throttle_s)
 
     def _respond_throttled(
         self,
@@ -469,7 +458,10 @@ class SdkConnection:
         timing = RequestTiming(self._metrics[type(request)], self._caller, received_s, request)
         try:
             if type(request) is ProduceRequest:
-                self._begin_produce(correlation_id, request, body, size, timing)
+                if self._quota.limits_produce:
+                    self._admit_produce(correlation_id, request, body, size, timing)
+                else:
+                    self._begin_produce(self.requests, correlation_id, request, body, size, timing)
                 return
             if self._checks is not None and not isinstance(request, FetchRequest):
                 acting.set(self._checks.caller)  # for the task that handles the request
@@ -480,14 +472,13 @@ class SdkConnection:
             if isinstance(request, FetchRequest):
                 split_batches(body, ())
                 authorize = None if self._checks is None else self._checks.unreadable
-                fetch = partial(self._api.fetch, request, self._fetch_sessions, authorize)
-                response = self._quota.handle(request, fetch) if self._quota.applies else fetch()
+                response = self._fetch(request, authorize)
             elif self._quota.applies:
                 request_batches(request, body)
                 begin = (
                     self._api.begin if self._checks is None or not self._checks.handles(request) else self._checks.begin
                 )
-                response = self._quota.handle(request, partial(begin, request, body))
+                response = self._quota.handle(request, lambda allowed: begin(allowed, body))
             elif self._checks is not None and mode != "open" and self._checks.handles(request):
                 response = self._checks.begin(request, body)
             else:
@@ -498,6 +489,13 @@ class SdkConnection:
         # that it has returned, so that idle consumers do not stop producers.
         expected = min(request.max_bytes, RESPONSE_BYTES_MAX) if isinstance(request, FetchRequest) else 0
         self._respond_later(correlation_id, response, timing, size, expected)
+
+    def _fetch(self, request: FetchRequest, authorize: Authorize | None) -> Awaitable[ApiResponse]:
+        fetch, sessions = self._api.fetch, self._fetch_sessions
+        if not self._quota.applies:
+            return fetch(request, sessions, authorize)
+        admit = self._quota.gate(FetchRequest).admit
+        return self._quota.handle(request, lambda allowed: fetch(allowed, sessions, authorize, admit))
 
     def _respond_later(
         self, correlation_id: int, response: Awaitable[ApiResponse], timing: RequestTiming, size: int, expected: int = 0

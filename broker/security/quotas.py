@@ -9,6 +9,8 @@ from ottla.raft.metadata.image import ANY, CONNECTIONS, MUTATIONS, NO_QUOTAS, RE
 
 BURST_S = 10.0
 """A client that was idle may at once use as much as it gets in this time, as in Kafka."""
+DEBT_S = 10.0
+"""Clients may use so much of their quota ahead of time. A small request never waits for a longer debt."""
 
 
 class Allowance:
@@ -16,19 +18,48 @@ class Allowance:
 
     Kafka averages over windows and computes (rate - quota) / quota x window: the time in which the excess fills again.
     That is the time here, but an excess is never forgotten because windows have passed.
+
+    An amount that is larger than burst and debt together could never be paid. It passes when the bucket is full. What
+    it overdraws beyond DEBT_S delays only the next such amount, so that one large request does not stop small ones.
     """
 
-    __slots__ = ("_left", "seen_s")
+    __slots__ = ("_left", "_usable", "seen_s")
 
     def __init__(self, limit: float, now_s: float) -> None:
         self._left = limit * BURST_S
+        self._usable = self._left  # the same, but its debt ends at DEBT_S. Invariant: left <= usable
         self.seen_s = now_s
 
+    def balance(self, limit: float, now_s: float) -> float:
+        """Return what can be taken without a debt, which is negative during one."""
+        added, self.seen_s = (now_s - self.seen_s) * limit, now_s
+        self._left = min(self._left + added, limit * BURST_S)
+        self._usable = min(self._usable + added, limit * BURST_S)
+        return self._usable
+
+    def wait_s(self, amount: float, limit: float, now_s: float) -> float:
+        """Return after how many seconds an amount may be paid."""
+        usable = self.balance(limit, now_s)
+        if amount > limit * (BURST_S + DEBT_S):
+            return (limit * BURST_S - self._left) / limit
+        return max(0.0, (amount - usable) / limit - DEBT_S)
+
+    def pay(self, amount: float, limit: float, now_s: float) -> float:
+        """Take an amount that need not wait. Returns the debt in seconds, which is at most DEBT_S."""
+        usable = self.balance(limit, now_s) - amount
+        self._left -= amount
+        self._usable = max(usable, -limit * DEBT_S)
+        return min(DEBT_S, max(0.0, -usable / limit))
+
     def use(self, amount: float, limit: float, now_s: float) -> float:
-        """Take an amount, and return after how many seconds the allowance is no longer overdrawn."""
-        filled = self._left + (now_s - self.seen_s) * limit
-        self._left = min(filled, limit * BURST_S) - amount
-        self.seen_s = now_s
+        """Take an amount that is used already, and return after how many seconds the allowance is no longer overdrawn.
+
+        Such amounts do not add up to more than DEBT_S and the largest of them. A negative amount is a refund.
+        """
+        self.pay(amount, limit, now_s)
+        if amount > 0:
+            before = self._left + amount
+            self._left = min(before, max(before, -limit * DEBT_S) - amount)
         return max(0.0, -self._left / limit)
 
 
@@ -99,6 +130,7 @@ class QuotaManager:
         self._quotas: Quotas = NO_QUOTAS
         self._found: dict[_Key, AppliedQuota | None] = {}
         self._allowances: dict[_Key, Allowance] = {}  # those that were used last are at the end
+        self.on_change: Callable[[], None] = lambda: None  # after the allowances were forgotten
         self.is_set = False
         self.counts_time = False  # a quota limits CPU time
         self.counts_mutations = False  # one limits the creation and deletion of partitions
@@ -112,9 +144,15 @@ class QuotaManager:
             self.is_set = bool(quotas)
             self.counts_time = any(REQUESTS in limits for limits in quotas.values())
             self.counts_mutations = any(MUTATIONS in limits for limits in quotas.values())
+            self.on_change()
 
     def use(self, name: str, user: str, client: str, amount: float, now_s: float) -> float:
         """Count what a client uses, and return for how many seconds it is over its quota. 0 if it has none."""
+        account = self.account(name, user, client, now_s)
+        return 0.0 if account is None else account[0].use(amount, account[1], now_s)
+
+    def account(self, name: str, user: str, client: str, now_s: float) -> tuple[Allowance, float] | None:
+        """Return a client's allowance and its limit, or None if the client has no such quota."""
         lookup_key = _Key(name, user, client)
         if lookup_key in self._found:
             found = self._found[lookup_key]
@@ -122,20 +160,24 @@ class QuotaManager:
             if len(self._found) >= KNOWN_MAX:
                 self._found.clear()
             found = self._found[lookup_key] = quota_of(self._quotas, name, user, client)
-        return 0.0 if found is None else self._use(_Key(name, found.user, found.client), amount, found.limit, now_s)
+        if found is None:
+            return None
+        return self._allowance(_Key(name, found.user, found.client), found.limit, now_s), found.limit
 
     def connect(self, address: str, now_s: float, count: int = 1) -> float:
         """Count new connections of an IP address, and return for how many seconds the address is over its quota."""
         limit = quota_of_address(self._quotas, CONNECTIONS, address)
-        return 0.0 if limit is None else self._use(_Key(CONNECTIONS, address, None), count, limit, now_s)
+        if limit is None:
+            return 0.0
+        return self._allowance(_Key(CONNECTIONS, address, None), limit, now_s).use(count, limit, now_s)
 
-    def _use(self, key: _Key, amount: float, limit: float, now_s: float) -> float:
+    def _allowance(self, key: _Key, limit: float, now_s: float) -> Allowance:
         allowance = self._allowances.pop(key, None)
         if allowance is None:
             self._forget_idle(now_s)
             allowance = Allowance(limit, now_s)
         self._allowances[key] = allowance
-        return allowance.use(amount, limit, now_s)
+        return allowance
 
     def _forget_idle(self, now_s: float) -> None:
         while self._allowances:

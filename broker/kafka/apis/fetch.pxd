@@ -40,6 +40,7 @@ cdef class KafkaFetchSession(FetchSession):
 
     @cython.locals(entry=SessionPartition)
     cpdef response(self, LongPoll poll)
+    cdef _pay(self, LongPoll poll)
 
 
 @cython.locals(session=KafkaFetchSession, version=i64, epoch=i64)

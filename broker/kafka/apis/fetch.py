@@ -28,6 +28,7 @@ from itertools import chain
 from typing import Any, TypeAlias
 
 import msgspec
+from msgspec.structs import replace
 
 from ottla.log.environment.file_region import Content
 from ottla.log.model import Buffer, Offset, TopicId
@@ -68,7 +69,7 @@ from ..codec.errors import current_leader, node_endpoints
 from ..codec.frames import RequestHeader, response_header
 from ..codec.messages import RunInExecutor
 from ..request_context import BrokerView, KafkaClient, Respond, ResponseBuffers
-from ..throttling import charge
+from ..throttling import charge, gate_of, pause
 from ..versions import SUPPORTED_VERSIONS, ApiKey
 from .produce import NO_TOPIC
 
@@ -316,16 +317,19 @@ class KafkaFetchSession(FetchSession):
             cache.assign_id(self, self.owner)
         elif order is not None and self.id:
             cache.withdraw_id(self)
-        if self._meter.is_set and (pause_ms := charge(self._view, self._caller, CONSUME, 0)):
-            return self._throttled(pause_ms)
+        if self._meter.is_set:
+            gate = gate_of(self._view, self._caller, CONSUME)
+            if gate.is_waiting:
+                return self._throttled(pause(self._caller, gate.pause_s), is_full=self.listed is not None)
+            request = replace(request, max_bytes=gate.fetch_bytes_max(request.max_bytes))
         assert self.poll is not None
         self._caller.subject = self
         self.poll.begin(request, order)
         return self.response(self.poll) if self.poll.is_done else None
 
-    def _throttled(self, pause_ms: int) -> ResponseBuffers:
+    def _throttled(self, pause_ms: int, *, is_full: bool) -> ResponseBuffers:
         """Return an empty response. As in Kafka, it opens no session, but continues one."""
-        if self.listed is not None:
+        if is_full:
             self._reads.sessions.withdraw_id(self)
         if not self.cached_size:
             self._reads.sessions.remove(self)
@@ -351,8 +355,11 @@ class KafkaFetchSession(FetchSession):
 
     def response(self, poll: LongPoll) -> ResponseBuffers:
         """Return the whole response, once ``poll`` is done."""
+        pause_ms = self._pay(poll) if self._meter.is_set else 0
         listed, self.listed = self.listed, None
         found = poll.results(listed is None)
+        if pause_ms and listed is not None and self._caller.gates[CONSUME].is_waiting:
+            return self._throttled(pause_ms, is_full=True)
         if listed is None:
             listed = {}
             for entry in found:
@@ -360,15 +367,19 @@ class KafkaFetchSession(FetchSession):
         records, errors, sent_bytes = encode_results(found, self.version, self._polls.shared)
         if sent_bytes:
             self._caller.has_fetched = True
-        end_tags, pause_ms = NO_TAGS, 0
+        end_tags = NO_TAGS
         if errors and self.version >= 16:
             leaders = [result.leader for result, _ in found.values() if result.leader is not None and result.error]
             end_tags = node_endpoints(self._view, self._caller, leaders)
-        if self._meter.is_set:
-            if self._meter.counts_time:
-                charge(self._view, self._caller, REQUESTS, 100 * poll.local_s)  # the reads after its wait
-            pause_ms = charge(self._view, self._caller, CONSUME, sent_bytes)
         return encode_fetch(self.header, self.id, listed, records, errors, end_tags, pause_ms)
+
+    def _pay(self, poll: LongPoll) -> int:
+        """Take the records out of a fetch unless the client's quota admits them. Returns the throttle time."""
+        if self._meter.counts_time:
+            charge(self._view, self._caller, REQUESTS, 100 * poll.local_s)  # the reads after its wait
+        gate = gate_of(self._view, self._caller, CONSUME)
+        poll.apply_quota(gate.admit)
+        return pause(self._caller, gate.take_pause_s())
 
 
 # --- handler ----------------------------------------------------------------------------------------------------------

@@ -40,7 +40,7 @@ from ..codec.frames import RequestHeader
 from ..codec.messages import elements_max_of
 from ..codec.oversized_produce import omitted_size
 from ..request_context import BrokerView, CloseConnection, KafkaClient, Respond, ResponseBuffers
-from ..throttling import charge, timed
+from ..throttling import pause, timed
 from ..versions import JOINS_SINCE, SUPPORTED_VERSIONS, ApiKey
 
 _OLDEST = SUPPORTED_VERSIONS[ApiKey.PRODUCE].oldest
@@ -135,14 +135,20 @@ def _decode_partitions(frame: Buffer, cursor: Cursor, flexible: bool) -> list[tu
 
 def is_unacknowledged(header: RequestHeader, frame: Buffer) -> bool:
     """Return whether this is a Produce request with acks=0."""
-    if header.key is not ApiKey.PRODUCE or header.version < _OLDEST:
-        return False
+    return header.key is ApiKey.PRODUCE and acks_and_timeout(header, frame)[0] == ACKS_NONE
+
+
+def acks_and_timeout(header: RequestHeader, frame: Buffer) -> tuple[int, int]:
+    """Return acks and the timeout in ms of a Produce request, or -1 and 0 for one that will be refused."""
+    if header.version < _OLDEST:
+        return -1, 0
     cursor = Cursor(frame, header.body_at)
     try:
         cursor.string(header.version >= _FLEXIBLE_SINCE)
-        return bool(cursor.fields(_ACKS_AND_TIMEOUT)[0] == ACKS_NONE)
+        acks, timeout_ms = cursor.fields(_ACKS_AND_TIMEOUT)
     except Malformed:
-        return False
+        return -1, 0
+    return acks, timeout_ms
 
 
 # --- handler ----------------------------------------------------------------------------------------------------------
@@ -173,7 +179,7 @@ class KafkaProduce:
         self._caller = caller
         self._respond = respond
         self.acks = acks
-        self._pause_ms = charge(view, caller, PRODUCE, len(frame)) if api.meter.is_set else 0
+        self._pause_ms = pause(caller, caller.gates[PRODUCE].pause_s) if api.meter.is_set else 0
         self._sizes: list[tuple[str, int]] = []  # each topic with the number of its partitions
         self.postponed: asyncio.Task[None] | None = None
         timeout_ms = int(WAIT_S_MAX * 1000) if acks == ACKS_NONE else timeout_ms if timeout_ms > 0 else 0

@@ -18,7 +18,7 @@ from ..codec.frames import RequestHeader
 from ..codec.messages import ResponseFields, duration, field, id_of, milliseconds, uuid_of
 from ..enforcement import require
 from ..request_context import FINAL, FIRST, BrokerView, KafkaClient, KafkaHandler, ShareSession
-from ..throttling import charge
+from ..throttling import gate_of, pause
 from ..versions import ApiKey
 
 if TYPE_CHECKING:
@@ -81,7 +81,10 @@ async def share_fetch(
     records = {
         each.share_partition.key: (each.acquired_ranges, b"".join(each.batches)) for each in fetched.acquired_records
     }
-    charge(view, caller, CONSUME, sum(len(batches) for _, batches in records.values()))
+    if view.api.meter.is_set:
+        gate = gate_of(view, caller, CONSUME)
+        gate.spend(sum(len(batches) for _, batches in records.values()))
+        pause(caller, gate.take_pause_s())
     failed = {key: error for key, error in fetched.refused.items() if error.error not in _HIDDEN} | denied
     return _fetch_response(view, caller, group, records, failed, _ack_errors(acks, fetched.acknowledged))
 
@@ -106,13 +109,17 @@ def _plan_fetch(
     denied: Mapping[SharePartitionKey, ApiError],
 ) -> ShareFetch:
     """Return from which partitions to acquire records, how many, and how long to wait for them."""
-    renews = field(request, "is_renew_ack", False)
-    only_acknowledges = renews or charge(view, caller, CONSUME, 0) > 0  # a client above its quota gets no records
+    only_acknowledges, bytes_max = field(request, "is_renew_ack", False), int(request.max_bytes)
+    if view.api.meter.is_set and not only_acknowledges:
+        # Acquired records must be delivered. So a member pays in advance for a few, and afterwards for larger ones.
+        gate = gate_of(view, caller, CONSUME)
+        if (size := gate.advance_bytes()) is not None:
+            only_acknowledges, bytes_max = not gate.reserve(size), min(bytes_max, size)
     return ShareFetch(
         tuple(key for key in keys if key not in denied),
         request.member_id or "",
         0 if only_acknowledges else min(request.max_records, JOBS_MAX) if request.max_records > 0 else JOBS_MAX,
-        min(request.max_bytes, view.api.memory.response_bytes_max(), RESPONSE_BYTES_MAX),
+        min(bytes_max, view.api.memory.response_bytes_max(), RESPONSE_BYTES_MAX),
         0 if only_acknowledges or denied else milliseconds(request.max_wait) / 1000,
         careful=True,
         whole_batches=field(request, "share_acquire_mode", BATCHES) == BATCHES,

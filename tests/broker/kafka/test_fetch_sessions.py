@@ -140,7 +140,7 @@ async def test_a_throttled_request_continues_a_session_and_loses_nothing(monkeyp
     def throttled(frame):
         with monkeypatch.context() as patch:
             patch.setattr(node.view.api.meter, "is_set", True)
-            patch.setattr(kafka_fetch, "charge", lambda *_: 100)
+            patch.setattr(kafka_fetch, "gate_of", lambda *_: SimpleNamespace(is_waiting=True, pause_s=0.1))
             response = consumer.decode(consumer.begin(frame).result())
         assert (response.throttle_time, response.responses) == (timedelta(milliseconds=100), ())
         return response

@@ -1,0 +1,238 @@
+"""Applies quotas to one stream of the SDK.
+
+The stream is still read while its requests wait, so that heartbeats and pings pass. No request waits for longer than
+its client does. After that time, a read gets an empty response, and a write a retriable error.
+"""
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from typing import Any, NamedTuple, cast, get_args
+
+from msgspec.structs import replace
+
+from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest, TopicChanged
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.fetch import FetchRequest
+from ottla.protocol.groups import GroupRequest
+from ottla.protocol.jobs import TakeJobsRequest, TakeJobsResponse
+from ottla.protocol.keys import AppendIfRequest, KeysResponse, ReadKeysRequest
+from ottla.protocol.requests import ErrorResponse, Request
+from ottla.raft.metadata.image import CONSUME, MUTATIONS, PRODUCE, REQUESTS
+
+from ..api.dispatch import Api, ApiResponse
+from ..metrics.request_timing import waiting_as
+from ..security.access import Caller
+from ..security.http_logins import BY_HTTP
+from ..security.quota_gates import QuotaGate, QuotaGates
+from ..security.quotas import CpuTime
+
+WAIT_S_MAX = 10.0
+"""A request other than Produce waits at most for so long."""
+TAKE_WAIT_S_MAX = 1.0
+"""A worker cannot end this wait as it ends a long poll, so it is short."""
+PRODUCE_WAIT_S_MAX, PRODUCE_WAIT_SHARE = 20.0, 2 / 3
+"""A Produce waits at most for so long, and for this share of its timeout."""
+_MUTATING = frozenset({CreateTopicRequest, DeleteTopicRequest, CreatePartitionsRequest})
+_OF_GROUPS = frozenset(get_args(GroupRequest))
+
+Begin = Callable[[Any], Awaitable[ApiResponse]]
+
+
+def over_quota(user: str, name: str) -> ErrorResponse:
+    """Return the response to a request that has waited in vain. Every release of the SDK retries after this error."""
+    return ErrorResponse(ErrorCode.REQUEST_TIMED_OUT, f"{user} is over the quota {name}; nothing was done")
+
+
+class ClientQuota:
+    """The quotas of one client. Other nodes are exempt, and HTTP requests count where they arrive."""
+
+    def __init__(self, api: Api, caller: Caller | None) -> None:
+        self._api = api
+        self._is_exempt = caller is None or caller.is_node or caller.program == BY_HTTP
+        self._user = "" if caller is None else caller.principal.removeprefix("User:")
+        self._gates: dict[type, QuotaGate] = {}  # by the type of their requests
+        self._produces: WaitingProduces | None = None
+
+    @property
+    def applies(self) -> bool:
+        """Whether the client may have quotas."""
+        return self._api.meter.is_set and not self._is_exempt
+
+    @property
+    def limits_produce(self) -> bool:
+        """Whether a Produce may have to wait: for a quota, or behind others although their quota was just removed."""
+        return (self._api.meter.is_set and not self._is_exempt) or (
+            self._produces is not None and self._produces.has_waiting
+        )
+
+    @property
+    def produces(self) -> "WaitingProduces":
+        """The Produce requests that wait for the quota."""
+        self._produces = self._produces or WaitingProduces(self._api.gates, self._user)
+        return self._produces
+
+    def use(self, name: str, amount: float) -> float:
+        """Count what the client has used. Returns for how many seconds it is over its quota."""
+        return self._api.meter.use(name, self._user, "", amount, self._api.now_s())
+
+    def gate(self, kind: type) -> QuotaGate:
+        """Return the gate for the requests of this type."""
+        if kind not in self._gates:
+            self._gates[kind] = self._api.gates.open(PRODUCE if kind is AppendIfRequest else CONSUME, self._user)
+        return self._gates[kind]
+
+    def refuse_produces(self) -> None:
+        """End the wait of all Produce requests."""
+        if self._produces is not None:
+            self._produces.refuse_all()
+
+    def close(self) -> None:
+        """Leave all queues, because the stream has ended."""
+        self.refuse_produces()
+        for gate in (*self._gates.values(), *([self._produces.gate] if self._produces else ())):
+            gate.close()
+
+    async def handle(self, request: Request, begin: Begin) -> ApiResponse:
+        """Handle a request other than Produce within the client's quotas. ``begin`` may get a smaller request."""
+        wait_s = self.use(MUTATIONS, 0) if type(request) in _MUTATING else 0.0
+        if type(request) not in _OF_GROUPS:  # a member whose requests wait would lose its partitions
+            wait_s = max(wait_s, self.use(REQUESTS, 0))
+        if wait_s := min(wait_s, WAIT_S_MAX):
+            with waiting_as("throttle"):
+                await asyncio.sleep(wait_s)
+        handler = _HANDLERS.get(type(request))
+        handling = begin(request) if handler is None else handler(self, request, begin, WAIT_S_MAX - wait_s)
+        work = CpuTime(cast(Coroutine[Any, Any, ApiResponse], handling), time.thread_time)
+        try:
+            response, parts = await work
+        finally:
+            self.use(REQUESTS, 100 * work.spent_s)
+        if isinstance(response, TopicChanged):
+            self.use(MUTATIONS, max(1, response.partitions))
+        return response, parts
+
+    async def _fetch(self, request: FetchRequest, begin: Begin, wait_s: float) -> ApiResponse:
+        """The fetch itself asks the gate, when its size is known."""
+        gate = self.gate(FetchRequest)
+        if gate.is_waiting:
+            with waiting_as("throttle"):
+                await gate.wait(wait_s)
+        return await begin(replace(request, max_bytes=gate.fetch_bytes_max(request.max_bytes)))
+
+    async def _take(self, request: TakeJobsRequest, begin: Begin, wait_s: float) -> ApiResponse:
+        """Acquired jobs must be delivered. So a worker pays in advance for a few, and afterwards for larger ones."""
+        gate = self.gate(TakeJobsRequest)
+        if not request.count or (size := gate.advance_bytes()) is None:
+            return await begin(request)
+        if not gate.reserve(size):
+            if not request.settled:  # acknowledgements do not wait, since locks expire
+                await _reserve(gate, size, min(wait_s, request.max_wait_ms / 1000, TAKE_WAIT_S_MAX))
+            request = replace(request, max_wait_ms=0, count=0 if gate.is_waiting else request.count)
+        response, parts = await begin(replace(request, max_bytes=min(request.max_bytes, size)))
+        gate.spend(sum(map(len, parts)))
+        if isinstance(response, TakeJobsResponse) and not request.count:
+            response = replace(response, is_throttled=True)
+        return response, parts
+
+    async def _read_keys(self, request: ReadKeysRequest, begin: Begin, wait_s: float) -> ApiResponse:
+        gate = self.gate(ReadKeysRequest)
+        if not await _reserve(gate, 1, wait_s):
+            return over_quota(self._user, CONSUME), []
+        response, parts = await begin(request)
+        gate.spend(response.size if isinstance(response, KeysResponse) else 0)
+        return response, parts
+
+    async def _append_if(self, request: AppendIfRequest, begin: Begin, wait_s: float) -> ApiResponse:
+        gate, gates, size = self.gate(AppendIfRequest), self._api.gates, sum(each.size for each in request.partitions)
+        if not gate.reserve(size) and gates.hold(self._user, size):
+            try:
+                await _reserve(gate, size, wait_s)
+            finally:
+                gates.release(self._user, size)
+        return await begin(request) if gate.admit(size) else (over_quota(self._user, PRODUCE), [])
+
+
+_HANDLERS: Mapping[type, Callable[[ClientQuota, Any, Begin, float], Awaitable[ApiResponse]]] = {
+    FetchRequest: ClientQuota._fetch,
+    TakeJobsRequest: ClientQuota._take,
+    ReadKeysRequest: ClientQuota._read_keys,
+    AppendIfRequest: ClientQuota._append_if,
+}
+
+
+async def _reserve(gate: QuotaGate, size: int, timeout_s: float) -> bool:
+    if gate.reserve(size):
+        return True
+    with waiting_as("throttle"):
+        return await gate.reserve_within(size, timeout_s)
+
+
+class _Waiting(NamedTuple):
+    size: int
+    begin: Callable[[], None] | None  # None: there was no room for its batches
+    refuse: Callable[[ErrorResponse], None]
+    timer: asyncio.TimerHandle
+
+
+class WaitingProduces:
+    """The Produce requests of one stream that wait for the quota, in their order.
+
+    They are refused together, since the sequence numbers of each one follow those of the ones before. A request without
+    room in memory is refused only when its retry would pass, so that the client does not send it again and again.
+    """
+
+    def __init__(self, gates: QuotaGates, user: str) -> None:
+        self._gates = gates
+        self.gate = gates.open(PRODUCE, user)
+        self.gate.on_paid = self._advance
+        self._waiting: deque[_Waiting] = deque()
+        self.pause_s = 0.0  # the debt after the last request that was admitted or charged
+
+    @property
+    def has_waiting(self) -> bool:
+        """Whether a request waits."""
+        return bool(self._waiting)
+
+    def charge(self, size: int) -> None:
+        """Count a request that cannot wait."""
+        self.pause_s = self._gates.meter.use(PRODUCE, self.gate.user, "", size, self._gates.now_s())
+
+    def admit(self, size: int) -> bool:
+        """Return whether a new request may be begun now. If not, ``add`` it."""
+        if self._waiting or not self.gate.admit(size):
+            return False
+        self.pause_s = self.gate.pause_s
+        return True
+
+    def add(
+        self, size: int, timeout_ms: int, begin: Callable[[], None], refuse: Callable[[ErrorResponse], None]
+    ) -> bool:
+        """Call ``begin`` or ``refuse`` later. Returns whether ``begin``, and so the request's memory, is kept."""
+        is_kept = (not self._waiting or self._waiting[-1].begin is not None) and self._gates.hold(self.gate.user, size)
+        wait_s = min(PRODUCE_WAIT_S_MAX, PRODUCE_WAIT_SHARE * timeout_ms / 1000)
+        timer = asyncio.get_running_loop().call_later(wait_s, self.refuse_all)
+        self._waiting.append(_Waiting(size, begin if is_kept else None, refuse, timer))
+        return is_kept
+
+    def refuse_all(self) -> None:
+        """Refuse the requests. The gate keeps its place for their retry."""
+        while self._waiting:
+            self._pop().refuse(over_quota(self.gate.user, PRODUCE))
+
+    def _advance(self) -> None:
+        while self._waiting and self.gate.reserve((first := self._waiting[0]).size):
+            if first.begin is None:
+                self.refuse_all()
+            else:
+                self.gate.spend(self._pop().size)
+                self.pause_s = 0.0
+                first.begin()
+
+    def _pop(self) -> _Waiting:
+        first = self._waiting.popleft()
+        first.timer.cancel()
+        if first.begin is not None:
+            self._gates.release(self.gate.user, first.size)
+        return first
