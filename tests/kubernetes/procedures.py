@@ -49,6 +49,7 @@ class Procedures:
         for step in ("manifest" if "manifest" in steps else "install", *(step for step in STEPS if step in chosen)):
             getattr(self, step)()
             self._sh("ottla health -w --exit-when-healthy --timeout 5m")
+            assert self._is_open or self._sh("curl -s -o /dev/null -w '%{http_code}' ottla:7080/v1/topics") == "403"
             assert not self._kubelet.overlaps, self._kubelet.overlaps
             assert not [pod.directory for pod in self._kubelet.history if pod.restarts and pod.container]
             print(f"PASSED {step}: {self._load.verify()} acknowledged records")

@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import subprocess
+import sys
 import urllib.request
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -22,7 +24,7 @@ from ottla.client.testing import QUICK, cluster
 from ottla.raft.membership.bootstrap_rules import BootstrapResponse, LocalState, Wait, decide_bootstrap
 from ottla.raft.peers.feature_levels import KNOWN, SupportedLevels
 from tests.broker.kafka.node import Raw
-from tests.polling import until, while_running
+from tests.polling import until, wait_until, while_running
 from tests.ports import free_ports
 
 PASSWORD = "first-password-of-admin"
@@ -194,6 +196,39 @@ def test_a_restore_brings_all_but_the_password_of_admin(tmp_path: Path, secured:
             assert [topic.name for topic in billing.admin.list_topics()] == ["orders"]
         with pytest.raises(AuthenticationFailed), sync.connect(servers):
             pass
+
+
+@pytest.mark.slow
+def test_a_secured_standby_follows_its_primary(tmp_path: Path, secured: dict[str, Any]) -> None:
+    own, theirs = secured["admin_password_file"], tmp_path / "mirror.password"
+    theirs.write_text("mirror-password")
+    with (
+        cluster(kafka=True, **secured) as primary,
+        cluster(**secured) as standby,
+        sync.connect(primary, user="admin", password=PASSWORD) as there,
+        sync.connect(standby, user="admin", password=PASSWORD) as here,
+    ):
+        there.admin.add_user("mirror", "mirror-password", is_super=True)
+        there.admin.create_topic("orders", partitions=1)
+        there.admin.grant("User:*", "consume", "orders")
+        file = tmp_path / "mirror.toml"
+        file.write_text(f'from = "{primary.kafka_servers[0]}"\n[login]\nuser = "mirror"\npassword_file = "{theirs}"\n')
+        command = [sys.executable, "-m", "ottla.cli.main", "mirror", "run", file, "--servers", standby.servers[0]]
+        with subprocess.Popen([*command, "--user", "admin", "--password-file", own]) as mirror:
+            try:
+                wait_until(lambda: [user.name for user in here.admin.list_users()] == ["admin", "mirror"])
+                assert here.admin.list_acls() == there.admin.list_acls()
+                for client, name, path in ((there, "mirror", theirs), (here, "admin", Path(own))):
+                    client.admin.add_password(name, "the-next-password")
+                    path.write_text("the-next-password")
+                there.admin.drop_old_password("mirror")
+                with sync.connect(standby, user="admin", password="the-next-password") as again:
+                    again.admin.drop_old_password("admin")
+                    there.admin.create_topic("bills", partitions=1)
+                    wait_until(lambda: "bills" in [topic.name for topic in again.admin.list_topics()])
+                assert mirror.poll() is None
+            finally:
+                mirror.kill()
 
 
 @pytest.mark.long
