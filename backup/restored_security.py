@@ -1,6 +1,6 @@
 """Restores users, ACLs, tokens and quotas, without changing what the cluster's existing users may do."""
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import TypeVar
 
 import msgspec
@@ -47,7 +47,7 @@ async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, r
     for entries in _pieces(_acls_to_add(security, present.security, others)):
         created = tuple(requests.AclEntry(*msgspec.structs.astuple(entry)) for entry in entries)
         await send_change(client, requests.CreateAclsRequest(created, new_id(rng)), ConfigsAltered)
-    for entities in _pieces(_quotas_to_add(image.quotas, present.quotas, present.security)):
+    for entities in _pieces(_quotas_to_add(image.quotas, present.quotas, present.security.users)):
         changes = tuple(QuotaChange(entity, dict(image.quotas[entity])) for entity in entities)
         for problem in (await send_change(client, AlterQuotasRequest(changes), QuotasAltered)).failed:
             raise error_for(problem.error, problem.message)
@@ -97,7 +97,8 @@ def _acls_to_add(stored: Security, present: Security, topics: Collection[str]) -
         entry
         for entry in missing
         if _is_shared(entry)
-        if _is_in_use(present) or (entry.resource_type == "topic" and any(_covers(entry, name) for name in topics))
+        if _is_in_use(present.users)
+        or (entry.resource_type == "topic" and any(_covers(entry, name) for name in topics))
     }
     wanted = missing - skipped - shared
     denials = [entry for entry in shared if entry.permission == "deny"]  # those in `skipped` limit no entry in `wanted`
@@ -112,9 +113,9 @@ def _acls_to_add(stored: Security, present: Security, topics: Collection[str]) -
     return sorted(wanted - limited, key=lambda entry: (entry.permission != "deny", entry))
 
 
-def _is_in_use(present: Security) -> bool:
+def _is_in_use(users: Mapping[str, User]) -> bool:
     """Return whether a cluster has other users than the super user with which a secured one begins."""
-    return any(name != ADMIN or not user.is_super for name, user in present.users.items())
+    return any(name != ADMIN or not user.is_super for name, user in users.items())
 
 
 def _is_shared(entry: AclEntry) -> bool:
@@ -145,14 +146,14 @@ def shown_acl(entry: AclEntry | requests.AclEntry) -> str:
     return f"{entry.permission} {entry.principal} {entry.operation} {resource}{host}"
 
 
-def _quotas_to_add(stored: Quotas, present: Quotas, security: Security) -> list[QuotaEntity]:
-    """Return the entities whose quotas are added, and name the others, except those of the existing users."""
+def _quotas_to_add(stored: Quotas, present: Quotas, users: Mapping[str, User]) -> list[QuotaEntity]:
+    """Return the entities whose quotas are added, and name the others, except those of the existing ``users``."""
     added, kept = [], []
     for entity, limits in sorted(stored.items()):
         user = dict(entity).get("user")
-        if user in security.users or present.get(entity) == limits:
+        if user in users or present.get(entity) == limits:
             continue
-        if entity in present or (user == DEFAULT and _is_in_use(security)):
+        if entity in present or (user == DEFAULT and _is_in_use(users)):
             kept.append(" with ".join(f"{kind} {name or '*'}" for kind, name in entity))
         else:
             added.append(entity)

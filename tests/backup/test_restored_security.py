@@ -33,6 +33,6 @@ def test_access_never_widens(present, topics, added, named, capsys) -> None:
 
 def test_the_default_quota_does_not_apply_to_existing_users(capsys) -> None:
     stored = {(("user", name),): {"producer_byte_rate": 1.0} for name in ("", "ann", "bob")}
-    assert _quotas_to_add(stored, {}, ()) == list(stored)
+    assert _quotas_to_add(stored, {}, {}) == _quotas_to_add(stored, {}, {"admin": User(1, True, ())}) == list(stored)
     assert _quotas_to_add(stored, {}, ANN) == [(("user", "bob"),)]
     assert "existing users: user *." in capsys.readouterr().err

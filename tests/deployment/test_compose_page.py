@@ -62,7 +62,7 @@ def test_the_cluster_recovers_from_two_lost_volumes(host: Host) -> None:
     cluster_id = json.loads((host.state / "volumes/ottla_data-a/identity.json").read_text())["cluster_id"]
     assert "recover --from 1" in host.type(inspect)
     host.type(recover.replace("--from 1", f"--from 1 --cluster-id={cluster_id}"))
-    assert json.loads(host.type("ottla secure status -o json"))[0]["mode"] == "on"
+    assert json.loads(host.type("ottla secure status -o json 2>/dev/null"))[0]["mode"] == "on"
     host.check_records()
 
 
