@@ -44,7 +44,7 @@ from ottla.log.model import ProducerId, TopicId, TopicIdPartition
 from ottla.protocol.backups import BackupMadeRequest, DescribedLog, HeldForBackup, HoldForBackupRequest, MadeNoted
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import INTERNAL_TOPICS, SCHEMA_TOPIC
-from ottla.protocol.topic_patterns import matching
+from ottla.protocol.topic_patterns import matching, matching_with_positions
 from ottla.raft.metadata.image import NO_REMOTE_STORAGE, MetadataImage, RemoteStorage, Topic
 
 from .contents import (
@@ -251,7 +251,7 @@ async def make_backup(client: "Client", location: BackupLocation, wanted: Backup
     cluster_id = client.cluster.latest.cluster_id
     made_ms, topics, ending, copied = clock.now_ms(), list[TopicCopy](), tuple[ProducerId, ...](), 0
     if wanted.has_records:
-        chosen = image.topics if wanted.pattern is None else matching(wanted.pattern, image.topics)
+        chosen = image.topics if wanted.pattern is None else matching_with_positions(wanted.pattern, image.topics)
         earlier: dict[TopicIdPartition, LogManifest] = {}
         for backup in reversed(await newest_backups(location, EARLIER)):
             earlier |= {

@@ -15,7 +15,7 @@ from ottla.common.progress import progress
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.message import INTERNAL_TOPICS, SCHEMA_TOPIC
 from ottla.protocol.mirrors import STATE_PREFIX
-from ottla.protocol.topic_patterns import matching
+from ottla.protocol.topic_patterns import matching_with_positions
 from ottla.raft.metadata.config_tables import REMOTE_ENABLE, RETENTION_GROUPS, groups_of
 from ottla.raft.metadata.image import MetadataImage, Topic
 
@@ -252,7 +252,7 @@ async def _warn_if_partial(
 ) -> None:
     """Warn if the backup was made without records, or without topics that are wanted."""
     copied = {topic.name for topic in backup.topics}
-    missing = [topic for topic in matching(wanted.pattern or ".*", image.topics) if topic not in copied]
+    missing = [topic for topic in matching_with_positions(wanted.pattern or ".*", image.topics) if topic not in copied]
     if not backup.has_records:
         problem = "only metadata, so its topics are restored without records and schemas"
     elif backup.pattern is not None and (missing or wanted.pattern is None):
@@ -277,7 +277,7 @@ async def _security_mode(client: "Client") -> str:
 def _matching(backup: Backup, image: MetadataImage, wanted: RestoreSelection) -> Sequence[str]:
     present = [topic.name for topic in backup.topics] if backup.has_records else image.topics
     names = [name for name in present if name not in INTERNAL_TOPICS]
-    return sorted(names) if wanted.pattern is None else matching(wanted.pattern, names)
+    return sorted(names) if wanted.pattern is None else matching_with_positions(wanted.pattern, names)
 
 
 def _name_mirror_states(backup: Backup, image: MetadataImage, wanted: RestoreSelection) -> None:

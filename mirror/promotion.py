@@ -28,7 +28,7 @@ from ottla.log.model import TopicIdPartition
 from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.mirror_state import NO_EPOCH, MirrorState, PartitionCut, Promotion
 from ottla.protocol.mirrors import STATE_PREFIX, MirroredLog, OriginChange, TopicOrigin
-from ottla.protocol.topic_patterns import matching
+from ottla.protocol.topic_patterns import matching, matching_with_positions
 
 from .cuts import OPEN_TRANSACTION
 from .destination import Destination, StateStore, id_of, mirror_of, origins_of, partitions_of, writer_of
@@ -79,7 +79,7 @@ def chosen_topics(destination: Destination, state: MirrorState, pattern: str | N
     names = mirrored_topics(destination, state)
     if pattern is not None and not matching(pattern, (*names, *state.promoted)):
         raise NotFound(f"no topic of the mirror {state.name} matches {pattern}.", hint="List them: ottla mirror show")
-    return tuple(names) if pattern is None else matching(pattern, names)
+    return tuple(names) if pattern is None else matching_with_positions(pattern, names)
 
 
 def check_promoted(state: MirrorState, pattern: str | None) -> None:

@@ -17,7 +17,7 @@ from ottla.common.text_files import NotText, read_text
 from ottla.common.units import SIZE, amount
 from ottla.protocol.addresses import Address
 from ottla.protocol.mirrors import STATE_PREFIX
-from ottla.protocol.topic_patterns import BadPattern, check_pattern, matching
+from ottla.protocol.topic_patterns import BadPattern, check_pattern, matching, matching_with_positions
 
 DEFAULT_NAME = "main"
 _NAME = re.compile(r"[a-zA-Z0-9_-]{1,100}")
@@ -81,7 +81,11 @@ class MirrorSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def selected(self, names: Iterable[str]) -> set[str]:
         """Return those of these topics that the mirror copies."""
         candidates = [name for name in names if not name.startswith(STATE_PREFIX)]
-        return _matching_any(self.topics, candidates) - _matching_any(self.exclude, candidates)
+        included, excluded = (
+            {name for pattern in _several(patterns) for name in matching_with_positions(pattern, candidates)}
+            for patterns in (self.topics, self.exclude)
+        )
+        return included - excluded
 
     def unmatched(self, names: list[str]) -> list[str]:
         """Return the patterns of ``topics`` and ``exclude`` that match none of these topics."""

@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Any
 
+from ottla.common.connect_topics import OFFSETS_TOPIC, OWN_OFFSETS_PREFIX
+
 from .message import INTERNAL_TOPICS
 
 PATTERN_CHARACTERS_MAX = 1_000
@@ -59,3 +61,14 @@ def _options(bytes_max: int) -> Any:
     options.log_errors = False
     options.max_mem = bytes_max
     return options
+
+
+def matching_with_positions(pattern: str, names: Iterable[str]) -> tuple[str, ...]:
+    """Return the topics that a pattern selects for a backup, a restore or a mirror. Raises BadPattern.
+
+    ``connect-offsets`` includes the topics to which connectors have moved, since it has only their outdated positions.
+    """
+    names = list(names)
+    moved = [name for name in names if name.startswith(OWN_OFFSETS_PREFIX)]
+    found = matching(pattern, names)
+    return tuple(sorted({*found, *moved})) if moved and matching(pattern, [OFFSETS_TOPIC]) else found

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import structlog
 
 from ottla.broker.errors import ApiError
-from ottla.common.connect_topics import own_offsets_topic
+from ottla.common.connect_topics import OFFSETS_TOPIC, own_offsets_topic
 from ottla.log.environment.file_region import Content
 from ottla.log.model import TopicId
 from ottla.protocol.admin import (
@@ -26,7 +26,14 @@ from ottla.protocol.admin import (
 )
 from ottla.protocol.backups import BackupRequest
 from ottla.protocol.committed_offsets import OffsetCommitRequest, OffsetCommitResponse
-from ottla.protocol.connectors import ConnectAccess, ConnectAccessRequest, ConnectRecordsRequest, ConnectResponse
+from ottla.protocol.connectors import (
+    ConnectAccess,
+    ConnectAccessRequest,
+    ConnectRecordsRequest,
+    ConnectResponse,
+    ReadPositionsRequest,
+    StoredPositions,
+)
 from ottla.protocol.dry_runs import CheckPermissionRequest, PermissionGranted
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchRequest
@@ -305,6 +312,8 @@ class Api:
                 kept = self.client_metrics
                 return ClientMetricsResponse(() if kept is None else kept.reports(request.instance))
         if isinstance(request, ConnectRecordsRequest):
+            if isinstance(request, ReadPositionsRequest) and not await self._metadata.exists_now(OFFSETS_TOPIC):
+                return StoredPositions((), has_more=False)  # by the quorum, since this node may lag
             return await self.connect_records(request)
         if isinstance(request, ListTransactionsRequest):
             return await self.transactions.list()

@@ -50,6 +50,7 @@ from ..model import Bad, Headers, Record, Records
 from .encoding import encoded, headers_error, position_value, unit_key
 from .offsets_topic import (
     Copies,
+    has_positions,
     move_positions,
     newest,
     positions_in,
@@ -240,7 +241,19 @@ class ClusterOffsetStore:
             if (limit := await raise_dead_letter_limit(self._client, dead_letters)) is not None:
                 self.limits[dead_letters] = limit
         self.partitions = copies = await read_copies(client, name, self.offsets) if copies is None else copies
+        if not copies and self.group_offsets != OFFSETS:
+            await self._warn_of_default_group()
         return {unit_key("", unit): position for unit, position in positions_in(newest(copies))}
+
+    async def _warn_of_default_group(self) -> None:
+        """Warn if the source has run in the default group, as before its team had workers of its own."""
+        with suppress(OttlaError):  # the start does not depend on another group
+            if await has_positions(self._client, self._name):
+                log.warning(
+                    "%s starts from the beginning, although it has positions in the default group. To continue there, "
+                    "stop it, and use: --group %s=%s-configs,%s,%s-status",
+                    *(self._name, self.group, self.group, OFFSETS, self.group),
+                )
 
     async def fetch_metadata(self, topics: Collection[str]) -> None:
         """Let the producer know these topics, so that it refuses a large record at once, and ``limits`` learns of it.

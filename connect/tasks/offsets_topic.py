@@ -14,12 +14,11 @@ Invariants:
 """
 
 import asyncio
-from contextlib import suppress
 from typing import Any
 
 import msgspec
 
-from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, Producer, TopicNotFound, Transaction
+from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, Producer, Transaction
 from ottla.client.captured_tables import current_topic_id
 from ottla.client.spi.connect_topics import ConnectAccess, connect_access, positions_through_node
 from ottla.common.connect_topics import OFFSETS_TOPIC, own_offsets_topic
@@ -93,14 +92,21 @@ async def read_positions(
     return positions_in(newest(await read_copies(client, name, topic, waits=waits)))
 
 
+async def has_positions(client: Client, name: str) -> bool:
+    """Return whether a connector has positions in the default group, without waiting for a missing topic."""
+    access = await _access(client, name)
+    if (
+        access.reads_offsets
+        and not access.has_own_offsets
+        and not await current_topic_id(client.cluster, OFFSETS_TOPIC)
+    ):
+        return False
+    return bool(await read_positions(client, name, waits=False))
+
+
 async def shared_positions(client: Client, name: str, *, waits: bool) -> dict[bytes, bytes]:
     """Return the keys and values of a connector's positions in the shared topic, for a node."""
-    with suppress(TopicNotFound):
-        await client.cluster.current_topic(OFFSETS_TOPIC, timeout_s=0)
-        copies = await read_copies(client, name, OFFSETS_TOPIC, waits=waits)
-        copies.pop(MOVED, None)
-        return newest(copies)
-    return {}
+    return newest(await read_copies(client, name, OFFSETS_TOPIC, waits=waits))
 
 
 def newest(copies: Copies) -> dict[bytes, bytes]:

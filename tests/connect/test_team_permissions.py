@@ -5,6 +5,7 @@ import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import pytest
@@ -18,9 +19,12 @@ from ottla.connect.capture.registry import TableRegistry
 from ottla.connect.configuration import Configured, check_connector
 from ottla.connect.run import run
 from ottla.connect.tasks.offset_store import ClusterOffsetStore, forget_positions, read_positions
-from ottla.connect.workers.groups import group_of
+from ottla.connect.workers.groups import create_topics, group_of
 from ottla.connect.workers.start import run_worker
+from ottla.mirror.settings import MirrorSettings
 from ottla.streams import App
+from ottla.streams.tools.dead_letters import retry
+from ottla.streams.tools.reset import reset
 from tests.connect.teams import Shared, in_background, shared_cluster
 from tests.polling import until
 
@@ -90,6 +94,59 @@ async def test_a_move_takes_all_positions_once_and_only_the_connectors_own(
         assert await ClusterOffsetStore(team, "hr.x").positions() == {}
 
 
+async def test_a_team_is_told_how_its_workers_continue_at_the_positions_of_the_default_group(
+    shared: Shared, caplog: pytest.LogCaptureFixture
+) -> None:
+    await shared.add_user("ops", is_team=True)
+    async with shared.client("ops") as team:
+        store = ClusterOffsetStore(team, "ops.x")
+        await store.positions()
+        async with store.begin() as outputs:
+            outputs.store("a", 1)
+            await outputs.drain()
+        assert await ClusterOffsetStore(team, "ops.x", "ops.w", "ops.w-offsets").positions() == {}
+        group = group_of(caplog.text.partition("--group ")[2].split()[0])
+        await create_topics(team, group)
+        assert list((await ClusterOffsetStore(team, "ops.x", group.name, group.offsets).positions()).values()) == [1]
+
+
+async def test_a_backup_and_a_mirror_of_the_shared_positions_have_the_moved_ones(
+    shared: Shared, tmp_path: Path
+) -> None:
+    own = "connect-offsets.saved.x"
+    await shared.add_user("saved", is_team=True)
+    await append_and_copy(shared, "saved", "saved.x", tmp_path / "a.log", "one")
+    before = await shared.values(own)
+    async with shared.client() as admin:
+        await ClusterOffsetStore(admin, "other").positions()
+    assert await shared.command("admin", f"backup create {tmp_path}/backup --topic connect-offsets") == 0
+    restore = f"backup restore {tmp_path}/backup --topic connect-offsets --as old. --yes"
+    assert await shared.command("admin", restore) == 0
+    assert await shared.values(f"old.{own}") == before != []
+    assert MirrorSettings(topics="connect-offsets").selected([own, "orders"]) == {own}
+    assert MirrorSettings(exclude="connect-offsets").selected([own, "orders"]) == {"orders"}
+
+
+async def test_a_team_retries_dead_letters_and_resets_its_application(shared: Shared, tmp_path: Path) -> None:
+    def release(bad: str) -> App:
+        app = App("web.app", on_error="dead_letter", guarantee="exactly_once")
+        app.stream("web.in", value=str).map(lambda word: word * (1 // (word != bad)), name="check").to("web.out")
+        return app
+
+    await shared.add_user("web", is_team=True)
+    (file := tmp_path / "a.log").write_text("oops\n")
+    source = check_connector("web.x", {"use": "files-source", "files": str(file), "topic": "web.in", "format": "json"})
+    with shared.login("web"):
+        async with in_background(run([source], shared.servers)) as task:
+            await shared.has("dlq.connect-web.x", b"oops", task)
+        assert await shared.command("web", "connect dead web.x --retry --yes") == 0
+        async with in_background(release("oops").serve(shared.servers, http=None, data=str(tmp_path))) as task:
+            await shared.has("dlq.streams-web.app", b"oops", task)
+    async with shared.client("web") as team:
+        assert await retry(team, release("")) == (1, 0)
+        assert await reset(team, release(""), "earliest") == ["web.app-roster"]
+
+
 async def test_descriptions_follow_the_permissions_on_their_topics(shared: Shared) -> None:
     def table(topic: str) -> CapturedTable:
         return CapturedTable(topic, "db", TableHeader("source", "", "t"), ("id",), topic_id="id")
@@ -135,6 +192,8 @@ async def test_a_source_works_after_one_refusal(
             assert all(word.endswith(f"{user}.t") for word in line.split()[4:]), line
         async with in_background(run([source], shared.servers)) as task:
             await shared.has(f"{user}.t", b"tea", task)
+    async with shared.client(user) as client:
+        await ClusterOffsetStore(client, source.name).positions()  # a later start checks the topic's settings
     assert [each for each in caplog.records if each.levelno >= logging.WARNING and "ottla.co" in each.name] == []
 
 
@@ -186,3 +245,14 @@ async def test_a_refused_dead_letter_ends_an_application_with_the_grant(
         async with in_background(app.serve(shared.servers, http=None, data=str(tmp_path))) as task:
             await shared.has(app.dead_letters, b"bad", task)
             await until(lambda: shared.values(f"{user}.out"))
+
+
+async def test_a_team_captures_an_empty_table_of_postgres(shared: Shared, url: str, database: Any) -> None:
+    await database.execute("CREATE TABLE stock(id int PRIMARY KEY); CREATE TABLE items(id int PRIMARY KEY)")
+    await database.execute("INSERT INTO items VALUES (4711)")
+    await shared.add_user("pg", is_team=True)
+    source = {"use": "postgres-source", "url": url, "tables": ["stock", "items"], "topic": "pg.{table}"}
+    with shared.login("pg"):
+        async with in_background(run([check_connector("pg.x", source)], shared.servers)) as task:
+            await shared.has("pg.items", b"4711", task)
+            await shared.has("connect-tables", b"pg.stock", task)
