@@ -67,6 +67,8 @@ class TableHeader(msgspec.Struct, frozen=True, omit_defaults=True):
     """``postgresql`` or ``sqlite``."""
     is_partial: bool = False
     """Whether transforms have changed ``columns``, so that a column which it lacks may still exist."""
+    is_copy: bool = False
+    """Whether the generation begins with a copy of all rows. Sinks show the old rows until that is complete."""
 
 
 def header(headers: tuple[Header, ...], name: str) -> bytes | None:

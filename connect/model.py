@@ -1,6 +1,7 @@
 """The objects that pass between connectors and Ottla: records, positions, and records that cannot be handled."""
 
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, overload
 
@@ -205,6 +206,16 @@ class DestinationError(Exception):
     def __init__(self, *args: object, destination_code: str = "") -> None:
         super().__init__(*args)
         self.destination_code = destination_code
+
+
+@contextmanager
+def blaming(topic: str) -> Iterator[None]:
+    """Note in a sink's error that it concerns only one topic, so that the task can hold that and write the others."""
+    try:
+        yield
+    except Exception as error:
+        vars(error).setdefault("blamed_topic", topic)
+        raise
 
 
 Item = Record | Records | Bad

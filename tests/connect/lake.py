@@ -25,9 +25,9 @@ class EmptyRegistry:
         raise SchemaNotFound(subject, "", 404, 40401)
 
 
-def captured(columns, key=("id",), generation=1):
+def captured(columns, key=("id",), generation=1, *, is_copy=False):
     """Return the headers of postgres-source."""
-    table = TableHeader("shop", "public", "t", generation, generation > 1, columns)
+    table = TableHeader("shop", "public", "t", generation, generation > 1, columns, is_copy=is_copy)
     return (KEY, msgspec.json.encode(key)), (TABLE, msgspec.json.encode(table))
 
 
@@ -62,6 +62,9 @@ class Lake:
 
     def table(self, name="default.t"):
         return self.catalog.load_table(name)
+
+    def set_properties(self, properties):
+        self.table().transaction().set_properties(properties).commit_transaction()
 
     def types(self):
         return {field.name: str(field.field_type) for field in self.table().schema().fields if field.name[0] != "_"}

@@ -10,6 +10,7 @@ from functools import lru_cache, partial
 from io import BufferedWriter, FileIO
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 from pyiceberg import exceptions
 from pyiceberg.catalog import Catalog
@@ -81,6 +82,14 @@ def open_catalog(access: CatalogAccess, *, create: bool = False) -> Catalog:
         except ImportError as error:
             hint = f"Install it: {install_command('postgres')}" if error.name == "psycopg" else "Install it."
             raise ConfigError(f"the catalog needs the driver {error.name}.", hint=hint) from None
+
+
+def address_of(catalog: Catalog) -> str:
+    """Return what distinguishes a catalog from its copies. It has no credentials."""
+    url = urlsplit(catalog.properties["uri"])
+    if url.scheme == "sqlite":
+        return str(Path(url.path[1:]).resolve())
+    return url.netloc.rpartition("@")[2] + url.path.rstrip("/")
 
 
 @contextmanager

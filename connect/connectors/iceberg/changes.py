@@ -26,6 +26,7 @@ from ottla.client.table_headers import KEY, header
 
 from ...model import Columns
 from ...tasks.calls import call
+from ..parquet.evolution import MayWiden
 from ..parquet.layouts import FORM, UNCHANGED_FIELDS, TopicConverter, misfits
 from ..tables.destination import TableName
 from ..tables.records import (
@@ -42,7 +43,7 @@ from ..tables.records import (
 )
 from ..tables.state import Fact, Facts, advance_generations, current
 from .migrations import by_declared_columns, digest, is_outdated, migrated
-from .schemas import conformed
+from .schemas import conformed, keeps_files
 from .settings import IcebergSettings
 from .state import REFILL, ColumnState, TablePosition
 
@@ -76,7 +77,9 @@ class TopicRows:
     offsets: list[int] = field(default_factory=list)
     times_ms: list[int] = field(default_factory=list)  # only for upserts, like ``effects``
     effects: list[RowEffect] = field(default_factory=list)
+    record_keys: list[bytes | None] = field(default_factory=list)  # only for upserts by the setting ``keys``
     replaces_all: bool = False
+    may_rewrite: bool = True  # whether a column may get a type that needs a rewrite of the table
     bad: dict[tuple[int, int], str] = field(default_factory=dict)  # the reasons, by partition and offset
     skipped: Counter[str] = field(default_factory=Counter)
     unfit: list[list[str]] = field(default_factory=list)  # the names in ``_rest`` of each row that has any
@@ -97,6 +100,10 @@ class TopicRows:
         self.offsets += records.offsets
         return records
 
+    def converter_rule(self) -> MayWiden | None:
+        """Return which wider types the columns may get, or None for all."""
+        return None if self.may_rewrite else keeps_files
+
 
 async def convert_topic(
     settings: IcebergSettings, registry: SchemaCache, result: TopicRows, partitions: Sequence[Columns]
@@ -111,7 +118,8 @@ async def convert_topic(
     if upserts:
         await _UpsertConversion(settings, registry, result).convert(partitions)
         return result
-    converted = await TopicConverter(settings.conversion_options(), registry).convert(result.state.layout, partitions)
+    converter = TopicConverter(settings.conversion_options(), registry, result.converter_rule())
+    converted = await converter.convert(result.state.layout, partitions)
     result.state = replace(result.state, layout=converted.layout, key=())
     result.rows = pa.Table.from_batches(part.rows for part in converted.partitions)
     for records, part in zip(partitions, converted.partitions, strict=True):
@@ -171,7 +179,9 @@ class _UpsertConversion:
         state, options = self._result.state, self._settings.conversion_options()
         takes_all = state.is_transformed or not state.declared
         columns = {name: kind for name, kind in options.columns.items() if takes_all or name in state.declared}
-        return _FieldConverter(options._replace(columns=columns, keys="bytes"), self._registry)
+        return _FieldConverter(
+            options._replace(columns=columns, keys="bytes"), self._registry, self._result.converter_rule()
+        )
 
     # --- generations and keys -----------------------------------------------------------------------------------------
 
@@ -203,7 +213,9 @@ class _UpsertConversion:
             hint = f"Let the source write rows, or unwrap them with a transform. Or keep the events: {APPEND}"
             raise ConfigError(f"the records of {self._topic} are change events of Debezium.", hint=hint)
         facts = Facts(TableName("", self._topic), dict(result.position.facts))
-        result.replaces_all = bool(advance_generations(facts, runs))
+        for table in (run.shape.table for run in advance_generations(facts, runs) if run.shape.table):
+            copy = (table.source, table.schema, table.table, table.generation) if table.is_copy else None
+            result.replaces_all, result.position = True, replace(result.position, copy=copy)
         if len(tables := {".".join(origin[1:]) for origin in facts.all(Fact.GENERATION)}) > 1:
             hint = f"Give each table its own topic. Or keep all changes: {APPEND}"
             raise ConfigError(f"{self._topic} has rows of the tables {' and '.join(sorted(tables))}.", hint=hint)
@@ -235,6 +247,8 @@ class _UpsertConversion:
         if state.key_columns:  # otherwise the table has never had a row
             parts += (self._deletions(run) for run in _joined(runs) if None in run.records.values)
         result.rows = pa.concat_tables([conformed(rows, schema) for rows in parts] or [schema.empty_table()])
+        if any(run.shape.key for run in runs):  # a source has partitioned them by the table's key
+            result.record_keys = []
         for name in state.key or ():
             column = state.column_of(name)
             reason = f"its key field {name} is missing, null, or of another type than the column"
@@ -263,6 +277,7 @@ class _UpsertConversion:
         converted = converted or self._converter().rows(state.layout, [run.records])[0]
         records, rows = result.note(run.records, converted), pa.table(converted.rows)
         result.times_ms += records.timestamps_ms
+        result.record_keys += records.keys
         result.effects += self._effects(run.shape, records)
         for successor, column in state.outgoing.items():
             values = self._convert_columns([column], records).rows[0]
@@ -302,6 +317,7 @@ class _UpsertConversion:
         converted = self._convert_columns(self._result.state.key_columns, records)
         records = self._result.note(records, converted)
         self._result.times_ms += records.timestamps_ms
+        self._result.record_keys += records.keys
         self._result.effects += [RowEffect(deletes=True)] * len(records.offsets)
         return pa.table(converted.rows)
 

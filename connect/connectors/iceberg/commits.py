@@ -1,107 +1,168 @@
 """Commits files, a schema and the sink's state as one snapshot, unless the table has changed since it was loaded.
 
 pyiceberg's transactions repeat a refused commit on top of the newer snapshot, which would write a batch twice. They
-also delete its manifests, although a refusal may answer a proxy's repetition of a commit that has succeeded. So
-pyiceberg only produces the snapshot here, and the commit is sent once.
+also delete its manifests, although a refusal may answer a proxy's repetition of a commit that has succeeded. So each
+commit is sent once, here.
+
+All functions raise CommitFailedException if another writer was first. After any error, the commit may have succeeded.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Mapping, Sequence
 
-import msgspec
-from pyiceberg.manifest import ManifestFile
-from pyiceberg.table import Table, Transaction, update
-from pyiceberg.table.metadata import TableMetadata
-from pyiceberg.table.snapshots import Operation, Summary
-from pyiceberg.table.update.snapshot import _ManifestMergeManager, _OverwriteFiles
-from pyiceberg.typedef import EMPTY_DICT
+from pyiceberg.exceptions import BadRequestError, CommitFailedException
+from pyiceberg.manifest import DataFile, DataFileContent, ManifestContent
+from pyiceberg.schema import Schema
+from pyiceberg.table import Table, update
+from pyiceberg.table.refs import MAIN_BRANCH
+from pyiceberg.table.snapshots import Operation, Snapshot, Summary, UpdateMetrics, update_snapshot_summaries
 
+from .catalog import address_of
+from .copies import BRANCH, COPY, CopyState, TableCopy, being_written, published
 from .data_files import DataFiles, marked_uuid
-from .state import POSITION, TablePosition, as_properties
-
-MANIFESTS_MAX, MANIFEST_BYTES = 10, 1 << 20
-
-
-class _UnchangedTransaction(Transaction):
-    """Gives a snapshot producer the metadata without a deep copy at each access."""
-
-    @property
-    def table_metadata(self) -> TableMetadata:
-        return self._table.metadata
+from .manifests import CACHE, NextManifests, live_entries
+from .state import CATALOG, DEFINITION, POSITION, SEQUENCE, Sequences, TablePosition, as_text
 
 
-class _FileReplacement(_OverwriteFiles):
-    """Produces a snapshot that adds and removes given files."""
-
-    merges_manifests = keeps_rows = False
-
-    def _build_delete_files_partition_predicate(self) -> None:
-        """Files are found by their paths, so no expression with a term for each partition is needed."""
-
-    def _build_manifest_evaluator(self, spec_id: int) -> Callable[[ManifestFile], bool]:
-        return lambda manifest: bool(self._deleted_data_files) and not manifest.content
-
-    def _existing_manifests(self) -> list[ManifestFile]:
-        manifests = super()._existing_manifests()
-        return [manifest for manifest in manifests if manifest.has_added_files() or manifest.has_existing_files()]
-
-    def _process_manifests(self, manifests: list[ManifestFile]) -> list[ManifestFile]:
-        merger = _ManifestMergeManager(MANIFEST_BYTES, MANIFESTS_MAX, self.merges_manifests, self)
-        of_deletes = [manifest for manifest in manifests if manifest.content]
-        return merger.merge_manifests([manifest for manifest in manifests if not manifest.content]) + of_deletes
-
-    def _summary(self, snapshot_properties: dict[str, str] = EMPTY_DICT) -> Summary:
-        summary = super()._summary(snapshot_properties)
-        return Summary(Operation.REPLACE, **summary.additional_properties) if self.keeps_rows else summary
-
-
-def commit(
-    files: DataFiles,
-    position: TablePosition,
-    *,
-    merges_manifests: bool,
-    expired: Sequence[int] = (),
-    keeps_rows: bool = False,
-) -> None:
-    """Commit, and update ``files.table``. ``keeps_rows`` marks a compaction, which incremental readers skip.
-
-    Raises CommitFailedException if another writer was first. After any error, the commit may have succeeded.
-    """
-    files.flush()
-    table, properties = files.table, as_properties(position, files.plan.state)
-    staged = _UnchangedTransaction(Table(table.name(), files.metadata, "", table.io, table.catalog))
-    operation = Operation.OVERWRITE if files.removed else Operation.APPEND
-    snapshot = _FileReplacement(operation, staged, table.io, marked_uuid(table), {POSITION: properties[POSITION]})
-    snapshot.merges_manifests, snapshot.keeps_rows = merges_manifests, keeps_rows
-    for data_file in files.added:
-        snapshot.append_data_file(data_file)
-    for data_file in files.removed:
-        snapshot.delete_data_file(data_file)
-    updates, requirements = snapshot._commit()  # it requires that the branch still has the same snapshot
-    updates = (*_schema_updates(files), *updates, update.SetPropertiesUpdate(updates=properties))
-    if expired:
-        updates += (update.RemoveSnapshotsUpdate.model_validate({"snapshot-ids": expired}),)
-    requirements += (
-        update.AssertTableUUID(uuid=table.metadata.table_uuid),
-        update.AssertCurrentSchemaId.model_validate({"current-schema-id": table.metadata.current_schema_id}),
-    )
-    table._do_commit(updates, requirements)
+def commit(files: DataFiles, position: TablePosition, *, merges_manifests: bool, keeps_rows: bool = False) -> Table:
+    """Commit, and return the table after that. ``keeps_rows`` marks a compaction, which incremental readers skip."""
+    files.finish()
+    table, schema = files.table, files.metadata.schema()
+    changes = files.added, files.removed
+    snapshot = _next_snapshot(table, schema, *changes, position, merges=merges_manifests, keeps_rows=keeps_rows)
+    committed = _commit_snapshot(table, snapshot, schema, as_text(files.plan.state), *changes)
+    for file in files.removed:
+        CACHE.forget(file.file_path)
+    return committed
 
 
 def commit_position(table: Table, position: TablePosition) -> None:
-    """Commit a snapshot that has another position, and the same rows. Raises what ``commit`` raises."""
-    properties = {POSITION: msgspec.json.encode(position).decode()}
-    staged = _UnchangedTransaction(Table(table.name(), table.metadata, "", table.io, table.catalog))
-    updates, requirements = _FileReplacement(
-        Operation.APPEND, staged, table.io, marked_uuid(table), properties
-    )._commit()
-    requirements += (update.AssertTableUUID(uuid=table.metadata.table_uuid),)
-    table._do_commit((*updates, update.SetPropertiesUpdate(updates=properties)), requirements)
+    """Commit a snapshot that has another position, and the same rows."""
+    snapshot = _next_snapshot(table, table.schema(), (), (), position, merges=False, keeps_rows=False)
+    _commit_snapshot(table, snapshot, table.schema(), table.properties.get(DEFINITION, "{}"), (), ())
 
 
-def _schema_updates(files: DataFiles) -> list[update.TableUpdate]:
-    schema = files.metadata.schema()
-    if schema.schema_id == files.table.metadata.current_schema_id:
+def publish(copy: TableCopy, position: TablePosition) -> Table:
+    """Make the branch of a copy the main one, with its schema, and return the table after that."""
+    head = copy.current_snapshot()
+    assert head is not None
+    sequences = Sequences(head.sequence_number or 0, _files_sequence(copy, ()))
+    properties = {POSITION: as_text(position), SEQUENCE: as_text(sequences), DEFINITION: copy.state.definition}
+    updates = (
+        *_current_schema(copy.published, copy.metadata.current_schema_id),
+        _moved(copy.published, MAIN_BRANCH, head.snapshot_id),
+        update.RemoveSnapshotRefUpdate.model_validate({"ref-name": BRANCH}),
+        update.SetPropertiesUpdate(updates=properties),
+        update.RemovePropertiesUpdate(removals=[COPY]),
+    )
+    return send(copy.published, updates, _unchanged(copy.published))
+
+
+def send(
+    table: Table, updates: Sequence[update.TableUpdate], requirements: Sequence[update.TableRequirement] = ()
+) -> Table:
+    """Send a commit for a table as readers see it, and return the table that the sink writes next."""
+    try:
+        table._do_commit((*updates,), (update.AssertTableUUID(uuid=table.metadata.table_uuid), *requirements))
+    except (ValueError, BadRequestError) as error:
+        if "older than last sequence number" not in str(error):  # a commit to another branch has taken the number
+            raise
+        raise CommitFailedException(str(error)) from error
+    return being_written(table)
+
+
+def has_snapshot(name: str, snapshot_id: int | None) -> update.TableRequirement:
+    """Return the requirement that a branch or tag has this snapshot, or with None that it does not exist."""
+    return update.AssertRefSnapshotId.model_validate({"ref": name, "snapshot-id": snapshot_id})
+
+
+def _next_snapshot(
+    table: Table,
+    schema: Schema,
+    added: Sequence[DataFile],
+    removed: Sequence[DataFile],
+    position: TablePosition,
+    *,
+    merges: bool,
+    keeps_rows: bool,
+) -> Snapshot:
+    metrics, parent = UpdateMetrics(), table.current_snapshot()
+    for file in added:
+        metrics.add_file(file)
+    for file in removed:
+        metrics.remove_file(file)
+    only_appends = not removed and all(file.content == DataFileContent.DATA for file in added)
+    operation = Operation.APPEND if only_appends else Operation.OVERWRITE
+    summary = Summary(operation, **metrics.to_dict(), **{POSITION: as_text(position)})
+    summary = update_snapshot_summaries(summary, parent.summary if parent else None)  # it refuses REPLACE
+    manifests = NextManifests(table, schema, marked_uuid(table))
+    fields = {
+        "snapshot-id": manifests.snapshot_id,
+        "parent-snapshot-id": table.metadata.current_snapshot_id,
+        "sequence-number": manifests.sequence_number,
+        "manifest-list": manifests.write(added, removed, merges=merges),
+        "summary": Summary(Operation.REPLACE, **summary.additional_properties) if keeps_rows else summary,
+        "schema-id": schema.schema_id,
+    }
+    return Snapshot.model_validate(fields)
+
+
+def _commit_snapshot(
+    table: Table,
+    snapshot: Snapshot,
+    schema: Schema,
+    definition: str,
+    added: Sequence[DataFile],
+    removed: Sequence[DataFile],
+) -> Table:
+    shown, updates, requirements = published(table), list[update.TableUpdate](), _unchanged(published(table))
+    if is_new := schema.schema_id not in shown.schemas():
+        updates.append(update.AddSchemaUpdate(schema=schema))
+        last_id = {"last-assigned-field-id": shown.metadata.last_column_id}
+        requirements.append(update.AssertLastAssignedFieldId.model_validate(last_id))
+    properties: Mapping[str, str]
+    if isinstance(table, TableCopy):
+        own_schema = None if schema.schema_id == shown.metadata.current_schema_id else schema.schema_id
+        branch, properties = BRANCH, {COPY: as_text(CopyState(definition, own_schema))}
+    else:
+        updates += _current_schema(shown, -1 if is_new else schema.schema_id)
+        number, has_data = snapshot.sequence_number or 0, any(file.content == DataFileContent.DATA for file in added)
+        sequences = Sequences(number, number if has_data else _files_sequence(table, removed))
+        assert snapshot.summary is not None
+        position = str(snapshot.summary[POSITION])
+        branch, properties = MAIN_BRANCH, {POSITION: position, SEQUENCE: as_text(sequences), DEFINITION: definition}
+    updates += (update.AddSnapshotUpdate(snapshot=snapshot), _moved(shown, branch, snapshot.snapshot_id))
+    updates.append(update.SetPropertiesUpdate(updates={**properties, CATALOG: address_of(table.catalog)}))
+    return send(shown, updates, requirements)
+
+
+def _files_sequence(table: Table, removed: Sequence[DataFile]) -> int:
+    """Return the highest data sequence number of the data files that stay."""
+    gone = set(removed)
+    staying = (entry for entry in live_entries(table, ManifestContent.DATA) if entry.data_file not in gone)
+    return max((entry.sequence_number or 0 for entry in staying), default=0)
+
+
+def _unchanged(table: Table) -> list[update.TableRequirement]:
+    """Return the requirements that no other writer has changed the rows, the copy or the schema."""
+    refs = table.metadata.refs
+    # pyiceberg refuses any requirement for another branch while a table has no snapshot.
+    branches = (MAIN_BRANCH, BRANCH) if table.snapshots() else (MAIN_BRANCH,)
+    return [
+        *(has_snapshot(name, refs[name].snapshot_id if name in refs else None) for name in branches),
+        update.AssertCurrentSchemaId.model_validate({"current-schema-id": table.metadata.current_schema_id}),
+    ]
+
+
+def _moved(table: Table, branch: str, snapshot_id: int) -> update.TableUpdate:
+    """Return the update that moves a branch. It replaces the whole reference, so it must repeat its retention."""
+    present = table.metadata.refs.get(branch)
+    retention = {} if present is None else present.model_dump()
+    fields = {**retention, "ref-name": branch, "type": "branch", "snapshot-id": snapshot_id}
+    return update.SetSnapshotRefUpdate.model_validate(fields)
+
+
+def _current_schema(table: Table, schema_id: int) -> list[update.TableUpdate]:
+    """Return the update that selects a schema, if one is needed. -1 is the schema that the commit adds."""
+    if schema_id == table.metadata.current_schema_id:
         return []
-    if schema.schema_id in files.table.schemas():
-        return [update.SetCurrentSchemaUpdate.model_validate({"schema-id": schema.schema_id})]
-    return [update.AddSchemaUpdate(schema=schema), update.SetCurrentSchemaUpdate.model_validate({"schema-id": -1})]
+    return [update.SetCurrentSchemaUpdate.model_validate({"schema-id": schema_id})]

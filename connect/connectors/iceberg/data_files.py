@@ -1,4 +1,4 @@
-"""Reads and writes the data files of one commit, with bounded memory.
+"""Reads and writes the data files and delete files of one commit, with bounded memory.
 
 The name of each file that the sink writes has a mark derived from the table's UUID, by which maintenance recognizes it.
 A data file's name also has the size of its rows in memory, which its compressed size does not bound.
@@ -7,25 +7,37 @@ A data file's name also has the size of its rows in memory, which its compressed
 import hashlib
 import os
 import re
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from uuid import UUID
 
 import pyarrow as pa
+import pyarrow.compute as pc
 from pyiceberg.expressions import AlwaysTrue
-from pyiceberg.io.pyarrow import ArrowScan, _determine_partitions, _read_all_delete_files, write_file
-from pyiceberg.manifest import DataFile
+from pyiceberg.io.pyarrow import ArrowScan, _determine_partitions, write_file
+from pyiceberg.manifest import DataFile, ManifestContent, ManifestEntry
 from pyiceberg.partitioning import PartitionKey
 from pyiceberg.schema import Schema
 from pyiceberg.table import FileScanTask, Table, WriteTask
 from pyiceberg.table.metadata import TableMetadata
 
+from .manifests import live_entries
+from .position_deletes import Partition, PositionDeletes, only_target, partition_of, write_deletes
 from .schemas import SchemaPlan, conformed
 
 UPSERTED_BYTES, APPENDED_BYTES = 32 << 20, 96 << 20
-"""The target size in memory of a file's rows. A change of one row rewrites its whole file."""
-FILE_PROPERTIES = {"write.parquet.dict-size-bytes": str(128 << 10)}
-"""With the default of 2 MB, unique columns such as keys and offsets get dictionaries, which cost time and space."""
+"""The target size in memory of a file's rows."""
+REWRITTEN_BYTES = 64 << 10
+"""A changed file of up to this size is rewritten, which costs about as much as a delete file."""
+MERGE_MODE, MERGE_ON_READ = "write.merge.mode", "merge-on-read"
+FILE_PROPERTIES = {"write.parquet.dict-size-bytes": str(128 << 10), MERGE_MODE: MERGE_ON_READ}
+"""With the default size of 2 MB, unique columns such as keys get dictionaries, which cost time and space."""
+
+
+def is_merge_on_read(table: Table) -> bool:
+    """Whether upserts may write position deletes. Iceberg's default is copy-on-write."""
+    return str(table.properties.get(MERGE_MODE, "")).strip().lower() == MERGE_ON_READ
 
 
 def marked_uuid(table: Table) -> UUID:
@@ -56,11 +68,17 @@ class DataFiles:
         self.small_bytes = self.target_bytes // 4
         self._buffer: list[pa.Table] = []
         self._buffered_bytes = 0
+        self._deleted: defaultdict[Partition, dict[DataFile, pa.Array]] = defaultdict(dict)
 
     @cached_property
-    def stored(self) -> list[FileScanTask]:
-        """The files of the current snapshot, with the position deletes that other programs have written for them."""
-        return list(self.table.scan().plan_files())
+    def stored(self) -> list[ManifestEntry]:
+        """The data files of the current snapshot."""
+        return live_entries(self.table, ManifestContent.DATA)
+
+    @cached_property
+    def deletes(self) -> PositionDeletes:
+        """The delete files of the current snapshot."""
+        return PositionDeletes(self.table, live_entries(self.table, ManifestContent.DELETES))
 
     @cached_property
     def metadata(self) -> TableMetadata:
@@ -73,31 +91,67 @@ class DataFiles:
             update={"schemas": [schema], "current_schema_id": schema.schema_id, **history}
         )
 
-    def read(self, task: FileScanTask, columns: Sequence[str] | None = None) -> Iterator[pa.Table]:
+    def read(
+        self, entry: ManifestEntry, columns: Sequence[str] | None = None, *, with_deleted: bool = False
+    ) -> Iterator[pa.Table]:
         """Yield the rows of a file in parts."""
         wanted = self.plan.arrow if columns is None else pa.schema(map(self.plan.arrow.field, columns))
         names = {self.plan.sources[name]: name for name in wanted.names if name in self.plan.sources}
         projection = Schema(*(field for field in self.table.schema().fields if field.name in names))
         scan = ArrowScan(self.table.metadata, self.table.io, projection, AlwaysTrue())
-        deletes = _read_all_delete_files(self.table.io, [task])
+        deleted, start = None if with_deleted else self.deletes.of(entry), 0
         # The public method keeps a whole file in memory, and another program may have written a large one.
-        for rows in scan._record_batches_from_scan_tasks_and_deletes([task], deletes):
-            yield conformed(pa.table(rows.columns, [names[name] for name in rows.schema.names]), wanted)
+        for batch in scan._record_batches_from_scan_tasks_and_deletes([FileScanTask(entry.data_file)], {}):
+            rows = conformed(pa.table(batch.columns, [names[name] for name in batch.schema.names]), wanted)
+            yield rows.filter(pc.invert(pc.is_in(pa.arange(start, start + len(rows)), deleted))) if deleted else rows
+            start += len(rows)
+
+    def rows_at(self, entry: ManifestEntry, positions: pa.Array, columns: Sequence[str]) -> pa.Table:
+        """Return some columns of the rows at these ascending positions in a file."""
+        parts, start = [], 0
+        for rows in self.read(entry, columns, with_deleted=True):
+            own = pc.subtract(positions, start)
+            parts.append(rows.take(own.filter(pc.and_(pc.greater_equal(own, 0), pc.less(own, len(rows))))))
+            start += len(rows)
+        return pa.concat_tables(parts)
+
+    def is_rewritten(self, entry: ManifestEntry, changed_rows: int) -> bool:
+        """Whether a change of so many rows replaces their file, instead of writing position deletes."""
+        file = entry.data_file
+        if not is_merge_on_read(self.table) or file.file_size_in_bytes <= REWRITTEN_BYTES:
+            return True
+        return 2 * (len(self.deletes.of(entry)) + changed_rows) >= file.record_count
+
+    def delete(self, entry: ManifestEntry, positions: pa.Array) -> None:
+        """Delete the rows at these positions in a file that stays. Call it once for a file."""
+        self._deleted[partition_of(entry.data_file)][entry.data_file] = positions
 
     def remove_all(self) -> None:
         """Remove all rows that the table has."""
-        self.removed += (task.file for task in self.stored)
-        self.stored = []
+        self.removed += (
+            entry.data_file for entry in (*self.stored, *live_entries(self.table, ManifestContent.DELETES))
+        )
+        self.stored, self.deletes = [], PositionDeletes(self.table, ())
 
-    def rewrite(self, tasks: Sequence[FileScanTask]) -> None:
+    def remove(self, entry: ManifestEntry) -> None:
+        """Remove a data file, and the delete files that name only it."""
+        self.removed += (entry.data_file, *filter(only_target, self.deletes.files_for(entry)))
+
+    def rewrite(self, entries: Sequence[ManifestEntry]) -> None:
         """Replace files by new ones with the same rows."""
-        for task in tasks:
-            self.removed.append(task.file)
-            for rows in self.read(task):
+        for entry in entries:
+            self.remove(entry)
+            for rows in self.read(entry):
                 self.write(rows)
 
+    def finish(self) -> None:
+        """Write the added rows, and a delete file for each partition with deleted ones."""
+        self.flush()
+        while self._deleted:
+            self.added.append(write_deletes(self.table, marked_uuid(self.table), self._deleted.popitem()[1]))
+
     def write(self, rows: pa.Table) -> None:
-        """Add rows. ``flush`` must follow."""
+        """Add rows. ``finish`` must follow."""
         if len(rows):
             self._buffer.append(rows)
             self._buffered_bytes += rows.nbytes
@@ -125,4 +179,6 @@ class DataFiles:
             # pyiceberg converts each batch on its own, and fails on slices of nested lists.
             batches = [pa.concat_batches(part.to_batches())]
             task = WriteTask(marked_uuid(self.table), part.nbytes, self.plan.schema, batches, partition_key=partition)
-            self.added += write_file(self.table.io, self.metadata, iter([task]))
+            for file in write_file(self.table.io, self.metadata, iter([task])):
+                file.spec_id = self.metadata.default_spec_id
+                self.added.append(file)

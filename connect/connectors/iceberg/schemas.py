@@ -1,7 +1,11 @@
 """The Iceberg schema and partition spec for rows in Arrow. It does no I/O.
 
 A field keeps its id while Iceberg can promote its type. Otherwise it gets a new one, and all data files are rewritten.
-That happens only where the conversion widens a type without changing a value, as from integers to floats.
+That happens only where the conversion widens a type without changing a value, as from integers to floats, and only in
+small tables.
+
+Spark refuses a table with a column of the type ``time``, or with the name of one of Iceberg's metadata columns. So new
+columns avoid both, unless the plan is not ``for_spark``.
 """
 
 from collections.abc import Iterator, Sequence
@@ -21,7 +25,9 @@ from pyiceberg.transforms import parse_transform
 from pyiceberg.types import IcebergType, ListType, MapType, NestedField, StructType
 
 from ottla.client import ConfigError
+from ottla.client.spi.tables import FieldType, arrow_type
 
+from ..parquet.layouts import FORM
 from .settings import partition_term
 from .state import CREATED, REFILL, ColumnState, name_of
 
@@ -36,8 +42,19 @@ _PRIMITIVES: dict[pa.DataType, IcebergType] = {
     pa.date32(): iceberg.DateType(),
 }
 _PROMOTIONS = (iceberg.IntegerType, iceberg.LongType), (iceberg.FloatType, iceberg.DoubleType)
-_WRITTEN_AS = (iceberg.UUIDType, iceberg.StringType), (iceberg.FixedType, iceberg.BinaryType)
-"""Types that only other programs give a column, each with the type that the conversion has for it."""
+_WRITTEN_AS = (
+    (iceberg.UUIDType, iceberg.StringType),
+    (iceberg.FixedType, iceberg.BinaryType),
+    (iceberg.StringType, iceberg.TimeType),
+)
+"""Types of columns, each with another type that the conversion may have for it."""
+_METADATA_COLUMNS = (
+    "_file _pos _spec_id _row_id _last_updated_sequence_number _change_type _change_ordinal _commit_snapshot_id"
+)
+UNRESERVED = {"_partition": "_topic_partition", "_deleted": "_is_deleted"} | {
+    name: f"{name}_" for name in _METADATA_COLUMNS.split()
+}
+"""The names that Iceberg reserves, and those that columns get instead."""
 
 
 def _primitive(kind: pa.DataType) -> IcebergType:
@@ -62,11 +79,20 @@ def can_promote(present: pa.DataType, wanted: pa.DataType) -> bool:
     return _is_promotion(_primitive(present), _primitive(wanted))
 
 
+def keeps_files(present: FieldType, wanted: FieldType) -> bool:
+    """Whether a column can get a wider type, or more fields, without a rewrite of its files."""
+    if (stored := arrow_type(present, FORM)) == pa.null():  # so it is in no file
+        return True
+    builder = _FieldBuilder(0, for_spark=False)
+    builder.field("column", arrow_type(wanted, FORM), builder.field("column", stored, None))
+    return not builder.replaced
+
+
 class _FieldBuilder:
     """Derives Iceberg's fields from Arrow's types, and assigns their ids."""
 
-    def __init__(self, last_id: int) -> None:
-        self._ids = count(last_id + 1)
+    def __init__(self, last_id: int, *, for_spark: bool) -> None:
+        self._ids, self._for_spark = count(last_id + 1), for_spark
         self.replaced: list[str] = []
 
     def field(self, name: str, wanted: pa.DataType, present: NestedField | None) -> NestedField:
@@ -84,7 +110,7 @@ class _FieldBuilder:
             return MapType(next(self._ids), key, next(self._ids), value, value_required=False)
         if pa.types.is_list(wanted):
             return ListType(next(self._ids), self._new(wanted.value_type), element_required=False)
-        return _primitive(wanted)
+        return iceberg.StringType() if self._for_spark and pa.types.is_time(wanted) else _primitive(wanted)
 
     def _evolved(self, present: IcebergType, wanted: pa.DataType) -> IcebergType | None:
         if pa.types.is_nested(wanted):
@@ -122,13 +148,13 @@ class SchemaPlan(NamedTuple):
     """The fields that get new ids, so that their values must be rewritten."""
 
 
-def plan_schema(table: Table | None, state: ColumnState, rows: pa.Schema) -> SchemaPlan:
+def plan_schema(table: Table | None, state: ColumnState, rows: pa.Schema, *, for_spark: bool = True) -> SchemaPlan:
     """Return the schema that holds these rows and the stored ones. Raises ConfigError."""
     present = {field.name: field for field in table.schema().fields} if table else {}
-    builder = _FieldBuilder(table.metadata.last_column_id if table else 0)
+    builder = _FieldBuilder(table.metadata.last_column_id if table else 0, for_spark=for_spark)
     fields = {
         name: builder.field(shown, rows.field(name).type, present.get(state.names.get(name, "")))
-        for name, shown in _shown_names(state, rows)
+        for name, shown in _shown_names(state, rows, for_spark=for_spark)
     }
     fields |= {name: present[stored] for name, stored in state.names.items() if name not in fields}
     identifiers = _identifiers(table, state, fields)
@@ -140,7 +166,12 @@ def plan_schema(table: Table | None, state: ColumnState, rows: pa.Schema) -> Sch
     if table:
         _check_partition_columns(table, schema)
     kinds = schema_to_pyarrow(schema, include_field_ids=False).types
-    after = replace(state, names={name: field.name for name, field in fields.items()})
+    after = replace(
+        state,
+        names={name: field.name for name, field in fields.items()},
+        ids={field.name: field.field_id for field in fields.values()} if table else {},  # a catalog assigns its own
+        renamed={name: shown for name, shown in state.renamed.items() if name in fields},
+    )
     return SchemaPlan(schema, pa.schema(zip(fields, kinds, strict=True)), after, state.names, builder.replaced)
 
 
@@ -156,17 +187,23 @@ def _identifiers(table: Table | None, state: ColumnState, fields: dict[str, Nest
     return sorted(fields[name].field_id for name in key)
 
 
-def _shown_names(state: ColumnState, rows: pa.Schema) -> Iterator[tuple[str, str]]:
+def _shown_names(state: ColumnState, rows: pa.Schema, *, for_spark: bool) -> Iterator[tuple[str, str]]:
     """Yield each column with its name in the table. Names stay distinct as paths, and as Parquet files escape them."""
-    wanted = {name: f"{name}__new" for name in state.outgoing} | {old.name: new for new, old in state.outgoing.items()}
-    parents = tuple(f"{field.name}." for field in rows if pa.types.is_nested(field.type))
-    own, taken = set(rows.names) - wanted.keys(), set[str]()
+    fixed = {name: stored for name, stored in state.names.items() if name in UNRESERVED} | state.renamed
+    chosen = (UNRESERVED if for_spark else {}) | fixed
+    for new, old in state.outgoing.items():
+        fixed.pop(new, None)
+        chosen |= {new: f"{chosen.get(new, new)}__new", old.name: fixed.get(old.name) or chosen.get(new, new)}
+    parents = tuple(f"{chosen.get(field.name, field.name)}." for field in rows if pa.types.is_nested(field.type))
+    own = {name for name in rows.names if chosen.get(name, name) == name}
+    taken = {make_compatible_name(fixed[name]) for name in rows.names if name in fixed}
     for name in rows.names:
-        shown = wanted.get(name, name)
-        shown = shown.replace(".", "_") if shown.startswith(parents) else shown
-        while make_compatible_name(shown) in taken or (shown != name and shown in own):
-            shown += "_"
-        taken.add(make_compatible_name(shown))
+        shown = chosen.get(name, name)
+        if name not in fixed:
+            shown = shown.replace(".", "_") if shown.startswith(parents) else shown
+            while make_compatible_name(shown) in taken or (shown != name and shown in own):
+                shown += "_"
+            taken.add(make_compatible_name(shown))
         yield name, shown
 
 
@@ -180,11 +217,30 @@ def _check_partition_columns(table: Table, schema: Schema) -> None:
         )
 
 
-def partition_spec(schema: Schema, terms: Sequence[str]) -> tuple[PartitionSpec, list[str]]:
+def spark_problems(table: Table) -> Iterator[str]:
+    """Yield what keeps Spark from reading a table, with the remedy."""
+    schema, quoted = table.schema(), ".".join(f"`{part.replace('`', '``')}`" for part in table.name())
+    for name in (field.name for field in schema.fields if field.name in UNRESERVED):
+        statement = f"ALTER TABLE {quoted} RENAME COLUMN {name} TO {UNRESERVED[name]}"
+        yield f"Iceberg reserves the name {name}, so Spark cannot read all columns. Rename it: {statement}"
+    for field_id in sorted(schema.field_ids):
+        if isinstance(schema.find_type(field_id), iceberg.TimeType):
+            name = schema.find_column_name(field_id)
+            yield f"{name} has the type time, so Spark cannot read the table. In a new table it is a string."
+
+
+def _column_of(term: str, state: ColumnState) -> tuple[str, str]:
+    """Return the column's name in the table, and the transform. A term may have the name from before a rename."""
+    column, transform_name = partition_term(term)
+    return state.names.get(column, column), transform_name
+
+
+def partition_spec(plan: SchemaPlan, terms: Sequence[str]) -> tuple[PartitionSpec, list[str]]:
     """Return the spec for ``partition_by``, and the terms whose columns the schema lacks. Raises ConfigError."""
+    schema = plan.schema
     fields, unused, taken = list[PartitionField](), list[str](), set(schema.column_names)
     for term in dict.fromkeys(terms):
-        column, transform_name = partition_term(term)
+        column, transform_name = _column_of(term, plan.state)
         if column not in schema.column_names:
             unused.append(term)
             continue
@@ -202,12 +258,12 @@ def partition_spec(schema: Schema, terms: Sequence[str]) -> tuple[PartitionSpec,
     return PartitionSpec(*fields), unused
 
 
-def unapplied_terms(table: Table, terms: Sequence[str]) -> Iterator[str]:
+def unapplied_terms(table: Table, state: ColumnState, terms: Sequence[str]) -> Iterator[str]:
     """Yield the terms of ``partition_by`` for which a table has a column, but no partition field."""
     schema = table.schema()
     applied = {(schema.find_column_name(field.source_id), str(field.transform)) for field in table.spec().fields}
     for term in terms:
-        column, transform_name = partition_term(term)
+        column, transform_name = _column_of(term, state)
         if column in schema.column_names and (column, transform_name) not in applied:
             yield term
 

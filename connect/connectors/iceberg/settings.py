@@ -56,6 +56,10 @@ class IcebergSettings(Sink):
     """The approximate maximum size of a batch in megabytes."""
     maintenance: bool = True
     """Whether the sink merges files, expires snapshots and deletes unused files in the tables that it has created."""
+    spark_compatible: bool = True
+    """With false, new columns may have names that Iceberg reserves, such as ``_partition``, and the type ``time``."""
+    moved_from: str = ""
+    """The former address of the catalog, as an error names it. Without it, the sink takes the catalog for a copy."""
     credentials: Secret = Secret("")
     """For S3, such as ``access_key_id=${env:KEY_ID} secret_access_key=${env:KEY}``."""
     cloud_login: bool = False

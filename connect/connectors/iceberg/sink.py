@@ -8,6 +8,7 @@ task that has lost its partitions can only write what the table still lacks.
 Invariants:
 
 * Only a table's offsets decide what it has. Nothing about its content is kept between batches.
+* While a new copy is built, "the table" is its branch (see ``copies``).
 * If these offsets move back, as after a rollback, the task restarts from them before it writes again.
 * A topic with bad records is not written until the task has stored their dead letters. Other topics of the batch are,
   and their offsets make the second call skip them.
@@ -21,6 +22,7 @@ from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from uuid import UUID
 
 import msgspec
 import pyarrow as pa
@@ -29,6 +31,8 @@ from pyiceberg import exceptions
 from pyiceberg.catalog import Catalog
 from pyiceberg.schema import Schema
 from pyiceberg.table import Table
+from pyiceberg.table.refs import MAIN_BRANCH, SnapshotRefType
+from pyiceberg.table.snapshots import TOTAL_DATA_FILES, TOTAL_FILE_SIZE
 
 from ottla.client import Client, ConfigError
 from ottla.client.captured_tables import CapturedTable
@@ -37,20 +41,32 @@ from ottla.client.spi.tables import given_types, schema_ids
 from ottla.client.table_headers import KEY, TABLE, TRUNCATE, header
 
 from ...capture.registry import TableRegistry
-from ...model import Bad, Batch, Columns, DestinationError, Record
+from ...model import Bad, Batch, Columns, DestinationError, Record, blaming
 from ...tasks.calls import call
 from ...typed_sink import BadRecords, TypedSink
 from ..parquet.evolution import warnings_about
-from . import maintenance
-from .catalog import CatalogAccess, CatalogMissing, destination_errors, open_catalog
+from . import expiry, locations, maintenance
+from .catalog import CatalogAccess, CatalogMissing, address_of, destination_errors, open_catalog
 from .changes import TopicRows, convert_topic
-from .commits import commit, commit_position
+from .commits import commit, commit_position, publish
+from .copies import BRANCH, TableCopy, being_written, published
 from .data_files import FILE_PROPERTIES, DataFiles
 from .idle_tables import IdleTables
 from .migrations import needs_no_records, without_outgoing
-from .schemas import SchemaPlan, conformed, partition_spec, plan_schema, unapplied_terms
+from .schemas import SchemaPlan, conformed, partition_spec, plan_schema, spark_problems, unapplied_terms
 from .settings import IcebergSettings, table_identifier
-from .state import CREATED, TablePosition, as_properties, name_of, position_by_name, stored_columns, stored_position
+from .state import (
+    CATALOG,
+    CREATED,
+    DEFINITION,
+    POSITION,
+    TablePosition,
+    as_text,
+    name_of,
+    position_by_name,
+    stored_columns,
+    stored_position,
+)
 from .time_columns import implied_time_columns
 from .upserts import Upsert
 
@@ -60,6 +76,10 @@ ATTEMPTS, PAUSE_S = 10, 0.05
 WARN_EVERY_S = 60.0
 IDLE_MARGIN_S = 5.0
 """A table is idle if it has had no batch for this much longer than a batch may wait."""
+REWRITTEN_BYTES_MAX, REWRITTEN_FILES_MAX = 32 << 20, 32
+"""The largest table that is rewritten to give a column a wider type."""
+PAUSED = "ottla.paused"
+"""While this table property is true, the sink leaves the table to other programs."""
 _CONFLICTS = (
     exceptions.CommitFailedException,
     exceptions.CommitStateUnknownException,
@@ -84,13 +104,16 @@ class IcebergWriter(TypedSink):
         self._swept_s: dict[str, float] = {}
         self._batches: Counter[str] = Counter()
         self._committing = asyncio.Lock()
+        self._checked: set[UUID] = set()  # the tables whose metadata was found to be the newest
+        self._copying: set[str] = set()  # the topics whose tables had a branch with a new copy
+        self._captured: TableRegistry | None = None
         self._idle_tables: IdleTables | None = None
         self._watching: asyncio.Task[None] | None = None
 
     def attach(self, client: Client) -> None:
         super().attach(client)
         registry = TableRegistry(client, f"{self.connector_name} adds and drops columns only at a table's next record")
-        self._idle_tables = IdleTables(registry, self.follow_definition)
+        self._captured, self._idle_tables = registry, IdleTables(registry, self.follow_definition)
 
     def reassigned(self) -> None:
         if self._watching is None and self._idle_tables is not None and not self.only_appends:
@@ -101,6 +124,7 @@ class IcebergWriter(TypedSink):
         if watching is not None:
             watching.cancel()
             await asyncio.wait([watching])
+        self._checked.clear()
         catalog, self._catalog = self._catalog, None
         if catalog is not None:
             await call(catalog.close)
@@ -136,12 +160,40 @@ class IcebergWriter(TypedSink):
             except (exceptions.NoSuchTableError, exceptions.NoSuchNamespaceError):
                 return None
             except FileNotFoundError as error:
-                remedy = "Restore its files, or remove it from the catalog with pyiceberg's drop_table"
-                raise FileNotFoundError(f"its metadata was deleted or moved. {remedy}. {error}") from error
+                raise DestinationError(self._missing_metadata(topic, error)) from error
         if table.format_version != 2:
             problem = f"the table {name_of(table)} has format version {table.format_version}."
             raise ConfigError(problem, hint="The sink writes version 2. Give it another table.")
+        locations.check_catalog(table, self._settings.moved_from)
+        if table.metadata.table_uuid not in self._checked:
+            with destination_errors(f"the table {name_of(table)} cannot be loaded"):
+                locations.check_is_newest(table)
+            self._checked.add(table.metadata.table_uuid)
+        table = being_written(table)
+        (self._copying.add if isinstance(table, TableCopy) else self._copying.discard)(topic)
         return table
+
+    def _missing_metadata(self, topic: str, error: FileNotFoundError) -> str:
+        """Return the message for a catalog that names a missing file. Dropping the table is the last resort."""
+        name, newest = self._name(topic), locations.newest_metadata(self._connected(), self._name(topic))
+        remedy = (
+            "Restore its files. If they are lost, remove it from the catalog with pyiceberg's drop_table; the sink "
+            "then writes only the records that the topic still has."
+            if newest is None
+            else locations.registration_advice(name, newest)
+        )
+        return f"the table {name} cannot be loaded, because its metadata was deleted or moved. {remedy} {error!s:.300}"
+
+    async def _current(self, topic: str) -> tuple[Table | None, TablePosition]:
+        """Load a table, and find its position, which may need its manifests."""
+
+        def load() -> tuple[Table | None, TablePosition]:
+            table = self._load(topic)
+            with destination_errors(f"the table {self._name(topic)} cannot be loaded"):
+                return table, self._position(table, topic)
+
+        loaded: tuple[Table | None, TablePosition] = await call(load)
+        return loaded
 
     def _position(self, table: Table | None, topic: str) -> TablePosition:
         return stored_position(table, topic, self.topic_ids.get(topic, ""))
@@ -158,14 +210,16 @@ class IcebergWriter(TypedSink):
     async def offsets(self, partitions: Iterable[TopicPartitionKey]) -> Mapping[TopicPartitionKey, int]:
         wanted, stored = set(partitions), dict[TopicPartitionKey, int]()
         for topic in sorted({topic for topic, _ in wanted}):
-            offsets = self._position(await call(self._load, topic), topic).offsets
+            with blaming(topic):
+                offsets = (await self._current(topic))[1].offsets
             stored |= {(topic, partition): end for partition, end in offsets.items() if (topic, partition) in wanted}
         self._seen |= dict.fromkeys(wanted, 0) | stored
         return stored
 
     async def foreign_positions(self, topic: str) -> dict[str, dict[int, int]]:
         """See AdoptsPositions."""
-        position = position_by_name(await call(self._load, topic), topic)
+        with blaming(topic):
+            position: TablePosition = await call(lambda: position_by_name(self._load(topic), topic))
         is_foreign = position.offsets and position.topic_id != self.topic_ids[topic]
         return {position.topic_id: position.offsets} if is_foreign else {}
 
@@ -195,7 +249,8 @@ class IcebergWriter(TypedSink):
         self._batches.update(ends.keys())
         async with self._committing:
             for topic, partitions in _by_topic(batch).items():
-                bad = await self._write_topic(partitions, ends[topic])
+                with blaming(topic):
+                    bad = await self._write_topic(partitions, ends[topic])
                 reasons |= {(topic, *coordinates): reason for coordinates, reason in bad.items()}
         if reasons:
             refused = ((record, reasons.get(record.coordinates[:3])) for record in batch)
@@ -206,11 +261,12 @@ class IcebergWriter(TypedSink):
         """Commit the records that the table lacks, or return why some are bad."""
         topic, conflict = partitions[0].topic, ""
         for attempt in range(ATTEMPTS):
-            table = await call(self._load, topic)
-            position = self._position(table, topic)
+            table, position = await self._current(topic)
             self._observe(position, ends)
             if not (unwritten := list(_after(partitions, position))):
                 return {}
+            if _is_paused(table):
+                raise DestinationError(f"the table {self._name(topic)} is paused by its property {PAUSED}")
             converted = await self._convert(table, position, unwritten)
             if converted.bad:
                 return converted.bad
@@ -218,6 +274,8 @@ class IcebergWriter(TypedSink):
             converted.position = replace(converted.position, offsets=position.offsets | offsets)
             if not (conflict := await call(self._try_commit, table, converted)):
                 self._observe(converted.position, ends)
+                if converted.replaces_all or isinstance(table, TableCopy):
+                    await self._publish_if_complete(topic)
                 return {}
             await asyncio.sleep(random.uniform(0, PAUSE_S * attempt**2))
         raise DestinationError(f"{ATTEMPTS} commits to the table {self._name(topic)} have failed: {conflict}")
@@ -231,7 +289,7 @@ class IcebergWriter(TypedSink):
             self._seen[position.topic, partition] = stored
 
     async def _convert(self, table: Table | None, position: TablePosition, partitions: list[Columns]) -> TopicRows:
-        converted = TopicRows(stored_columns(table), position)
+        converted = TopicRows(stored_columns(table), position, may_rewrite=_may_rewrite(table))
         await convert_topic(self._settings, self.registry, converted, partitions)
         terms = self._settings.partition_by
         if table is None and (state := await call(implied_time_columns, terms, self.registry, converted, partitions)):
@@ -243,7 +301,33 @@ class IcebergWriter(TypedSink):
                     converted.refuse_nulls(name, f"the required column {stored} gets no value", in_deletions=False)
         return converted
 
+    async def _publish_if_complete(self, topic: str) -> None:
+        """Show readers the copy that is being built, if it has all rows. After a conflict, the next call does that."""
+        table, position = await self._current(topic)
+        if not isinstance(table, TableCopy) or _is_paused(table):
+            return
+        if position.copy is not None:  # otherwise a TRUNCATE has ended the copy
+            assert self._captured is not None
+            origin, generation = position.copy[:3], position.copy[3]
+            if not await self._captured.is_copy_complete(
+                topic, position.topic_id, origin, generation, position.offsets
+            ):
+                return
+        with destination_errors(f"the table {self._name(topic)} cannot be written"), suppress(*_CONFLICTS):
+            await call(publish, table, position)
+            log.info("%s publishes the new copy of %s.", self.connector_name, name_of(table))
+
     # --- tables without new records -----------------------------------------------------------------------------------
+
+    async def check_destination(self) -> None:
+        """Raise DestinationError if a table was rolled back or dropped. An idle topic has no write that notices it."""
+        partitions = defaultdict[str, list[int]](list)
+        for topic, partition in self._seen:
+            partitions[topic].append(partition)
+        for topic in sorted(partitions.keys() & self.topic_ids.keys()):
+            async with self._committing:
+                with blaming(topic):
+                    self._observe((await self._current(topic))[1], partitions[topic])
 
     def copies_empty_tables(self) -> bool:
         return self._settings.values == "fields"
@@ -258,6 +342,8 @@ class IcebergWriter(TypedSink):
         """Add and drop columns, as the table's next record would."""
         async with self._committing:
             stored = await call(self._load, table.topic)
+            if _is_paused(stored):
+                raise DestinationError(f"the table {self._name(table.topic)} is paused by its property {PAUSED}")
             if needs_no_records(stored_columns(stored), table, written_ms):
                 await self._define(stored, table)
 
@@ -281,6 +367,12 @@ class IcebergWriter(TypedSink):
                 await idle_tables.check(self.topic_ids, self._batches)
             except Exception as error:  # it must neither end this task nor hold back records
                 log.warning("%s cannot update the columns of an idle table yet: %s", self.connector_name, error)
+            for topic in sorted(self._copying):  # a source may report the end of a copy after its last record
+                try:
+                    async with self._committing:
+                        await self._publish_if_complete(topic)
+                except Exception as error:
+                    self._warn(topic, f"the new copy cannot be published yet: {error}", subject="copy")
             await asyncio.sleep(self.batch_s + IDLE_MARGIN_S)
 
     # --- commits ------------------------------------------------------------------------------------------------------
@@ -289,26 +381,34 @@ class IcebergWriter(TypedSink):
         """Commit rows. Returns the reason if the table must be loaded again."""
         with destination_errors(f"the table {self._name(converted.position.topic)} cannot be written"):
             try:
-                files = self._commit(table, converted)
+                table, plan = self._commit(table, converted)
             except _CONFLICTS as error:
                 return f"{type(error).__name__}: {error}"
-        self._report(converted, files.plan)
-        for term in unapplied_terms(files.table, self._settings.partition_by):
+        self._report(converted, plan)
+        for term in unapplied_terms(table, plan.state, self._settings.partition_by):
             text = f"there is no partition field for {term}, because partition_by applies only to new tables."
             self._warn(converted.position.topic, text)
-        if self._maintains(files.table):
-            self._maintain(files, converted.position)
+        for problem in spark_problems(table) if self._settings.spark_compatible else ():
+            self._warn(converted.position.topic, problem)
+        if self._maintains(table):
+            self._maintain(table, plan, converted.position)
         pa.default_memory_pool().release_unused()
         return ""
 
-    def _commit(self, table: Table | None, converted: TopicRows) -> DataFiles:
-        plan, upsert = _planned(table, converted)
+    def _commit(self, table: Table | None, converted: TopicRows) -> tuple[Table, SchemaPlan]:
+        topic, for_spark = converted.position.topic, self._settings.spark_compatible
+        plan, upsert = _planned(table, converted, for_spark=for_spark)
         if table is None:
             table = self._create(converted.position, plan)
-            plan = plan_schema(table, plan.state, pa.schema(map(converted.rows.field, plan.arrow.names)))  # its own ids
-        files, before, topic = DataFiles(table, plan), table.schema(), converted.position.topic
+            columns = pa.schema(map(converted.rows.field, plan.arrow.names))
+            plan = plan_schema(table, plan.state, columns, for_spark=for_spark)  # with the catalog's ids
+        if CREATED in table.properties and not table.snapshots():
+            table = locations.with_own_location(table)
+            log.info("%s writes the new table %s in %s.", self.connector_name, name_of(table), table.location())
         if converted.replaces_all:
-            log.info("%s empties %s, because %s begins a new generation.", self.connector_name, name_of(table), topic)
+            table = self._for_new_generation(table, converted.position)
+        files, before = DataFiles(table, plan), table.schema()
+        if converted.replaces_all:
             files.remove_all()
         if plan.replaced:
             text = "%s rewrites %s, because Iceberg cannot widen the type of %s."
@@ -318,27 +418,38 @@ class IcebergWriter(TypedSink):
             files.write(conformed(converted.rows, plan.arrow))
         else:
             upsert.apply(files)
-        expired = maintenance.expired_snapshots(table, self._now_s()) if self._maintains(table) else []
-        commit(files, converted.position, merges_manifests=self._maintains(table), expired=expired)
+        table = commit(files, converted.position, merges_manifests=self._maintains(table))
         if changes := _schema_changes(before, plan.schema):
             log.info("%s changes the columns of %s: %s.", self.connector_name, name_of(table), changes)
         if upsert is not None and upsert.incomplete:
             self.unfit_records += upsert.incomplete
             text = "updates lack unchanged columns, and found no row. These are null until the table is copied again."
             self._warn(topic, f"{upsert.incomplete} {text}", subject="incomplete")
-        return files
+        return table, plan
+
+    def _for_new_generation(self, table: Table, position: TablePosition) -> Table:
+        """Return the table that a new generation empties. For a copy that is a branch, unless no rows are replaced."""
+        name = name_of(table)
+        if position.copy is None or not expiry.summarized(published(table).current_snapshot(), TOTAL_DATA_FILES):
+            log.info("%s empties %s, because %s begins a new generation.", self.connector_name, name, position.topic)
+            return table
+        text = "%s builds a new copy of %s in the branch %s. Readers see the old rows until it is complete."
+        log.info(text, self.connector_name, name, BRANCH)
+        return TableCopy(published(table))
 
     def _create(self, position: TablePosition, plan: SchemaPlan) -> Table:
         catalog, identifier = self._connected(), table_identifier(self._settings.table, position.topic)
-        spec, unused = partition_spec(plan.schema, self._settings.partition_by)
+        spec, unused = partition_spec(plan, self._settings.partition_by)
         for depth in range(1, len(identifier)):
             with suppress(exceptions.ForbiddenError):  # it may exist, and the right to create tables suffices then
                 catalog.create_namespace_if_not_exists(identifier[:depth])
-        properties = as_properties(TablePosition(position.topic, position.topic_id), plan.state)
-        properties |= {CREATED: "true", "format-version": "2", **FILE_PROPERTIES}
+        properties = {
+            POSITION: as_text(TablePosition(position.topic, position.topic_id)),
+            DEFINITION: as_text(plan.state),
+        }
+        properties |= {CREATED: "true", CATALOG: address_of(catalog), "format-version": "2", **FILE_PROPERTIES}
         properties |= maintenance.TABLE_PROPERTIES if self._settings.maintenance else {}
         table = catalog.create_table(identifier, plan.schema, partition_spec=spec, properties=properties)
-        log.info("%s creates the table %s in %s.", self.connector_name, name_of(table), table.location())
         for term in unused:
             self._warn(position.topic, f"there is no column for {term}, so it is not partitioned by that.")
         return table
@@ -346,25 +457,28 @@ class IcebergWriter(TypedSink):
     def _maintains(self, table: Table) -> bool:
         return self._settings.maintenance and CREATED in table.properties
 
-    def _maintain(self, committed: DataFiles, position: TablePosition) -> None:
+    def _maintain(self, table: Table, plan: SchemaPlan, position: TablePosition) -> None:
         """A failure, such as a denied deletion, must not hold back records."""
-        table, plan, now_s = committed.table, committed.plan, self._now_s()
+        now_s = self._now_s()
         try:
             with destination_errors("maintenance has failed, and will be repeated"), suppress(*_CONFLICTS):
                 # The catalog may have answered with a later commit of another writer.
                 if self._position(table, position.topic) != position or table.schema() != plan.schema:
                     return
                 files = DataFiles(table, plan._replace(sources=plan.state.names, replaced=[]))
-                maintenance.merge_small_files(files)
+                maintenance.compact(files)
                 if files.removed:
-                    commit(files, position, merges_manifests=True, keeps_rows=True)
-                if maintenance.has_many_copies(table):
-                    self._warn(position.topic, maintenance.SHORT_HISTORY)
+                    table = commit(files, position, merges_manifests=True, keeps_rows=True)
+                table = published(table)
+                expiry.expire(table, now_s)
+                if expiry.has_many_copies(table):
+                    self._warn(position.topic, expiry.SHORT_HISTORY)
                 if now_s >= self._swept_s.get(position.topic, 0) + maintenance.sweep_interval_s(table):
                     self._swept_s[position.topic] = now_s
                     if deleted := maintenance.sweep(table, now_s):
                         log.info("%s deletes %d unused files of %s.", self.connector_name, deleted, name_of(table))
-        except DestinationError as error:
+        except (DestinationError, ConfigError) as error:
+            self._checked.discard(table.metadata.table_uuid)  # a sweep may have found newer metadata
             self._warn(position.topic, str(error), subject="maintenance")
 
     # --- reports ------------------------------------------------------------------------------------------------------
@@ -396,8 +510,8 @@ class IcebergWriter(TypedSink):
         for topic, partitions in _by_topic(batch).items():
             table = await call(self._load, topic) if self._catalog else None
             converted = await self._convert(table, self._position(table, topic), partitions)
-            plan = plan_schema(table, converted.state, converted.rows.schema)
-            _, unused = partition_spec(plan.schema, () if table else self._settings.partition_by)
+            plan = plan_schema(table, converted.state, converted.rows.schema, for_spark=self._settings.spark_compatible)
+            _, unused = partition_spec(plan, () if table else self._settings.partition_by)
             how = f"upserted by {', '.join(plan.state.key)}" if plan.state.key else "appended"
             lines.append(f"{self._name(topic)} ({'existing' if table else 'new'} table, {how}) has the columns")
             width = max(len(field.name) for field in plan.schema.fields)
@@ -428,17 +542,36 @@ def _after(partitions: Sequence[Columns], position: TablePosition) -> Iterator[C
             yield records.part(slice(begin, None)) if begin else records
 
 
-def _planned(table: Table | None, converted: TopicRows) -> tuple[SchemaPlan, Upsert | None]:
+def _is_paused(table: Table | None) -> bool:
+    return table is not None and str(table.properties.get(PAUSED, "")).strip().lower() == "true"
+
+
+def _may_rewrite(table: Table | None) -> bool:
+    """Whether a column may be replaced. Branches are read with the current schema, so they would lose its values."""
+    if table is None:
+        return True
+    refs, snapshot = table.metadata.refs, table.current_snapshot()
+    if any(
+        ref.snapshot_ref_type == SnapshotRefType.BRANCH
+        for name, ref in refs.items()
+        if name not in (MAIN_BRANCH, BRANCH)
+    ):
+        return False
+    size, files = (expiry.summarized(snapshot, name) for name in (TOTAL_FILE_SIZE, TOTAL_DATA_FILES))
+    return size <= REWRITTEN_BYTES_MAX and files <= REWRITTEN_FILES_MAX
+
+
+def _planned(table: Table | None, converted: TopicRows, *, for_spark: bool) -> tuple[SchemaPlan, Upsert | None]:
     """Return the schema after a batch, which lacks the outgoing columns that it replaces, and the changes by key."""
     state, columns = converted.state, converted.rows.schema
-    plan = plan_schema(table, state, columns)
+    plan = plan_schema(table, state, columns, for_spark=for_spark)
     if not state.key_columns:
         return plan, None
     upsert = Upsert(converted, plan)
     files = None if table is None or converted.replaces_all else DataFiles(table, plan)
     if filled := {new: old.name for new, old in state.outgoing.items() if upsert.has_filled(new, old.name, files)}:
         columns = pa.schema(column for column in columns if column.name not in filled.values())
-        plan = plan_schema(table, without_outgoing(state, filled), columns)
+        plan = plan_schema(table, without_outgoing(state, filled), columns, for_spark=for_spark)
     return plan, upsert
 
 

@@ -1,20 +1,33 @@
 """What the sink stores in a table, in the commits that write its rows.
 
 The position belongs to the rows, so it is in each snapshot's summary, and a rollback takes it back. A table property
-has a copy, for the case that another program has rewritten the table and expired all snapshots of the sink.
+has a copy, for the case that another program has rewritten the table and expired all snapshots of the sink. The copy
+counts only if the sequence numbers show that the table still has the sink's last commit.
 
 The definition belongs to the schema, which a rollback does not change. It is only a property.
 """
 
 import msgspec
 from msgspec.structs import replace
+from pyiceberg.manifest import ManifestContent
 from pyiceberg.table import Table
-from pyiceberg.table.snapshots import Snapshot, ancestors_of
+from pyiceberg.table.snapshots import Snapshot
 
 from ottla.client import ConfigError
-from ottla.client.spi.tables import RECORD_COLUMNS, TableColumn, TableLayout, field_types as types, given_types
+from ottla.client.spi.tables import (
+    RECORD_COLUMNS,
+    TableColumn,
+    TableLayout,
+    field_types as types,
+    free_name,
+    given_types,
+)
 
-POSITION, DEFINITION, CREATED = "ottla.position", "ottla.definition", "ottla.created"
+from .manifests import live_entries
+
+POSITION, SEQUENCE, DEFINITION, CREATED = "ottla.position", "ottla.sequence", "ottla.definition", "ottla.created"
+CATALOG = "ottla.catalog"
+"""The table property with the address of the catalog through which the sink writes. See ``locations``."""
 REFILL = "Drop the table, or change the setting table. The sink then writes the topic from its beginning."
 
 
@@ -27,6 +40,15 @@ class TablePosition(msgspec.Struct, frozen=True, omit_defaults=True):
     """The offset after the last record of each partition."""
     facts: list[tuple[tuple[int, tuple[str, ...]], int]] = []
     """The generations of a captured table: the items of ``Facts.known``."""
+    copy: tuple[str, str, str, int] | None = None
+    """The source, schema, table and number of the newest generation, if that began with a copy of all rows."""
+
+
+class Sequences(msgspec.Struct, frozen=True):
+    """The sequence number of the sink's last snapshot, and the highest one of the data files in that."""
+
+    snapshot: int
+    files: int = 0
 
 
 class ColumnState(msgspec.Struct, frozen=True):
@@ -47,6 +69,10 @@ class ColumnState(msgspec.Struct, frozen=True):
     """The digests of earlier values of ``declared``."""
     outgoing: dict[str, TableColumn] = {}
     """The columns with a previous type, by the names of those that will replace them. See ``migrations``."""
+    ids: dict[str, int] = {}
+    """The field id for each value of ``names``. Release 0.3.0 did not store them."""
+    renamed: dict[str, str] = {}
+    """The names that other programs have given to columns. The sink keeps them."""
 
     def column_of(self, field: str) -> TableColumn | None:
         """Return the first column of a field, if its type is known."""
@@ -65,9 +91,18 @@ def name_of(table: Table) -> str:
     return ".".join(table.name())
 
 
-def as_properties(position: TablePosition, state: ColumnState) -> dict[str, str]:
-    """Return the table properties that store both."""
-    return {POSITION: msgspec.json.encode(position).decode(), DEFINITION: msgspec.json.encode(state).decode()}
+def as_text(state: msgspec.Struct) -> str:
+    """Return the value of a table property."""
+    return msgspec.json.encode(state).decode()
+
+
+def ancestors(table: Table, snapshot_id: int | None) -> list[Snapshot]:
+    """Return a snapshot and its ancestors, the newest first. pyiceberg would search all snapshots for each."""
+    by_id, line = {snapshot.snapshot_id: snapshot for snapshot in table.snapshots()}, []
+    while snapshot_id is not None and (snapshot := by_id.pop(snapshot_id, None)) is not None:
+        line.append(snapshot)
+        snapshot_id = snapshot.parent_snapshot_id
+    return line
 
 
 def position_by_name(table: Table | None, topic: str) -> TablePosition:
@@ -95,14 +130,41 @@ def stored_position(table: Table | None, topic: str, topic_id: str) -> TablePosi
     return replace(position, topic_id=topic_id)
 
 
+def _own_position(snapshot: Snapshot) -> str | None:
+    return None if snapshot.summary is None else snapshot.summary[POSITION]
+
+
 def _position_text(table: Table) -> str | None:
     newest: str | None = table.properties.get(POSITION)
-    for snapshot in ancestors_of(table.current_snapshot(), table.metadata):
-        if snapshot.summary is not None and (text := snapshot.summary[POSITION]):
+    line = ancestors(table, table.metadata.current_snapshot_id)
+    for snapshot in line:
+        if text := _own_position(snapshot):
             if text != newest:
                 _check_rollback(table, snapshot)
-            return str(text)
+            return text
+    if newest is not None and _lacks_last_commit(table, line):
+        raise ConfigError(
+            f"the table {name_of(table)} seems to be rolled back to a snapshot of another program, and the sink's "
+            "snapshots before that have expired. So it is unknown which records the table has.",
+            hint=f"Make a later snapshot the current one, if there is one. Otherwise: {REFILL} If there was no "
+            f"rollback, remove the table property {SEQUENCE}.",
+        )
     return newest
+
+
+def _lacks_last_commit(table: Table, line: list[Snapshot]) -> bool:
+    """Whether snapshots of other programs, the newest first, may not descend from the sink's last one."""
+    if SEQUENCE in table.properties:
+        last = msgspec.json.decode(table.properties[SEQUENCE], type=Sequences)
+    else:
+        last = Sequences(
+            max((each.sequence_number or 0 for each in table.snapshots() if _own_position(each)), default=0)
+        )
+    if (line[-1].sequence_number or 0 if line else 0) < last.snapshot:
+        return True
+    # A compaction gives its files the sequence number at which it has started, so it cannot hide a rollback.
+    entries = live_entries(table, ManifestContent.DATA) if last.files else ()
+    return bool(entries) and max(entry.sequence_number or 0 for entry in entries) < last.files
 
 
 def _check_rollback(table: Table, snapshot: Snapshot) -> None:
@@ -118,16 +180,47 @@ def stored_columns(table: Table | None) -> ColumnState:
     """Return the definition of a table. The columns of other programs keep their types. Raises ConfigError."""
     if table is None:
         return ColumnState()
-    state, schema = msgspec.json.decode(table.properties.get(DEFINITION, "{}"), type=ColumnState), table.schema()
-    present, known = [field.name for field in schema.fields], set(state.names.values())
-    if missing := sorted(known.difference(present)):
-        problem = f"another program has dropped or renamed the column {missing[0]} of the table {name_of(table)}."
-        raise ConfigError(problem, hint="Rename it back, or add it again.")
-    if not (added := [name for name in present if name not in known]):
+    state = _following_ids(table, msgspec.json.decode(table.properties.get(DEFINITION, "{}"), type=ColumnState))
+    schema, known = table.schema(), set(state.names.values())
+    if not (added := [field.name for field in schema.fields if field.name not in known]):
         return state
+    # After a rename, another program may add a column with the former name. No field of the records belongs to that.
+    own = {
+        free_name(name, name, set(map(str.lower, state.names)), added) if name in state.names else name: name
+        for name in added
+    }
     arrow = schema.as_arrow()
-    given = given_types({name: arrow.field(name).type for name in added if name not in RECORD_COLUMNS}).fields
+    given = given_types(
+        {name: arrow.field(shown).type for name, shown in own.items() if name not in RECORD_COLUMNS}
+    ).fields
     columns = [column for column in state.layout.columns if column.name not in given]
     columns += (TableColumn(name, name, kind, is_given=True) for name, kind in given.items())
-    names = state.names | {name: name for name in added}
-    return replace(state, layout=replace(state.layout, columns=tuple(columns)), names=names)
+    renamed = state.renamed | {name: shown for name, shown in own.items() if name != shown}
+    return replace(
+        state, layout=replace(state.layout, columns=tuple(columns)), names=state.names | own, renamed=renamed
+    )
+
+
+def _following_ids(table: Table, state: ColumnState) -> ColumnState:
+    """Return the definition with the names that its field ids have now. Raises ConfigError if one was dropped."""
+    present = {field.field_id: field.name for field in table.schema().fields}
+    ids = state.ids or _ids_by_history(table, set(state.names.values()))
+    now = {stored: present.get(ids.get(stored, -1)) for stored in state.names.values()}
+    unclaimed, names = set(present.values()) - set(now.values()), dict[str, str]()
+    for name, stored in state.names.items():
+        if (shown := now[stored] or (stored if stored in unclaimed else None)) is None:
+            problem = f"another program has dropped the column {stored} of the table {name_of(table)}."
+            raise ConfigError(problem, hint="Add it again.")
+        names[name] = shown
+    renamed = {name: shown for name, shown in names.items() if shown != state.names[name]}
+    return replace(state, names=names, renamed=state.renamed | renamed)
+
+
+def _ids_by_history(table: Table, names: set[str]) -> dict[str, int]:
+    """Return the field ids of these columns in the schema with which the sink has last written, or the newest fit."""
+    own = [snapshot for snapshot in table.snapshots() if _own_position(snapshot)]
+    last_id = max(own, key=lambda snapshot: snapshot.sequence_number or 0).schema_id if own else None
+    for schema in sorted(table.schemas().values(), key=lambda each: (each.schema_id != last_id, -each.schema_id)):
+        if names <= (ids := {field.name: field.field_id for field in schema.fields}).keys():
+            return ids
+    return {}

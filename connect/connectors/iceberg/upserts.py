@@ -1,8 +1,10 @@
-"""Applies a batch to a table with a key, by copy-on-write.
+"""Applies a batch to a table with a key.
 
-The batch is reduced to the last state of each key. Each data file that has one of these keys is rewritten, one part at
-a time, and the other keys are inserted. A field that a record lacks has its value from an earlier record of the batch,
-or else from the stored row. Keys are compared as the values of their columns, not as the bytes of records' keys.
+The batch is reduced to the last state of each key. The stored rows with these keys are found by reading the key columns
+of the files whose bounds allow them. They get position deletes, or their files are rewritten. Then the new rows are
+added. A field that a record lacks has its value from an earlier record of the batch, or else from the stored row.
+
+Keys are compared as the values of their columns, not as the bytes of records' keys.
 """
 
 from bisect import bisect_left
@@ -11,8 +13,9 @@ from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
-from pyiceberg.table import FileScanTask
+from pyiceberg.manifest import ManifestEntry
 
+from ottla.client import ConfigError
 from ottla.client.spi.tables import json_text, parse_json
 
 from .changes import REST, RowEffect, TopicRows
@@ -56,8 +59,23 @@ def _record_order(batch: TopicRows) -> list[int]:
     return list(pc.sort_indices(order, [(name, "ascending") for name in order.column_names]).to_pylist())
 
 
-def _reduced(batch: TopicRows, rows: pa.Table, key: Sequence[str]) -> tuple[pa.Table, list[RowEffect]]:
-    """Return the last row of each key, and its effect on the stored row."""
+def _have_order(batch: TopicRows, one: int, other: int) -> bool:
+    """Equal record keys are in two partitions only after the topic has grown, so their timestamps order them."""
+    key = batch.record_keys[one]
+    return batch.partitions[one] == batch.partitions[other] or (key is not None and key == batch.record_keys[other])
+
+
+def _unordered(batch: TopicRows, key: Sequence[str]) -> ConfigError:
+    return ConfigError(
+        f"the records of {batch.position.topic} are not partitioned by {', '.join(key)}, so it is unknown which of two "
+        "records for a row is the newer one.",
+        hint="Give the records those fields as their key, in a source with its setting key, and send them to a new "
+        "topic. Or use a topic with one partition.",
+    )
+
+
+def _reduced(batch: TopicRows, rows: pa.Table, key: Sequence[str]) -> tuple[pa.Table, list[RowEffect], list[int]]:
+    """Return the last row of each key, its effect on the stored row, and its index in the batch."""
     identities = _identities(rows, key).dictionary_encode().indices.to_pylist()
     effects, rest = list(batch.effects), rows[REST].to_pylist()
     last: dict[int, int] = {}
@@ -65,6 +83,8 @@ def _reduced(batch: TopicRows, rows: pa.Table, key: Sequence[str]) -> tuple[pa.T
     for index in _record_order(batch):
         effect, earlier = effects[index], last.get(identities[index])
         last[identities[index]] = index
+        if earlier is not None and batch.record_keys and not _have_order(batch, earlier, index):
+            raise _unordered(batch, key)
         if earlier is None or not effect.keeps:
             continue
         before = effects[earlier]
@@ -80,7 +100,7 @@ def _reduced(batch: TopicRows, rows: pa.Table, key: Sequence[str]) -> tuple[pa.T
     kept = _indexes(list(last.values()))
     columns = {name: rows[name].take(_indexes(sources).take(kept)) for name, sources in donors.items()}
     columns[REST] = pa.array(rest, rows[REST].type).take(kept)
-    return _with_columns(rows.take(kept), columns), [effects[index] for index in last.values()]
+    return _with_columns(rows.take(kept), columns), [effects[index] for index in last.values()], [*last.values()]
 
 
 class Upsert:
@@ -88,8 +108,11 @@ class Upsert:
 
     def __init__(self, batch: TopicRows, plan: SchemaPlan) -> None:
         self._batch, self._key = batch, [column.name for column in plan.state.key_columns]
-        self._rows, self._effects = _reduced(batch, conformed(batch.rows, plan.arrow), self._key)
+        self._rows, self._effects, indexes = _reduced(batch, conformed(batch.rows, plan.arrow), self._key)
+        may_be_anywhere = batch.record_keys and len(batch.position.offsets) > 1
+        self._keyless = {row for row, at in enumerate(indexes) if may_be_anywhere and batch.record_keys[at] is None}
         self._identities = _identities(self._rows, self._key)
+        self._keeps_any = any(effect.keeps for effect in self._effects)
         self._applied: set[int] = set()
         self.incomplete = 0
 
@@ -106,18 +129,29 @@ class Upsert:
         is_written = pa.array([successor not in effect.keeps for effect in self._effects], pa.bool_())
         written = self._identities.filter(is_written)
         parts = (
-            rows for task in reversed(files.stored) for rows in files.read(task, [*self._key, outgoing, successor])
+            rows for entry in reversed(files.stored) for rows in files.read(entry, [*self._key, outgoing, successor])
         )
         return not any(pc.is_in(_identities(unfilled(rows), self._key), written).false_count for rows in parts)
 
     def apply(self, files: DataFiles) -> None:
-        """Write the files that replace those with changed rows, and the new rows."""
+        """Delete the stored rows that the batch changes, and write the new ones. Raises ConfigError."""
         self._rows = conformed(self._rows, files.plan.arrow)
-        for task in files.stored if files.plan.replaced else self._touched(files):
-            files.removed.append(task.file)
-            for stored in files.read(task):
+        deleted: list[pa.Table] = []
+        for entry in files.stored if files.plan.replaced else self._within_bounds(files) if len(self._rows) else ():
+            if not files.plan.replaced:
+                positions, keys = self._matches(files, entry)
+                if not len(positions):
+                    continue
+                if not files.is_rewritten(entry, len(positions)):
+                    files.delete(entry, positions)
+                    deleted.append(conformed(self._with_needed_values(files, entry, positions, keys), files.plan.arrow))
+                    continue
+            files.remove(entry)
+            for stored in files.read(entry):
                 files.write(self._updated(stored, files.plan))
             files.flush(files.small_bytes)  # so that the key ranges of large files stay apart
+        if deleted:
+            files.write(self._updated(pa.concat_tables(deleted).combine_chunks(), files.plan))
         inserted = []
         for index, effect in enumerate(self._effects):
             if effect.deletes or index in self._applied:
@@ -129,13 +163,31 @@ class Upsert:
                 self.incomplete += effect.needs_row and bool(effect.keeps)
         files.write(self._rows.take(_indexes(inserted)))
 
-    def _touched(self, files: DataFiles) -> Iterator[FileScanTask]:
-        for task in self._within_bounds(files) if len(self._rows) else ():
-            parts = files.read(task, self._key)
-            if any(pc.is_in(_identities(rows, self._key), self._identities).true_count for rows in parts):
-                yield task
+    def _matches(self, files: DataFiles, entry: ManifestEntry) -> tuple[pa.Array, pa.Table]:
+        """Return the positions in a file of the rows that the batch changes, and their key columns."""
+        keys = pa.concat_tables(
+            [*files.read(entry, self._key, with_deleted=True)] or [self._rows.select(self._key)[:0]]
+        )
+        positions = pc.indices_nonzero(pc.is_in(_identities(keys, self._key), self._identities)).cast(pa.int64())
+        if len(positions) and len(deleted := files.deletes.of(entry)):
+            # The smaller side is the one that is hashed.
+            positions = positions.filter(pc.invert(pc.is_in(positions, deleted.filter(pc.is_in(deleted, positions)))))
+        return positions, keys.take(positions)
 
-    def _within_bounds(self, files: DataFiles) -> Iterator[FileScanTask]:
+    def _with_needed_values(
+        self, files: DataFiles, entry: ManifestEntry, positions: pa.Array, keys: pa.Table
+    ) -> pa.Table:
+        """Return stored rows with the columns whose values their updates keep. Usually there are none to read."""
+        matches = pc.index_in(_identities(keys, self._key), self._identities).to_pylist() if self._keeps_any else ()
+        kept = set[str]().union(*{self._effects[index].keeps for index in matches})
+        kept |= {column.name for column in files.plan.state.outgoing.values()}
+        if not kept:
+            return keys
+        return files.rows_at(
+            entry, positions, [name for name in self._rows.column_names if name in (*self._key, *kept, REST)]
+        )
+
+    def _within_bounds(self, files: DataFiles) -> Iterator[ManifestEntry]:
         """Yield the files whose statistics allow a value that the batch has in the first column of the key."""
         column = self._rows[self._key[0]]
         is_text = pa.types.is_large_string(column.type)
@@ -144,20 +196,22 @@ class Upsert:
             return
         values = sorted(column.cast(pa.large_binary() if is_text else f"int{column.type.bit_width}").to_pylist())
         field_id = files.plan.schema.fields[self._rows.schema.get_field_index(self._key[0])].field_id
-        for task in files.stored:
-            bounds: list[Any] = [
-                (side or {}).get(field_id) for side in (task.file.lower_bounds, task.file.upper_bounds)
-            ]
+        for entry in files.stored:
+            file = entry.data_file
+            bounds: list[Any] = [(side or {}).get(field_id) for side in (file.lower_bounds, file.upper_bounds)]
             if None not in bounds:
                 lower, upper = bounds if is_text else (int.from_bytes(bound, "little", signed=True) for bound in bounds)
                 if lower > values[-1] or values[bisect_left(values, lower)] > upper:
                     continue
-            yield task
+            yield entry
 
     def _updated(self, stored: pa.Table, plan: SchemaPlan) -> pa.Table:
         matches = pc.index_in(_identities(stored, self._key), self._identities)
         pairs = zip(matches.drop_null().to_pylist(), pc.indices_nonzero(matches.is_valid()).to_pylist(), strict=True)
-        updates = {new: old for new, old in pairs if not self._effects[new].deletes and new not in self._applied}
+        matched = dict(pairs)
+        if not self._keyless.isdisjoint(matched):  # the stored row may be from a later record of another partition
+            raise _unordered(self._batch, self._key)
+        updates = {new: old for new, old in matched.items() if not (self._effects[new].deletes or new in self._applied)}
         self._applied.update(updates)
         rows, before = self._rows.take(_indexes([*updates])), stored.take(_indexes([*updates.values()]))
         rows = _with_kept_values(rows, before, [self._effects[index].keeps for index in updates], plan)

@@ -13,9 +13,9 @@ value is written to each column of its field that holds it. Types that the user 
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import chain
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -35,11 +35,23 @@ from ottla.client.spi.tables import (
 
 _CONTAINERS = {"struct": dict, "map": dict, "list": list}
 _STORED_AS_DECIMALS = {"uint64", "int128"}
+MayWiden = Callable[[FieldType, FieldType], bool]
+"""A destination's own rule for whether a column may get a wider type. If not, its field gets a variant."""
 
 
-def with_rows(layout: TableLayout, rows: Sequence[Row], declared: FieldType) -> TableLayout:
+class _Level(NamedTuple):
+    """How deeply some values are nested, and the rule for their columns."""
+
+    depth: int
+    may_widen: MayWiden | None = None
+
+
+def with_rows(
+    layout: TableLayout, rows: Sequence[Row], declared: FieldType, may_widen: MayWiden | None = None
+) -> TableLayout:
     """Return the layout that also holds these rows, whose schema declares a struct or NULL."""
-    columns = _evolved_columns(layout.columns, rows, _with_open_decimals(declared), 0, COLUMNS_MAX, RECORD_COLUMNS)
+    declared, level = _with_open_decimals(declared), _Level(0, may_widen)
+    columns = _evolved_columns(layout.columns, rows, declared, level, COLUMNS_MAX, RECORD_COLUMNS)
     return replace(layout, columns=tuple(columns))
 
 
@@ -52,14 +64,14 @@ def _with_open_decimals(declared: FieldType) -> FieldType:
 
 def with_keys(layout: TableLayout, keys: Sequence[Any], declared: FieldType) -> TableLayout:
     """Return the layout that also holds these keys of a schema, if there is one. ``_key`` itself has no variants."""
-    return replace(layout, key_type=_evolved(layout.key_type, keys, declared, 0) or layout.key_type)
+    return replace(layout, key_type=_evolved(layout.key_type, keys, declared, _Level(0)) or layout.key_type)
 
 
 def _evolved_columns(
     present: Sequence[TableColumn],
     rows: Sequence[Row],
     declared: FieldType,
-    depth: int,
+    level: _Level,
     count_max: int,
     reserved: Collection[str] = (),
 ) -> list[TableColumn]:
@@ -74,10 +86,10 @@ def _evolved_columns(
         if not types.is_name(field) or any(columns[name].is_given for name in own):
             continue
         for group in _groups(values, kind, [columns[name].type for name in own]):
-            if holder := _holder([columns[name] for name in own], group, kind, depth):
+            if holder := _holder([columns[name] for name in own], group, kind, level):
                 columns[holder.name] = holder
             elif len(columns) < count_max:
-                added = _new_type(group, kind, depth)
+                added = _new_type(group, kind, level)
                 name = free_name(f"{field}__{added.kind}" if own else field, field, taken, fields)
                 columns[name] = TableColumn(name, field, added)
                 taken.add(name.lower())
@@ -100,46 +112,49 @@ def _groups(values: Sequence[Any], declared: FieldType, present: Sequence[FieldT
 
 
 def _holder(
-    columns: Sequence[TableColumn], values: Sequence[Any], declared: FieldType, depth: int
+    columns: Sequence[TableColumn], values: Sequence[Any], declared: FieldType, level: _Level
 ) -> TableColumn | None:
     """Return the first of a field's columns that can hold values, with the type that it needs for them."""
     for column in columns:
-        if kind := _evolved(column.type, values, declared, depth):
+        kind = _evolved(column.type, values, declared, level)
+        if kind and (kind == column.type or level.may_widen is None or level.may_widen(column.type, kind)):
             return replace(column, type=kind)
     return None
 
 
-def _new_type(values: Sequence[Any], declared: FieldType, depth: int) -> FieldType:
-    return types.finalized(types.observed(values, declared, depth), can_grow=True)
+def _new_type(values: Sequence[Any], declared: FieldType, level: _Level) -> FieldType:
+    return types.finalized(types.observed(values, declared, level.depth), can_grow=True)
 
 
-def _evolved(present: FieldType, values: Sequence[Any], declared: FieldType, depth: int) -> FieldType | None:
+def _evolved(present: FieldType, values: Sequence[Any], declared: FieldType, level: _Level) -> FieldType | None:
     """Return the type that holds values and can be read together with the present one, or None."""
     if present.kind == "null":
-        return _new_type(values, declared, depth)
+        return _new_type(values, declared, level)
     if present.kind == "json":  # it holds any value, but a declared type gets a column of that type
         return (
-            present if declared.kind == "null" or _new_type(values, declared, depth).kind in ("json", "null") else None
+            present if declared.kind == "null" or _new_type(values, declared, level).kind in ("json", "null") else None
         )
     if present.kind in _CONTAINERS:
-        return _evolved_container(present, values, declared, depth + 1)
+        return _evolved_container(present, values, declared, level._replace(depth=level.depth + 1))
     if declared.kind == "null" and all_fit(values, present):
         return present
-    return widened(present, types.observed(values, declared, depth))
+    return widened(present, types.observed(values, declared, level.depth))
 
 
-def _evolved_container(present: FieldType, values: Sequence[Any], declared: FieldType, depth: int) -> FieldType | None:
+def _evolved_container(
+    present: FieldType, values: Sequence[Any], declared: FieldType, level: _Level
+) -> FieldType | None:
     containers: list[Any] = [value for value in values if type(value) is _CONTAINERS[present.kind]]
     is_inferred = declared.kind == "null"
     if len(containers) + values.count(None) < len(values) if is_inferred else declared.kind != present.kind:
         return None
     if present.kind == "struct":
         count_max = max(types.NESTED_FIELDS_MAX, 2 * len(declared.fields))
-        return _struct_of(_evolved_columns(_columns_of(present), containers, declared, depth, count_max))
+        return _struct_of(_evolved_columns(_columns_of(present), containers, declared, level, count_max))
     if present.kind == "map" and present.fields[0][1].kind != ("string" if is_inferred else declared.fields[0][1].kind):
         return None
     items = list(chain.from_iterable(map(dict.values, containers) if present.kind == "map" else containers))
-    item = _evolved(present.item, items, declared if is_inferred else declared.item, depth)
+    item = _evolved(present.item, items, declared if is_inferred else declared.item, level)
     return item and replace(present, fields=(*present.fields[:-1], (present.fields[-1][0], item)))
 
 

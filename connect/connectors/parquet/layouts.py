@@ -34,7 +34,7 @@ from ottla.client.spi.tables import (
 
 from ...model import Columns, DestinationError
 from ...tasks.calls import call
-from .evolution import can_become, with_keys, with_rows
+from .evolution import MayWiden, can_become, with_keys, with_rows
 from .folder import Folder
 from .options import FileNames, ParquetOptions
 
@@ -91,8 +91,8 @@ class ConvertedTopic(NamedTuple):
 class TopicConverter:
     """Converts records to the stored layout, which it grows as they need. Raises ConfigError for an invalid type."""
 
-    def __init__(self, options: ParquetOptions, registry: SchemaCache) -> None:
-        self._options, self._registry = options, registry
+    def __init__(self, options: ParquetOptions, registry: SchemaCache, may_widen: MayWiden | None = None) -> None:
+        self._options, self._registry, self._may_widen = options, registry, may_widen
         self._given = given_types(options.columns).fields
 
     async def convert(self, stored: TableLayout | None, partitions: Sequence[Columns]) -> ConvertedTopic:
@@ -132,7 +132,7 @@ class TopicConverter:
         if layout.values == "fields":
             values = (pair for records in partitions for pair in zip(records.values, records.headers, strict=True))
             for declared, rows in _by_declared_type(decoder.row, values).items():
-                layout = with_rows(layout, rows, declared)
+                layout = with_rows(layout, rows, declared, self._may_widen)
         if layout.keys == "schema":
             distinct = dict.fromkeys((key,) for records in partitions for key in records.keys)
             for declared, keys in _by_declared_type(decoder.framed, distinct).items():

@@ -11,7 +11,7 @@ import pytest
 import ottla.client as ottla
 from ottla.connect import DestinationError, dead_letters
 from ottla.connect.configuration import check_connector
-from ottla.connect.connectors.iceberg import maintenance
+from ottla.connect.connectors.iceberg import expiry
 from ottla.connect.preview import preview
 from tests.client.time_limit import limited
 from tests.connect.lake import captured, lake  # noqa: F401
@@ -80,7 +80,7 @@ def login(monkeypatch):
 async def migrate_and_maintain(lake, sink):
     history = [("integer", 1), ("integer", 2), ("numeric(4,1)", 1), ("numeric(4,1)", 2), ("numeric(4,1)", 2)]
     for kind, number in history:
-        lake.ahead_s += 4 * maintenance.DAY_S
+        lake.ahead_s += 4 * expiry.DAY_S
         await sink.write(lake.batch({"id": number, "v": 5}, headers=captured({"id": "integer", "v": kind})))
     lake.catalog = sink._connected()
     assert lake.rows("id", "v") == [(1, Decimal(5)), (2, Decimal(5))]

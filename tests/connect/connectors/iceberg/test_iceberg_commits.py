@@ -10,8 +10,8 @@ from pyiceberg.exceptions import CommitFailedException, CommitStateUnknownExcept
 
 from ottla.client import ConfigError
 from ottla.connect import Batch, DestinationError
-from ottla.connect.connectors.iceberg import catalog, maintenance
-from ottla.connect.connectors.iceberg.maintenance import DAY_S
+from ottla.connect.connectors.iceberg import catalog, expiry, maintenance
+from ottla.connect.connectors.iceberg.expiry import DAY_S
 from tests.connect.lake import captured, lake  # noqa: F401
 
 # ruff: noqa: F811
@@ -43,8 +43,9 @@ async def test_a_paused_writer_adds_only_what_its_successor_has_not(lake, monkey
 async def test_tasks_with_different_partitions_upsert_one_file(lake, monkeypatch):
     first, second = lake.sink(keys=["id"]), lake.sink(keys=["id"])
     await first.write(lake.batch({"id": 1, "v": 0}, {"id": 2, "v": 0}))
-    around_next_commit(monkeypatch, lambda: asyncio.run(second.write(lake.batch({"id": 2, "v": 2}, partition=1))))
-    await first.write(lake.batch({"id": 1, "v": 1}))
+    other = lake.batch({"id": 2, "v": 2}, key=2, partition=1)
+    around_next_commit(monkeypatch, lambda: asyncio.run(second.write(other)))
+    await first.write(lake.batch({"id": 1, "v": 1}, key=1))
     assert lake.rows("id", "v") == [(1, 1), (2, 2)]
     assert await first.offsets([("t", 0), ("t", 1)]) == {("t", 0): 3, ("t", 1): 1}
 
@@ -152,7 +153,7 @@ async def test_only_own_files_are_deleted_three_days_after_their_last_use(lake, 
     await update(2.5)
     assert all(path.exists() for path in paths)
     await update(0.6)
-    assert [path for path in (*paths, foreign) if not path.exists()] == ([paths[2]] if is_on else [])
+    assert [path for path in (*paths, foreign) if not path.exists()] == (paths[2:4] if is_on else [])
     assert [lake.table().scan(snapshot_id=kept).to_arrow()["v"][0].as_py() for kept in (tagged, branched)] == [0, 1]
     assert lake.rows("v") == [(6,)]
 
@@ -164,12 +165,12 @@ async def test_only_own_files_are_deleted_three_days_after_their_last_use(lake, 
 async def test_files_and_metadata_stay_bounded(lake, monkeypatch, commits, keys):
     """A commit's time depends on the metadata that it reads and writes, so that stands for it."""
     if commits < 100:
-        monkeypatch.setattr(maintenance, "SNAPSHOTS_MAX", 4)
+        monkeypatch.setattr(expiry, "SNAPSHOTS_MAX", 4)
     sink, sizes = lake.sink(keys=keys), []
     for number in range(1, commits + 1):
         lake.ahead_s = number * 30  # snapshots have the real time, and none must seem to be a day old
         await sink.write(lake.batch({"id": number}))
-        if number in (maintenance.SNAPSHOTS_MAX // 2, commits):
+        if number in (expiry.SNAPSHOTS_MAX // 2, commits):
             sizes.append(len(lake.table().metadata.model_dump_json(exclude={"metadata_log"})))
     table = lake.table()
     assert lake.ids() == list(range(1, commits + 1))
@@ -188,12 +189,14 @@ async def test_a_preview_shows_the_columns_and_creates_nothing(lake):
 
 @pytest.mark.long
 async def test_a_table_that_each_commit_replaces_keeps_few_copies(lake, monkeypatch, caplog):
-    monkeypatch.setattr(maintenance, "HISTORY_BYTES_MIN", 0)
+    monkeypatch.setattr(expiry, "HISTORY_BYTES_MIN", 0)
     sink, paths = lake.sink(keys=["id"]), []
     for value in range(30):
         lake.ahead_s += maintenance.COPIES_SWEEP_EVERY_S
         await sink.write(lake.batch({"id": 1, "v": value}))
         paths += data_paths(lake.table())
+        if not value:
+            lake.set_properties({"write.merge.mode": "copy-on-write"})
     table = lake.table()
     history = [table.scan(snapshot_id=each.snapshot_id).to_arrow()["v"][0].as_py() for each in table.snapshots()]
     assert history == list(range(18, 30))
@@ -202,7 +205,7 @@ async def test_a_table_that_each_commit_replaces_keeps_few_copies(lake, monkeypa
 
 
 async def test_deleting_all_rows_expires_no_snapshot(lake, monkeypatch):
-    monkeypatch.setattr(maintenance, "HISTORY_BYTES_MIN", 0)
+    monkeypatch.setattr(expiry, "HISTORY_BYTES_MIN", 0)
     sink = lake.sink(keys=["id"])
     for value in ({"id": 1}, None, None):
         await sink.write(lake.batch(value, key=1))

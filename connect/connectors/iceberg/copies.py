@@ -1,0 +1,49 @@
+"""Keeps a new copy of a captured table in a branch, until one commit makes that branch the main one.
+
+While a copy is built, the sink works on a ``TableCopy``: a view of the table whose current snapshot, schema and
+definition are those of the branch. Readers keep the old rows with the old schema. The branch begins at the main
+branch's snapshot, so after the publication its snapshots are ancestors of the current one. Otherwise Java's expiry
+would take their files for those of an abandoned branch, and delete them.
+
+If somebody removes the branch, the offsets of the main branch apply again, and the copy is repeated.
+"""
+
+import msgspec
+from pyiceberg.table import Table
+
+from .state import DEFINITION
+
+BRANCH, COPY = "ottla_copy", "ottla.copy"
+"""The name of the branch, and the table property with its ``CopyState``."""
+
+
+class CopyState(msgspec.Struct, frozen=True):
+    """The columns of a copy. Without a ``schema_id`` it has not changed them, and follows the table's schema."""
+
+    definition: str
+    schema_id: int | None = None
+
+
+class TableCopy(Table):
+    """A table as its copy will leave it. ``published`` is what readers see. Without the branch, both are equal."""
+
+    def __init__(self, published: Table) -> None:
+        metadata, head = published.metadata, published.metadata.refs.get(BRANCH)
+        self.published, self.state = published, CopyState(published.properties.get(DEFINITION, "{}"))
+        if head is not None:
+            self.state = msgspec.json.decode(published.properties[COPY], type=CopyState)
+            own_schema = {} if self.state.schema_id is None else {"current_schema_id": self.state.schema_id}
+            properties = {**metadata.properties, DEFINITION: self.state.definition}
+            changes = {"current_snapshot_id": head.snapshot_id, "properties": properties, **own_schema}
+            metadata = metadata.model_copy(update=changes)
+        super().__init__(published.name(), metadata, published.metadata_location, published.io, published.catalog)
+
+
+def being_written(table: Table) -> Table:
+    """Return the copy that is being built, or else the table itself."""
+    return TableCopy(table) if BRANCH in table.metadata.refs and COPY in table.properties else table
+
+
+def published(table: Table) -> Table:
+    """Return a table as readers see it."""
+    return table.published if isinstance(table, TableCopy) else table

@@ -1,0 +1,134 @@
+"""Keeps each directory to one table, and each table to one catalog.
+
+Iceberg's metadata has absolute paths. So the copy of a lake, or of its catalog, names the files of the original, under
+the same UUID. A sink that wrote there would fork the table's history, and delete the original's files as unused.
+"""
+
+import json
+import re
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from pyarrow.fs import FileInfo, FileSelector, FileSystem
+from pyiceberg.catalog import Catalog
+from pyiceberg.catalog.sql import IcebergTables, SqlCatalog
+from pyiceberg.io import FileIO
+from pyiceberg.io.pyarrow import PyArrowFileIO
+from pyiceberg.serializers import FromInputFile
+from pyiceberg.table import Table, update
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
+from ottla.client import ConfigError
+
+from .catalog import CATALOG_FILE, address_of
+from .commits import send
+from .state import CATALOG, CREATED, name_of
+
+_METADATA_FILE = re.compile(r"v?(\d+)(-[0-9a-f-]{36})?(\.gz)?\.metadata\.json")
+OWN_WAREHOUSE = "For a test, give the sink an empty warehouse and catalog: it then writes the topics from their start."
+
+
+class MetadataFile(NamedTuple):
+    """A version of a table's metadata."""
+
+    version: int
+    location: str
+
+
+def listed(io: FileIO, location: str, *, recursive: bool = False) -> tuple[FileSystem, list[FileInfo]]:
+    """Return a store, and its files in a directory, which need not exist. Raises OSError."""
+    assert isinstance(io, PyArrowFileIO)
+    scheme, netloc, path = io.parse_location(location)
+    store = io.fs_by_scheme(scheme, netloc)
+    entries = store.get_file_info(FileSelector(path, allow_not_found=True, recursive=recursive))
+    return store, [entry for entry in entries if entry.is_file]
+
+
+def _version_of(location: str) -> int | None:
+    return int(found[1]) if (found := _METADATA_FILE.fullmatch(location.rpartition("/")[2])) else None
+
+
+def metadata_files(io: FileIO, directory: str) -> list[MetadataFile]:
+    """Return the metadata files in a directory, the newest first. Without the permission to list it, there are none."""
+    with suppress(OSError):
+        names = ((entry.base_name, _version_of(entry.base_name)) for entry in listed(io, directory)[1])
+        files = (MetadataFile(version, f"{directory}/{name}") for name, version in names if version is not None)
+        return sorted(files, reverse=True)
+    return []
+
+
+def _is_of(table: Table, file: MetadataFile) -> bool:
+    with suppress(FileNotFoundError, ValueError):  # it was deleted meanwhile, or its writer was killed
+        return FromInputFile.table_metadata(table.io.new_input(file.location)).table_uuid == table.metadata.table_uuid
+    return False
+
+
+def check_catalog(table: Table, moved_from: str) -> None:
+    """Raise ConfigError if the table's files are those of another catalog."""
+    here, name, location = address_of(table.catalog), name_of(table), table.location()
+    there = table.properties.get(CATALOG) or _released_owner(table) or here
+    if there not in (here, moved_from):
+        raise ConfigError(
+            f"the table {name} in {location} belongs to the catalog {there}, and {here} seems to be a copy of that.",
+            hint=f"{OWN_WAREHOUSE} If that catalog has moved here and is out of use, set moved_from = "
+            f"{json.dumps(there)}.",
+        )
+
+
+def _released_owner(table: Table) -> str | None:
+    """Return the catalog of a table of 0.3.0, which names none, if both are in a directory with its own catalog."""
+    warehouse = table.catalog.properties.get("warehouse")
+    if CREATED not in table.properties or f"file://{address_of(table.catalog)}" != f"{warehouse}/{CATALOG_FILE}":
+        return None
+    candidates = (parent / CATALOG_FILE for parent in Path(table.location().removeprefix("file://")).parents)
+    return next((str(path.resolve()) for path in candidates if path.exists()), None)
+
+
+def check_is_newest(table: Table) -> None:
+    """Raise ConfigError if the table's history has gone on without this catalog.
+
+    A refused commit leaves a metadata file behind, but only one version ahead.
+    """
+    files = metadata_files(table.io, table.metadata_location.rpartition("/")[0])
+    for is_fresh in (False, True):  # another task may have committed since the table was loaded
+        own = _version_of((table.catalog.load_table(table.name()) if is_fresh else table).metadata_location)
+        ahead = (file for file in files if own is not None and file.version > own + 1)
+        if (newest := next((file for file in ahead if _is_of(table, file)), None)) is None:
+            return
+    assert newest is not None
+    raise ConfigError(
+        f"the table {name_of(table)} has newer metadata than its catalog knows, so that is a copy or a backup.",
+        hint=f"{OWN_WAREHOUSE} {registration_advice(name_of(table), newest)}",
+    )
+
+
+def newest_metadata(catalog: Catalog, name: str) -> MetadataFile | None:
+    """Return the newest metadata file beside the missing one that a SQL catalog names for a table."""
+    if not isinstance(catalog, SqlCatalog):  # a REST catalog reads the file itself, and reports its own error
+        return None
+    namespace, _, table = name.rpartition(".")
+    row = {"catalog_name": catalog.name, "table_namespace": namespace, "table_name": table}
+    with Session(catalog.engine) as session:
+        missing = session.scalar(select(IcebergTables.metadata_location).filter_by(**row))
+    files = metadata_files(catalog._load_file_io(location=missing), missing.rpartition("/")[0]) if missing else []
+    return files[0] if files else None
+
+
+def registration_advice(name: str, newest: MetadataFile) -> str:
+    """Return how to continue with a table whose catalog was restored."""
+    return (
+        "If the catalog was restored, register the newest metadata, which loses nothing. With pyiceberg and a SQL "
+        f"catalog: catalog.drop_table({name!r}); catalog.register_table({name!r}, {newest.location!r})."
+    )
+
+
+def with_own_location(table: Table) -> Table:
+    """Move a table without snapshots out of a directory that has, or had, another table."""
+    location = table.location()
+    others = metadata_files(table.io, f"{location}/metadata")
+    # Tasks that create a table at the same time each leave a version 0.
+    if not any(file.version > 0 and not _is_of(table, file) for file in others):
+        return table
+    return send(table, [update.SetLocationUpdate(location=f"{location}-{table.metadata.table_uuid.hex}")])

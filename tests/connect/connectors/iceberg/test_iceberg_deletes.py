@@ -1,0 +1,113 @@
+"""Upserts by position deletes, and the compaction that keeps them few."""
+
+import random
+
+import polars as pl
+import pytest
+from pyiceberg.manifest import ManifestContent
+
+from ottla.client import ConfigError
+from ottla.connect import Batch
+from ottla.connect.connectors.iceberg import data_files, maintenance
+from ottla.connect.connectors.iceberg.manifests import live_entries
+from ottla.connect.connectors.iceberg.position_deletes import PositionDeletes
+from tests.connect.lake import lake  # noqa: F401
+
+# ruff: noqa: F811
+
+
+@pytest.fixture(autouse=True)
+def large_files(monkeypatch):
+    monkeypatch.setattr(data_files, "REWRITTEN_BYTES", 0)
+
+
+def files(lake, content=ManifestContent.DATA):
+    return {entry.data_file for entry in live_entries(lake.table(), content)}
+
+
+def delete_files(lake):
+    return files(lake, ManifestContent.DELETES)
+
+
+async def filled(lake, **settings):
+    sink = lake.sink(keys=["id"], **settings)
+    await sink.write(lake.batch(*({"id": n, "v": 0, "kept": f"k{n}"} for n in range(100))))
+    return sink
+
+
+async def test_an_update_writes_only_its_rows_and_their_positions(lake):
+    sink = await filled(lake)
+    before = files(lake)
+    await sink.write(Batch([lake.record({"id": 7, "v": 1}), lake.record(None, 8), lake.record({"id": 100, "v": 1})]))
+    assert before < files(lake)
+    assert [each.record_count for each in (*files(lake) - before, *delete_files(lake))] == [2, 2]
+    rows = lake.rows("id", "v", "kept")
+    assert (len(rows), rows[6:9], rows[-1]) == (100, [(6, 0, "k6"), (7, 1, "k7"), (9, 0, "k9")], (100, 1, None))
+    assert lake.table().current_snapshot().summary["total-position-deletes"] == "2"
+
+
+async def test_a_table_without_the_property_stays_copy_on_write_and_can_go_back(lake):
+    sink = await filled(lake)
+    lake.table().transaction().remove_properties("write.merge.mode").commit_transaction()
+    await sink.write(lake.batch({"id": 1, "v": 1}))
+    assert not delete_files(lake)
+    lake.set_properties({"write.merge.mode": "merge-on-read"})
+    await sink.write(lake.batch({"id": 2, "v": 2}))
+    assert delete_files(lake)
+    lake.set_properties({"write.merge.mode": "copy-on-write"})
+    await sink.write(lake.batch({"id": 100, "v": 0}))
+    assert not delete_files(lake)
+    assert lake.rows("id", "v") == [(n, n if n < 3 else 0) for n in range(101)]
+
+
+async def test_a_file_is_rewritten_once_a_fifth_of_it_is_deleted(lake):
+    sink = await filled(lake)
+    first = files(lake)
+    await sink.write(Batch(lake.record(None, n) for n in range(19)))
+    assert files(lake) == first
+    await sink.write(lake.batch(None, key=19))
+    assert ([each.record_count for each in files(lake)], delete_files(lake)) == ([80], set())
+    assert lake.table().current_snapshot().summary.operation.value == "replace"
+
+
+@pytest.mark.filterwarnings("ignore:Iceberg scan planning")  # Polars advises a plugin
+@pytest.mark.parametrize("partition_by", [[], ["region"]])
+async def test_random_changes_equal_a_dictionary_and_leave_few_delete_files(lake, monkeypatch, partition_by):
+    monkeypatch.setattr(data_files, "UPSERTED_BYTES", 3000)
+    monkeypatch.setattr(maintenance, "MERGED_DELETES", 3)
+    monkeypatch.setattr(maintenance, "MERGED_FILES", 4)
+    rng, sink = random.Random(1), lake.sink(keys=["id"], partition_by=partition_by)
+    model = {n: {"id": n, "region": "eu", "v": 0} for n in range(300)}
+    await sink.write(lake.batch(*model.values()))
+    for number in range(1, 13):
+        records = []
+        for key in rng.choices(range(320), k=12):
+            change = rng.choice([None, {"v": number}, {"region": rng.choice(["eu", "us"])}, {"region": None, "v": 0}])
+            records.append(lake.record(change and {"id": key, **change}, key))
+            row = model.pop(key, {"id": key, "region": None, "v": None})
+            model |= {key: row | change} if change else {}
+        await sink.write(Batch(records))
+        table = lake.table()
+        deletes = PositionDeletes(table, live_entries(table, ManifestContent.DELETES))
+        assert all(len(deletes.files_for(entry)) < 3 for entry in live_entries(table, ManifestContent.DATA))
+        paths = {each.file_path for each in files(lake)}
+        assert all(paths.intersection(deletes.targets(each)) for each in delete_files(lake))
+    expected = sorted(tuple(row.values()) for row in model.values())
+    assert delete_files(lake)
+    assert lake.rows("id", "region", "v") == expected
+    assert sorted(pl.scan_iceberg(lake.table()).select("id", "region", "v").collect().rows()) == expected
+
+
+@pytest.mark.parametrize("keys", [(None, None), ("event 1", "event 2")])
+async def test_records_for_one_row_in_two_partitions_are_refused(lake, keys):
+    sink = lake.sink(keys=["id"])
+    with pytest.raises(ConfigError, match="not partitioned by id"):
+        await sink.write(Batch(lake.record({"id": 1}, key, partition=number) for number, key in enumerate(keys)))
+
+
+async def test_records_without_keys_may_add_rows_from_any_partition_but_change_none(lake):
+    sink = await filled(lake)
+    await sink.write(lake.batch({"id": 100, "v": 1}, partition=1))
+    with pytest.raises(ConfigError, match="not partitioned by id"):
+        await sink.write(lake.batch({"id": 100, "v": 0}))
+    assert lake.rows("id", "v")[-1] == (100, 1)
