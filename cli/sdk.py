@@ -171,7 +171,9 @@ def advise(error: OttlaError, servers: str, is_removal: bool = False) -> str | N
             "Log in with --user NAME --password-file FILE, with --token-file FILE, "
             f"or once with: ottla login {_first(servers)}"
         )
-    if isinstance(error, NotAuthorized) and not error.hint and (refused := REFUSED.match(str(error.args[0]))):
+    if isinstance(error, NotAuthorized) and error.hint:
+        return error.hint
+    if isinstance(error, NotAuthorized) and (refused := REFUSED.match(str(error.args[0]))):
         who, operation, resource = map(quote, refused.groups())
         if operation == "cluster-action":  # it gives all records and the keys of all passwords
             return SUPER_USER_HINT

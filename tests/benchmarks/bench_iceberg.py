@@ -1,4 +1,4 @@
-"""Measures iceberg-sink: ``python -m tests.benchmarks.bench_iceberg [append | upsert ROWS | latency]``.
+"""Measures iceberg-sink: ``python -m tests.benchmarks.bench_iceberg [append | upsert ROWS [COMMITS] | latency]``.
 
 ``append`` and ``upsert`` give batches of JSON records with six fields to the sink, so they exclude reading the topic.
 ``latency`` runs PostgreSQL, a node and `ottla connect run`. Without arguments, each runs in a process of its own.
@@ -11,11 +11,13 @@ import subprocess
 import sys
 import tempfile
 import time
+import warnings
 from contextlib import contextmanager
 from pathlib import Path
-from statistics import median
+from statistics import mean, median
 
 import msgspec
+import polars as pl
 import psycopg
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -66,7 +68,7 @@ def spread(samples):
 
 def peak_memory(pid="self"):
     kibibytes = int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1])
-    return f"peak memory {kibibytes * 1024 / 1e6:.0f} MB (budget: 1,000)"
+    return f"peak memory {kibibytes * 1024 / 1e6:.0f} MB (budget: 700)"
 
 
 def row_count(table):
@@ -100,19 +102,36 @@ def repeat_rows(table, size):
     commit(files, stored_position(table, "t", "first"), merges_manifests=True)
 
 
-async def upsert(lake, size):
-    sink, headers, size, offset = lake.sink(), captured(COLUMNS), int(size), BATCH
+def scan_s(table):
+    """Return the CPU time of a full scan by pyiceberg, and by Polars."""
+    own, theirs = [], []
+    for _ in range(3):
+        with cpu_time(own):
+            rows = sum(len(batch) for batch in table.scan().to_arrow_batch_reader())
+        with cpu_time(theirs), warnings.catch_warnings(action="ignore"):
+            pl.scan_iceberg(table).select(pl.all().max()).collect(engine="streaming")
+    return rows, min(own), min(theirs)
+
+
+async def upsert(lake, size, commits=20):
+    """Each commit changes random keys, and includes its maintenance. Copy-on-write would rewrite the table."""
+    sink, headers, size, samples, sizes = lake.sink(), captured(COLUMNS), int(size), [], {}
     await sink.write(batch_of(range(BATCH), 0, headers))
     repeat_rows(lake.table(), size)
-    for name, ids in (("newest", range(size - CHANGED, size)), ("random", range(size))):
-        samples = []
-        for _ in range(3):
-            batch, offset = batch_of(rng.sample(ids, CHANGED), offset, headers), offset + CHANGED
-            with cpu_time(samples):
-                await sink.write(batch)
-        written_mb = int(lake.table().current_snapshot().summary["added-files-size"]) / 1e6
-        assert row_count(lake.table()) == size
-        print(f"upsert of {CHANGED:,} {name} keys: {spread(samples)} s of CPU, {written_mb:.0f} MB, {peak_memory()}")
+    fresh, before = lake.table(), set(lake.directory.rglob("*"))
+    for offset in range(BATCH, BATCH + int(commits) * CHANGED, CHANGED):
+        batch = batch_of(rng.sample(range(size), CHANGED), offset, headers)
+        with cpu_time(samples):
+            await sink.write(batch)
+        sizes |= {path: path.stat().st_size for path in set(lake.directory.rglob("*")) - before - sizes.keys()}
+    written, whole = sum(sizes.values()) / len(samples), int(fresh.current_snapshot().summary["total-files-size"])
+    print(f"upsert of {CHANGED:,} random keys into {size:,} rows, {len(samples)} commits: {peak_memory()}")
+    print(f"CPU {spread(samples)} s, mean {mean(samples):.2f} s (budget: 1 for ten million rows)")
+    print(f"{written / 1e6:.2f} MB for a commit, 1/{whole / written:.0f} of the table (budget: 1/20)")
+    (_, *expected), (rows, *found) = scan_s(fresh), scan_s(lake.table())
+    assert rows == size
+    for reader, new, old in zip(("pyiceberg", "Polars"), found, expected, strict=True):
+        print(f"full scan by {reader}: {new:.1f} s of CPU, {new / old:.2f} times that of a fresh table (budget: 2)")
 
 
 async def latency(lake):
@@ -143,7 +162,7 @@ async def latency(lake):
 
 def main(name=None, *arguments):
     if name is None:
-        for words in ("append", "upsert 1000000", "upsert 10000000", "latency"):
+        for words in ("append", "upsert 1000000", "upsert 10000000 500", "latency"):
             subprocess.run([sys.executable, "-m", __spec__.name, *words.split()], check=True)
         return
     with tempfile.TemporaryDirectory() as directory:
