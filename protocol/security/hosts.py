@@ -5,7 +5,8 @@ both families reports IPv4 clients that way. Otherwise a network has only addres
 """
 
 from functools import lru_cache
-from ipaddress import IPv4Address, IPv6Address, ip_address
+from ipaddress import IPv4Address, IPv6Address
+from socket import AF_INET, AF_INET6, inet_pton
 from typing import NamedTuple
 
 ANY_HOST = "*"
@@ -35,16 +36,16 @@ def network_of(host: str) -> Network | None:
     if "%" in text or (slash and not (digits.isascii() and digits.isdigit() and len(digits) <= 3)):
         return None
     try:
-        address = ip_address(text)
-    except ValueError:
+        packed = inet_pton(AF_INET6 if ":" in text else AF_INET, text)  # several times as fast as ``ipaddress``
+    except (OSError, ValueError):
         return None
-    bits = address.max_prefixlen
+    address, bits = int.from_bytes(packed), 8 * len(packed)
     length = int(digits) if slash else bits
     if length > bits:
         return None
-    if bits == _IPV6_BITS and length >= _MAPPED_BITS and int(address) >> _IPV4_BITS == _MAPPED_PREFIX:
+    if bits == _IPV6_BITS and length >= _MAPPED_BITS and address >> _IPV4_BITS == _MAPPED_PREFIX:
         bits, length = _IPV4_BITS, length - _MAPPED_BITS
-    return Network(bits, bits, int(address) % (1 << bits)).widened(length)
+    return Network(bits, length, address % (1 << bits) >> (bits - length))
 
 
 def address_of(host: str) -> Network | None:
