@@ -26,7 +26,7 @@ from typing import Any
 
 import confluent_kafka as ck
 
-from ottla.client.client import connect
+from ottla.client.client import Client, connect
 from ottla.client.errors import OttlaError
 from tests.compatibility.oracle import ApacheKafka
 from tests.processes.harness import Cluster
@@ -97,28 +97,27 @@ async def run_librdkafka(case: Case, ahead: int) -> None:
         await asyncio.to_thread(client.close)
 
 
-async def run_sdk(case: Case, ahead: int) -> None:
-    async with connect(case.servers, user=case.name, password=PASSWORD) as client:
-        if case.work == "produce":
+async def run_sdk(case: Case, ahead: int, client: Client) -> None:
+    if case.work == "produce":
 
-            async def send(producer: Any) -> None:
-                while True:
-                    try:
-                        await producer.send(case.name, RECORD)
-                    except OttlaError:
-                        case.failed += 1
+        async def send(producer: Any) -> None:
+            while True:
+                try:
+                    await producer.send(case.name, RECORD)
+                except OttlaError:
+                    case.failed += 1
 
-            async with client.producer() as producer:
-                await asyncio.gather(*(send(producer) for _ in range(ahead // len(RECORD))))
-        elif case.work == "consume":
-            async with client.consumer("full", start="earliest") as consumer:
-                async for record in consumer:
-                    case.received += len(record.value)
-        else:
-            async with client.queue("full", group=case.name, start="earliest") as queue:
-                async for job in queue:
-                    case.received += len(job.value)
-                    await job.ack()
+        async with client.producer() as producer:
+            await asyncio.gather(*(send(producer) for _ in range(ahead // len(RECORD))))
+    elif case.work == "consume":
+        async with client.consumer("full", start="earliest") as consumer:
+            async for record in consumer:
+                case.received += len(record.value)
+    else:
+        async with client.queue("full", group=case.name, start="earliest") as queue:
+            async for job in queue:
+                case.received += len(job.value)
+                await job.ack()
 
 
 def small_by_librdkafka(case: Case) -> None:
@@ -149,12 +148,14 @@ async def small_by_sdk(case: Case) -> None:
 
 async def measure(cases: list[Case], options: argparse.Namespace) -> None:
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(500))
-    began_s = time.monotonic()
-    running = [
-        asyncio.create_task((run_sdk if case.library == "sdk" else run_librdkafka)(case, options.ahead))
-        for case in cases
-        for _ in range(case.clients)
-    ]
+    connected, work = contextlib.AsyncExitStack(), []
+    for case in (each for each in cases for _ in range(each.clients)):
+        if case.library == "sdk":  # hundreds of logins take a while, so they come first
+            client = await connected.enter_async_context(connect(case.servers, user=case.name, password=PASSWORD))
+            work.append(run_sdk(case, options.ahead, client))
+        else:
+            work.append(run_librdkafka(case, options.ahead))
+    began_s, running = time.monotonic(), [asyncio.create_task(each) for each in work]
     await asyncio.sleep(options.seconds)
     received = [case.received for case in cases]
     stored = await asyncio.gather(*(asyncio.to_thread(stored_bytes, case) for case in cases))
@@ -164,6 +165,7 @@ async def measure(cases: list[Case], options: argparse.Namespace) -> None:
     for task in running:
         task.cancel()
     await asyncio.gather(*running, return_exceptions=True)
+    await connected.aclose()
     await asyncio.sleep(QUIET_S)
     await asyncio.gather(
         *(
