@@ -7,7 +7,6 @@ A data file's name also has the size of its rows in memory, which its compressed
 import hashlib
 import os
 import re
-from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from uuid import UUID
@@ -21,9 +20,10 @@ from pyiceberg.partitioning import PartitionKey
 from pyiceberg.schema import Schema
 from pyiceberg.table import FileScanTask, Table, WriteTask
 from pyiceberg.table.metadata import TableMetadata
+from pyiceberg.utils.concurrent import ExecutorFactory
 
 from .manifests import live_entries
-from .position_deletes import Partition, PositionDeletes, only_target, partition_of, write_deletes
+from .position_deletes import PositionDeletes, only_target, write_deletes
 from .schemas import SchemaPlan, conformed
 
 UPSERTED_BYTES, APPENDED_BYTES = 32 << 20, 96 << 20
@@ -68,7 +68,8 @@ class DataFiles:
         self.small_bytes = self.target_bytes // 4
         self._buffer: list[pa.Table] = []
         self._buffered_bytes = 0
-        self._deleted: defaultdict[Partition, dict[DataFile, pa.Array]] = defaultdict(dict)
+        self._scans: dict[tuple[str, ...], ArrowScan] = {}  # by their columns
+        self._deleted: list[tuple[DataFile, pa.ChunkedArray]] = []
 
     @cached_property
     def stored(self) -> list[ManifestEntry]:
@@ -97,8 +98,9 @@ class DataFiles:
         """Yield the rows of a file in parts."""
         wanted = self.plan.arrow if columns is None else pa.schema(map(self.plan.arrow.field, columns))
         names = {self.plan.sources[name]: name for name in wanted.names if name in self.plan.sources}
-        projection = Schema(*(field for field in self.table.schema().fields if field.name in names))
-        scan = ArrowScan(self.table.metadata, self.table.io, projection, AlwaysTrue())
+        if (scan := self._scans.get(tuple(names))) is None:
+            projection = Schema(*(field for field in self.table.schema().fields if field.name in names))
+            scan = self._scans[tuple(names)] = ArrowScan(self.table.metadata, self.table.io, projection, AlwaysTrue())
         deleted, start = None if with_deleted else self.deletes.of(entry), 0
         # The public method keeps a whole file in memory, and another program may have written a large one.
         for batch in scan._record_batches_from_scan_tasks_and_deletes([FileScanTask(entry.data_file)], {}):
@@ -124,7 +126,9 @@ class DataFiles:
 
     def delete(self, entry: ManifestEntry, positions: pa.Array) -> None:
         """Delete the rows at these positions in a file that stays. Call it once for a file."""
-        self._deleted[partition_of(entry.data_file)][entry.data_file] = positions
+        replaced = [*filter(only_target, self.deletes.files_for(entry))]
+        self.removed += replaced
+        self._deleted.append((entry.data_file, pa.chunked_array([*self.deletes.of(entry, replaced).chunks, positions])))
 
     def remove_all(self) -> None:
         """Remove all rows that the table has."""
@@ -145,10 +149,11 @@ class DataFiles:
                 self.write(rows)
 
     def finish(self) -> None:
-        """Write the added rows, and a delete file for each partition with deleted ones."""
+        """Write the added rows, and the delete files. These are many and small, so they are written in parallel."""
         self.flush()
-        while self._deleted:
-            self.added.append(write_deletes(self.table, marked_uuid(self.table), self._deleted.popitem()[1]))
+        table, deleted, self._deleted = self.table, self._deleted, []
+        executor = ExecutorFactory.get_or_create()
+        self.added += executor.map(lambda each: write_deletes(table, marked_uuid(table), *each), deleted)
 
     def write(self, rows: pa.Table) -> None:
         """Add rows. ``finish`` must follow."""

@@ -1,6 +1,6 @@
 """Keeps the cost of commits and queries bounded, in the tables that the sink has created. It runs with their commits.
 
-A compaction merges small files, rewrites those with many deleted rows, merges delete files, and removes obsolete ones.
+A compaction merges small files, rewrites those with many deleted rows, and removes obsolete delete files.
 
 Deletion has two phases. A sweep lists the sink's files that no snapshot uses, and stores when each was first seen so.
 A sweep three days later deletes those that are still unused. Each sweep follows a successful commit, which refuses all
@@ -18,10 +18,10 @@ from pyiceberg.manifest import ManifestEntry
 from pyiceberg.table import Table
 from pyiceberg.table.snapshots import TOTAL_DELETE_FILES
 
-from .data_files import DataFiles, file_mark, is_merge_on_read, marked_uuid, memory_bytes
+from .data_files import DataFiles, file_mark, is_merge_on_read, memory_bytes
 from .expiry import DAY_S, has_many_copies, may_delete, summarized
 from .locations import check_is_newest, listed
-from .position_deletes import Partition, only_target, partition_of, write_deletes
+from .position_deletes import partition_of
 
 UNUSED_S, SWEEP_EVERY_S = 3 * DAY_S, DAY_S // 4
 MERGED_FILES = 16
@@ -30,8 +30,6 @@ DELETED_PART, REWRITTEN_AT_ONCE = 5, 2
 """A file is rewritten once this part of its rows is deleted. Even updates bring all files there at the same time, so
 each commit takes only a few.
 """
-MERGED_DELETES = 8
-"""If a reader must open this many delete files for a data file, each data file of its partition gets a single one."""
 TABLE_PROPERTIES = {"write.metadata.delete-after-commit.enabled": "true", "write.metadata.previous-versions-max": "50"}
 COPIES_UNUSED_S, COPIES_SWEEP_EVERY_S = 3600, 900
 UNUSED_FILES = "metadata/ottla-unused-files"
@@ -47,7 +45,7 @@ def compact(files: DataFiles) -> None:
     if has_deletes or (snapshot is not None and not (snapshot.sequence_number or 0) % 4):
         _merge_small_files(files)
     if has_deletes:
-        _merge_deletes(files)
+        _remove_obsolete_deletes(files)
 
 
 def _staying(files: DataFiles) -> list[ManifestEntry]:
@@ -89,25 +87,11 @@ def _merge_small_files(files: DataFiles) -> None:
             files.flush()
 
 
-def _merge_deletes(files: DataFiles) -> None:
-    """Merge the delete files of partitions that have too many, and remove those that name no data file any more."""
-    table, deletes = files.table, files.deletes
-    by_partition: defaultdict[Partition, list[ManifestEntry]] = defaultdict(list)
-    for entry in _staying(files):
-        by_partition[partition_of(entry.data_file)].append(entry)
-    paths = {entry.data_file.file_path for entries in by_partition.values() for entry in entries}
-    replaced = {each.data_file for each in deletes.entries if paths.isdisjoint(deletes.targets(each.data_file))}
-    for entries in by_partition.values() if is_merge_on_read(table) else ():
-        if all(len(deletes.files_for(entry)) < MERGED_DELETES for entry in entries):
-            continue
-        for entry in entries:
-            opened, positions = deletes.files_for(entry), deletes.of(entry)
-            if len(opened) != 1 or not only_target(opened[0]):
-                replaced.update(opened)
-                if len(positions):
-                    merged = {entry.data_file: positions.combine_chunks()}
-                    files.added.append(write_deletes(table, marked_uuid(table), merged))
-    files.removed += replaced.difference(files.removed)
+def _remove_obsolete_deletes(files: DataFiles) -> None:
+    """Remove the delete files that name no data file any more, as the compactions of other programs leave them."""
+    paths, deletes = {entry.data_file.file_path for entry in _staying(files)}, files.deletes
+    staying = {entry.data_file for entry in deletes.entries}.difference(files.removed)
+    files.removed += (file for file in staying if paths.isdisjoint(deletes.targets(file)))
 
 
 class _Sweep(msgspec.Struct):

@@ -1,11 +1,11 @@
 """Reads and writes position delete files, which name the deleted rows of data files by path and row number.
 
-A delete file belongs to one partition. If it names only one data file, its bounds show which, and readers open it only
-for that one. Other delete files are opened for each data file of the partition.
+The sink keeps one delete file for a data file, and replaces it when further rows are deleted. Its bounds show that data
+file, so readers open it only for that one. Other programs may write one for a whole partition.
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from uuid import UUID
 
 import pyarrow as pa
@@ -23,7 +23,10 @@ from .state import name_of
 _PATH_ID, _POSITION_ID = 2147483546, 2147483545
 _SCHEMA = pa.schema(
     pa.field(name, kind, nullable=False, metadata={"PARQUET:field_id": str(field_id)})
-    for name, kind, field_id in (("file_path", pa.string(), _PATH_ID), ("pos", pa.int64(), _POSITION_ID))
+    for name, kind, field_id in (
+        ("file_path", pa.dictionary(pa.int32(), pa.string()), _PATH_ID),
+        ("pos", pa.int64(), _POSITION_ID),
+    )
 )
 Partition = tuple[int, object]
 """The id of a partition spec, and the values of its fields."""
@@ -41,11 +44,11 @@ def only_target(delete_file: DataFile) -> str | None:
 
 
 def _content(delete_file: DataFile, io: FileIO) -> dict[str, pa.ChunkedArray]:
-    return CACHE.get(
-        delete_file.file_path,
-        lambda: _read_deletes(io, delete_file),
-        lambda by_path: sum(len(path) + 1000 + positions.nbytes for path, positions in by_path.items()),
-    )
+    return CACHE.get(delete_file.file_path, lambda: _read_deletes(io, delete_file), _size_of)
+
+
+def _size_of(content: dict[str, pa.ChunkedArray]) -> int:
+    return sum(len(path) + 1000 + positions.nbytes for path, positions in content.items())
 
 
 class PositionDeletes:
@@ -71,9 +74,10 @@ class PositionDeletes:
         entries = (*self._by_path.get(file.file_path, ()), *self._by_partition.get(partition_of(file), ()))
         return [entry.data_file for entry in entries if (entry.sequence_number or 0) >= (data.sequence_number or 0)]
 
-    def of(self, data: ManifestEntry) -> pa.ChunkedArray:
-        """Return the positions of a data file's deleted rows. One may be there twice."""
-        parts = (_content(file, self._io).get(data.data_file.file_path) for file in self.files_for(data))
+    def of(self, data: ManifestEntry, files: Iterable[DataFile] | None = None) -> pa.ChunkedArray:
+        """Return the positions of a data file's deleted rows, in all delete files or in these. They may repeat."""
+        files = self.files_for(data) if files is None else files
+        parts = (_content(file, self._io).get(data.data_file.file_path) for file in files)
         return pa.chunked_array([chunk for part in parts if part is not None for chunk in part.chunks], pa.int64())
 
     def targets(self, delete_file: DataFile) -> Iterable[str]:
@@ -81,29 +85,26 @@ class PositionDeletes:
         return [path] if (path := only_target(delete_file)) else _content(delete_file, self._io).keys()
 
 
-def write_deletes(table: Table, uuid: UUID, positions: Mapping[DataFile, pa.Array]) -> DataFile:
-    """Write a delete file for data files of one partition. The specification demands that its rows are sorted."""
-    targets = sorted(positions, key=lambda file: file.file_path.encode())
-    ordered = {file.file_path: pa.chunked_array([positions[file].unique().sort()]) for file in targets}
+def write_deletes(table: Table, uuid: UUID, target: DataFile, positions: pa.ChunkedArray) -> DataFile:
+    """Write the delete file of a data file. The specification demands that its rows are sorted."""
+    path, ordered = target.file_path, pa.chunked_array([positions.combine_chunks().sort()])
+    paths = pa.DictionaryArray.from_arrays(pa.repeat(pa.scalar(0, pa.int32()), len(ordered)), [path])
+    content = pa.BufferOutputStream()
+    rows = pa.table([paths, ordered], schema=_SCHEMA)
+    pq.write_table(rows, content, compression="zstd", use_dictionary=["file_path"], store_schema=False)
     location = table.location_provider().new_data_location(f"{uuid}-deletes.parquet")
-    output = table.io.new_output(location)
-    with (
-        output.create() as stream,
-        pq.ParquetWriter(
-            stream, _SCHEMA, compression="zstd", use_dictionary=["file_path"], store_schema=False
-        ) as writer,
-    ):
-        parts = (pa.table([pa.repeat(path, len(rows)), rows], schema=_SCHEMA) for path, rows in ordered.items())
-        writer.write_table(pa.concat_tables(parts))
+    with table.io.new_output(location).create() as stream:
+        stream.write(written := content.getvalue())
+    CACHE.get(location, lambda: {path: ordered}, _size_of)  # the next commit needs it
     delete_file = DataFile.from_args(
         content=DataFileContent.POSITION_DELETES,
         file_path=location,
         file_format=FileFormat.PARQUET,
-        partition=targets[0].partition,
-        record_count=sum(map(len, ordered.values())),
-        file_size_in_bytes=len(output),
-        lower_bounds={_PATH_ID: targets[0].file_path.encode()},
-        upper_bounds={_PATH_ID: targets[-1].file_path.encode()},
+        partition=target.partition,
+        record_count=len(ordered),
+        file_size_in_bytes=len(written),
+        lower_bounds={_PATH_ID: path.encode()},
+        upper_bounds={_PATH_ID: path.encode()},
     )
-    delete_file.spec_id = targets[0].spec_id
+    delete_file.spec_id = target.spec_id
     return delete_file

@@ -46,6 +46,15 @@ async def test_an_update_writes_only_its_rows_and_their_positions(lake):
     assert lake.table().current_snapshot().summary["total-position-deletes"] == "2"
 
 
+async def test_a_delete_file_that_another_compaction_has_left_is_removed(lake):
+    sink = await filled(lake)
+    await sink.write(lake.batch(None, key=8))
+    (table := lake.table()).overwrite(table.scan().to_arrow())
+    assert delete_files(lake)
+    await sink.write(lake.batch({"id": 100}))
+    assert (delete_files(lake), len(lake.ids())) == (set(), 100)
+
+
 async def test_a_table_without_the_property_stays_copy_on_write_and_can_go_back(lake):
     sink = await filled(lake)
     lake.table().transaction().remove_properties("write.merge.mode").commit_transaction()
@@ -74,7 +83,6 @@ async def test_a_file_is_rewritten_once_a_fifth_of_it_is_deleted(lake):
 @pytest.mark.parametrize("partition_by", [[], ["region"]])
 async def test_random_changes_equal_a_dictionary_and_leave_few_delete_files(lake, monkeypatch, partition_by):
     monkeypatch.setattr(data_files, "UPSERTED_BYTES", 3000)
-    monkeypatch.setattr(maintenance, "MERGED_DELETES", 3)
     monkeypatch.setattr(maintenance, "MERGED_FILES", 4)
     rng, sink = random.Random(1), lake.sink(keys=["id"], partition_by=partition_by)
     model = {n: {"id": n, "region": "eu", "v": 0} for n in range(300)}
@@ -89,7 +97,7 @@ async def test_random_changes_equal_a_dictionary_and_leave_few_delete_files(lake
         await sink.write(Batch(records))
         table = lake.table()
         deletes = PositionDeletes(table, live_entries(table, ManifestContent.DELETES))
-        assert all(len(deletes.files_for(entry)) < 3 for entry in live_entries(table, ManifestContent.DATA))
+        assert all(len(deletes.files_for(entry)) <= 1 for entry in live_entries(table, ManifestContent.DATA))
         paths = {each.file_path for each in files(lake)}
         assert all(paths.intersection(deletes.targets(each)) for each in delete_files(lake))
     expected = sorted(tuple(row.values()) for row in model.values())
