@@ -171,6 +171,8 @@ class QuotaGates:
     def _dissolve(self) -> None:
         for queue in list(self.queues.values()):
             queue.dissolve()
+        for key, gate in [(key, gate) for key, gates in self._parked.items() for gate in gates]:
+            self._unpark(key, gate)  # its credit belongs to the former quota
 
 
 class QuotaGate:

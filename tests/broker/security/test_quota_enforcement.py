@@ -4,6 +4,7 @@ import json
 import urllib.error
 import urllib.request
 from collections.abc import Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from typing import Any
 
@@ -241,6 +242,23 @@ def test_http_clients_learn_when_to_retry(servers: LocalCluster, limit: Limits) 
         assert refused.value.code == 429
         assert int(refused.value.headers["Retry-After"]) > PAUSE_S_MAX
         assert json.loads(refused.value.read())["code"] == "OTTLA-QUOTA-EXCEEDED"
+
+
+@pytest.mark.parametrize("body", [b'{"value": {"data": 1}}', None])
+def test_concurrent_http_requests_share_the_quota(servers: LocalCluster, limit: Limits, body: bytes | None) -> None:
+    limit({"produce": LITTLE, "consume": LITTLE}, user="ANONYMOUS")
+    url = f"http://{servers.servers[0]}/v1/topics/{TOPIC}/records"
+
+    def status(_: int) -> int:
+        try:
+            response = urllib.request.urlopen(urllib.request.Request(url, body, {"content-type": "application/json"}))
+        except urllib.error.HTTPError as refused:
+            response = refused
+        with response:
+            return response.status
+
+    with ThreadPoolExecutor(12) as pool:
+        assert sorted(pool.map(status, range(12))) == [200] + [429] * 11
 
 
 def test_quotas_count_after_a_restart() -> None:
