@@ -132,6 +132,15 @@ def _is_number(text: str) -> bool:
     return text.isascii() and text.isdigit() and len(text) < 10
 
 
+def time_ms(text: str) -> int | None:
+    """Return a time such as -1h or 2026-11-01T00:00Z, or None for other text. Numbers are ids, and no times."""
+    try:
+        bound = None if text.isdecimal() else parse_bound("time", text, SystemClock().now_ms())
+    except ConfigError:
+        return None
+    return bound if isinstance(bound, int) else None
+
+
 def _time(flag: str, text: str) -> str:
     try:
         parse_bound(flag, text, SystemClock().now_ms())

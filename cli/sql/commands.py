@@ -75,6 +75,13 @@ def sql_command(
             help="Add Iceberg tables: a warehouse as lake.NAMESPACE.TABLE, or each iceberg-sink of a file by its name.",
         ),
     ] = None,
+    as_of: Annotated[
+        str | None,
+        typer.Option(
+            metavar="TIME|TAG",
+            help="Read the Iceberg tables as of a time such as -1h, a tag, a branch or a snapshot id.",
+        ),
+    ] = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     """`ottla sql`: run a query, in which topics are tables."""
@@ -97,4 +104,4 @@ def sql_command(
         merge=merge,
         sample=sample,
     )
-    run_query(servers, read_query(query, file), flags, shown, skips=skip_undecodable, lake=lake)
+    run_query(servers, read_query(query, file), flags, shown, skips=skip_undecodable, lake=lake, as_of=as_of)

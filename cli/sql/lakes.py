@@ -1,10 +1,15 @@
 """The Iceberg tables that ``--lake`` adds to a query. They are read by pyiceberg: DuckDB's extension is a download."""
 
-from collections.abc import Iterator
+import re
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from difflib import get_close_matches
 from pathlib import Path
-from typing import Any
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+import pyarrow.dataset as ds
 
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import NotFound, UsageProblem
@@ -12,10 +17,43 @@ from ottla.connect import DestinationError
 from ottla.connect.configuration import BUILT_IN, read_tables
 from ottla.connect.connectors.iceberg.settings import require_iceberg
 
-from .names import QueryTables, TableName, check_case
+from .arguments import time_ms
+from .names import QueryTables, TableName, check_case, quoted
 from .scans import ScannedTable
 
+if TYPE_CHECKING:
+    from ottla.connect.connectors.iceberg.reader import TableSnapshot
+
 DIRECTORY_CATALOG, SINK = "lake", "iceberg-sink"
+
+
+class LakeTable(ds.Dataset):  # type: ignore[misc]
+    """An Iceberg table as DuckDB scans it. Only a dataset is told the columns and the conditions of a scan."""
+
+    def __init__(self, snapshot: "TableSnapshot") -> None:
+        self._snapshot = snapshot
+        self.scans = ScannedTable(snapshot.schema, snapshot.batches)
+
+    @property
+    def schema(self) -> pa.Schema:
+        """The columns of the table."""
+        return self._snapshot.schema
+
+    def scanner(self, columns: Sequence[str] | None = None, filter: ds.Expression | None = None, **_: Any) -> Any:
+        """Begin a scan. Arrow's own scanner would read ahead of DuckDB without a limit."""
+        schema = self.schema if columns is None else pa.schema(map(self.schema.field, columns))
+        return SimpleNamespace(to_reader=lambda: self.scans.reader(schema, self._snapshot.batches(columns, filter)))
+
+    def selection(self, query: str) -> str:
+        """Return the select list of the table's view. A query may have the names that tables of release 0.3.0 have."""
+        from ottla.connect.connectors.iceberg.schemas import UNRESERVED
+
+        words, present = set(re.findall(r"\w+", query.lower())), self.schema.names
+        former = {new: old for old, new in UNRESERVED.items() if old in words and old not in present}
+        former = {new: old for new, old in former.items() if new in present and self._snapshot.is_of_sink}
+        renamed = ", ".join(f"{quoted(new)} as {quoted(old)}" for new, old in former.items() if new not in words)
+        added = "".join(f", {quoted(new)} as {quoted(old)}" for new, old in former.items() if new in words)
+        return (f"* rename ({renamed})" if renamed else "*") + added
 
 
 @contextmanager
@@ -54,17 +92,18 @@ def table_names(location: str) -> Iterator[str]:
 
 
 def open_tables(
-    settings: dict[str, Any], tables: QueryTables, stack: ExitStack
-) -> Iterator[tuple[TableName, ScannedTable]]:
+    settings: dict[str, Any], tables: QueryTables, stack: ExitStack, as_of: str | None
+) -> Iterator[tuple[TableName, LakeTable]]:
     """Yield the tables of one catalog, whose name is the first part of theirs. Raises OttlaError."""
-    from ottla.connect.connectors.iceberg.reader import CatalogReader
+    from ottla.connect.connectors.iceberg.reader import AsOf, CatalogReader
 
+    earlier = None if as_of is None else AsOf(as_of, time_ms(as_of))
     reader = stack.enter_context(closing(CatalogReader(settings)))
     names = {name[1:]: name for name in tables.names}
     check_case(".".join(identifier) for identifier in names)
     for identifier, name in names.items():
-        if snapshot := reader.snapshot(identifier):
-            yield name, ScannedTable(snapshot.schema, snapshot.batches)
+        if snapshot := reader.snapshot(identifier, earlier):
+            yield name, LakeTable(snapshot)
         elif tables.is_exact:
             nearest = get_close_matches(".".join(identifier), reader.table_names(), n=10, cutoff=0)
             hint = f"It has {', '.join(nearest) or 'no tables yet'}."

@@ -41,14 +41,21 @@ class QueryFailed(OttlaError):
 
 
 def run_query(
-    servers: str, query: str, flags: TableFlags, options: ResultOptions, *, skips: bool, lake: str | None = None
+    servers: str,
+    query: str,
+    flags: TableFlags,
+    options: ResultOptions,
+    *,
+    skips: bool,
+    lake: str | None = None,
+    as_of: str | None = None,
 ) -> None:
     """Run a query and write its result. Raises OttlaError."""
     topics: list[ScannedTopic] = []
     with tempfile.TemporaryDirectory(prefix="ottla-sql-") as directory, warnings_at_end(topics):
         writer = ResultWriter(options, Path(directory))
         with progress("Reading", None) as bar, advised(servers, is_removal=True), _exit_on_signals(directory, bar):
-            run = _QueryRun(query, flags, skips, topics, bar)
+            run = _QueryRun(query, flags, skips, topics, bar, as_of)
             with ThreadPoolExecutor(1) as thread:  # Python handles signals only in a main thread that is not in DuckDB
                 thread.submit(run.run, servers, lake, directory, writer).result()
         if warning := writer.warning():
@@ -79,7 +86,10 @@ def _exit_on_signals(directory: str, bar: Bar) -> Iterator[None]:
 class _QueryRun:
     """One run of a query. It adds the topics that it opens to ``topics``."""
 
-    def __init__(self, query: str, flags: TableFlags, skips: bool, topics: list[ScannedTopic], bar: Bar) -> None:
+    def __init__(
+        self, query: str, flags: TableFlags, skips: bool, topics: list[ScannedTopic], bar: Bar, as_of: str | None
+    ) -> None:
+        self._as_of = as_of
         self._query, self._flags, self._skips, self._topics, self._bar = query, flags, skips, topics, bar
         self._lake_tables: list[ScannedTable] = []
 
@@ -92,6 +102,9 @@ class _QueryRun:
             tables = self._find_tables(database, lake)
             if lake is not None:
                 tables = self._add_lake(lake, tables, database, connections)
+            if self._as_of is not None and not self._lake_tables:
+                hint = "Name a table of --lake. For topics, use --until."
+                raise UsageProblem("--as-of is for Iceberg tables, and the query has none", hint=hint)
             client = connections.enter_context(sync.connect(servers)) if lake is None or tables.names else None
             if client is None:
                 self._flags.check(())
@@ -126,10 +139,11 @@ class _QueryRun:
         stack.enter_context(read_errors(QueryFailed))
         for catalog, settings in lake_settings(lake).items():
             own, tables = tables.split(catalog)
-            for name, table in open_tables(settings, own, stack) if own.names else ():
-                self._lake_tables.append(table)
+            for name, table in open_tables(settings, own, stack, self._as_of) if own.names else ():
+                self._lake_tables.append(table.scans)
                 database.register(source := f"ottla table {len(self._lake_tables)}", table)
-                _create_view(database, name if len(name) > 2 else (catalog, "main", name[1]), source, ".".join(name))
+                view = name if len(name) > 2 else (catalog, "main", name[1])
+                _create_view(database, view, source, ".".join(name), table.selection(self._query))
         return tables
 
     def _add_topics(self, client: sync.Client, database: duckdb.DuckDBPyConnection, tables: QueryTables) -> None:
@@ -186,7 +200,9 @@ def _check_permission(client: sync.Client, error: duckdb.Error) -> None:
             pass
 
 
-def _create_view(database: duckdb.DuckDBPyConnection, name: TableName, source: str, topic: str) -> None:
+def _create_view(
+    database: duckdb.DuckDBPyConnection, name: TableName, source: str, topic: str, selection: str = "*"
+) -> None:
     """Create the view of a topic, with the catalog and the schema that a name with dots implies."""
     parts = [quoted(each) for each in name]
     try:
@@ -194,7 +210,7 @@ def _create_view(database: duckdb.DuckDBPyConnection, name: TableName, source: s
             database.execute(f"attach if not exists ':memory:' as {parts[0]}")
         for count in range(2 if len(parts) > 2 else 1, len(parts)):
             database.execute(f"create schema if not exists {'.'.join(parts[:count])}")
-        database.execute(f"create view {'.'.join(parts)} as from temp.main.{quoted(source)}")
+        database.execute(f"create view {'.'.join(parts)} as select {selection} from temp.main.{quoted(source)}")
     except (duckdb.CatalogException, duckdb.ParserException, duckdb.BinderException) as error:
         if len(parts) == 1:
             raise

@@ -34,10 +34,12 @@ class ScannedTable:
         return self._schema.__arrow_c_schema__()
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
-        scan = self._batches()
+        return self.reader(self._schema, self._batches()).__arrow_c_stream__(requested_schema)
+
+    def reader(self, schema: pa.Schema, scan: Generator[pa.RecordBatch, None, None]) -> pa.RecordBatchReader:
+        """Return a reader whose error this table keeps, and which ``close`` ends."""
         self._scans.append(scan)
-        reader = pa.RecordBatchReader.from_batches(self._schema, iter(lambda: self._next(scan), None))
-        return reader.__arrow_c_stream__(requested_schema)
+        return pa.RecordBatchReader.from_batches(schema, iter(lambda: self._next(scan), None))
 
     def _next(self, scan: Iterator[pa.RecordBatch]) -> pa.RecordBatch | None:
         with self._lock:

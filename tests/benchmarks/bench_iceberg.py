@@ -5,6 +5,7 @@
 """
 
 import asyncio
+import os
 import random
 import re
 import subprocess
@@ -24,6 +25,7 @@ import pyarrow.compute as pc
 
 from ottla.connect.connectors.iceberg.commits import commit
 from ottla.connect.connectors.iceberg.data_files import DataFiles
+from ottla.connect.connectors.iceberg.reader import TableSnapshot
 from ottla.connect.connectors.iceberg.schemas import conformed, plan_schema
 from ottla.connect.connectors.iceberg.state import stored_columns, stored_position
 from ottla.connect.model import Batch, Columns
@@ -102,15 +104,31 @@ def repeat_rows(table, size):
     commit(files, stored_position(table, "t", "first"), merges_manifests=True)
 
 
-def scan_s(table):
-    """Return the CPU time of a full scan by pyiceberg, and by Polars."""
-    own, theirs = [], []
-    for _ in range(3):
-        with cpu_time(own):
-            rows = sum(len(batch) for batch in table.scan().to_arrow_batch_reader())
-        with cpu_time(theirs), warnings.catch_warnings(action="ignore"):
+def scan_s(table, rounds):
+    """Return the CPU time of a full scan by each reader."""
+
+    def by_polars():
+        with warnings.catch_warnings(action="ignore"):  # it advises a plugin
             pl.scan_iceberg(table).select(pl.all().max()).collect(engine="streaming")
-    return rows, min(own), min(theirs)
+
+    readers = {
+        "ottla sql": lambda: sum(map(len, TableSnapshot(table).batches())),
+        "Polars": by_polars,
+        "pyiceberg": lambda: sum(map(len, table.scan().to_arrow_batch_reader())),
+    }
+    samples = {name: [] for name in readers}
+    for _ in range(rounds):
+        for name, read in readers.items():
+            with cpu_time(samples[name]):
+                read()
+    return {name: min(own) for name, own in samples.items()}
+
+
+def query(lake, text):
+    """Return the result of the command, and its CPU time."""
+    before = sum(os.times()[2:4])
+    command = [sys.executable, "-m", "ottla.cli.main", "sql", text, "--lake", lake.directory, "-o", "csv"]
+    return subprocess.check_output(command, text=True).splitlines()[1:], sum(os.times()[2:4]) - before
 
 
 async def upsert(lake, size, commits=20):
@@ -128,10 +146,15 @@ async def upsert(lake, size, commits=20):
     print(f"upsert of {CHANGED:,} random keys into {size:,} rows, {len(samples)} commits: {peak_memory()}")
     print(f"CPU {spread(samples)} s, mean {mean(samples):.2f} s (budget: 1 for ten million rows)")
     print(f"{written / 1e6:.2f} MB for a commit, 1/{whole / written:.0f} of the table (budget: 1/20)")
-    (_, *expected), (rows, *found) = scan_s(fresh), scan_s(lake.table())
-    assert rows == size
-    for reader, new, old in zip(("pyiceberg", "Polars"), found, expected, strict=True):
-        print(f"full scan by {reader}: {new:.1f} s of CPU, {new / old:.2f} times that of a fresh table (budget: 2)")
+    assert query(lake, "select count(*) from lake.t")[0] == [str(size)]
+    found = [query(lake, f"from lake.t where id = {rng.randrange(size)}") for _ in range(3)]
+    assert all(len(rows) == 1 for rows, _ in found)
+    print(f"ottla sql --lake finds one key in {spread([each for _, each in found])} s of CPU (budget: 2)")
+    expected, changed = (scan_s(table, 2 if size <= 10**7 else 1) for table in (fresh, lake.table()))
+    for name, seconds in changed.items():
+        print(
+            f"full scan by {name}: {seconds:.1f} s of CPU, {seconds / expected[name]:.2f} of a fresh table (budget: 2)"
+        )
 
 
 async def latency(lake):

@@ -18,12 +18,12 @@ from pyiceberg.io.pyarrow import ArrowScan, _determine_partitions, write_file
 from pyiceberg.manifest import DataFile, ManifestContent, ManifestEntry
 from pyiceberg.partitioning import PartitionKey
 from pyiceberg.schema import Schema
-from pyiceberg.table import FileScanTask, Table, WriteTask
+from pyiceberg.table import Table, WriteTask
 from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.utils.concurrent import ExecutorFactory
 
 from .manifests import live_entries
-from .position_deletes import PositionDeletes, only_target, write_deletes
+from .position_deletes import PositionDeletes, only_target, rows_of, write_deletes
 from .schemas import SchemaPlan, conformed
 
 UPSERTED_BYTES, APPENDED_BYTES = 32 << 20, 96 << 20
@@ -101,12 +101,8 @@ class DataFiles:
         if (scan := self._scans.get(tuple(names))) is None:
             projection = Schema(*(field for field in self.table.schema().fields if field.name in names))
             scan = self._scans[tuple(names)] = ArrowScan(self.table.metadata, self.table.io, projection, AlwaysTrue())
-        deleted, start = None if with_deleted else self.deletes.of(entry), 0
-        # The public method keeps a whole file in memory, and another program may have written a large one.
-        for batch in scan._record_batches_from_scan_tasks_and_deletes([FileScanTask(entry.data_file)], {}):
-            rows = conformed(pa.table(batch.columns, [names[name] for name in batch.schema.names]), wanted)
-            yield rows.filter(pc.invert(pc.is_in(pa.arange(start, start + len(rows)), deleted))) if deleted else rows
-            start += len(rows)
+        for rows in rows_of(scan, entry.data_file, None if with_deleted else self.deletes.of(entry)):
+            yield conformed(pa.table(rows.columns, [names[name] for name in rows.schema.names]), wanted)
 
     def rows_at(self, entry: ManifestEntry, positions: pa.Array, columns: Sequence[str]) -> pa.Table:
         """Return some columns of the rows at these ascending positions in a file."""

@@ -5,15 +5,16 @@ file, so readers open it only for that one. Other programs may write one for a w
 """
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from uuid import UUID
 
 import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from pyiceberg.io import FileIO
-from pyiceberg.io.pyarrow import _read_deletes
+from pyiceberg.io.pyarrow import ArrowScan, _read_deletes
 from pyiceberg.manifest import DataFile, DataFileContent, FileFormat, ManifestEntry
-from pyiceberg.table import Table
+from pyiceberg.table import FileScanTask, Table
 
 from ottla.client import ConfigError
 
@@ -83,6 +84,17 @@ class PositionDeletes:
     def targets(self, delete_file: DataFile) -> Iterable[str]:
         """Return the paths of the data files that a delete file names."""
         return [path] if (path := only_target(delete_file)) else _content(delete_file, self._io).keys()
+
+
+def rows_of(scan: ArrowScan, file: DataFile, deleted: pa.ChunkedArray | None = None) -> Iterator[pa.RecordBatch]:
+    """Yield the rows of a data file in parts, without those at the ``deleted`` positions.
+
+    pyiceberg's public methods keep a whole file in memory, and number its rows in Python to apply deletes.
+    """
+    start = 0
+    for rows in scan._record_batches_from_scan_tasks_and_deletes([FileScanTask(file)], {}):
+        yield rows.filter(pc.invert(pc.is_in(pa.arange(start, start + len(rows)), deleted))) if deleted else rows
+        start += len(rows)
 
 
 def write_deletes(table: Table, uuid: UUID, target: DataFile, positions: pa.ChunkedArray) -> DataFile:

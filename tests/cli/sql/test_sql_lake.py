@@ -1,10 +1,13 @@
 """`ottla sql --lake`: Iceberg tables beside topics."""
 
+from datetime import UTC, datetime
 from pathlib import Path
 
+import duckdb
 import pytest
 
 from ottla.cli.main import run
+from ottla.connect.connectors.iceberg import data_files, reader
 from tests.cli.sql.sample_topics import servers, sql  # noqa: F401
 from tests.connect.lake import captured, lake  # noqa: F401
 from tests.ports import free_ports
@@ -60,3 +63,84 @@ def test_failures_name_their_cause(warehouse, sql):
         assert done.code
         assert cause in done.err
     assert not Path("catalog.db").exists()
+
+
+async def test_a_query_reads_only_the_files_and_columns_that_it_needs(lake, sql, monkeypatch):
+    monkeypatch.setattr(data_files, "REWRITTEN_BYTES", 0)
+    sink = lake.sink(keys=["id"], columns={"at": "timestamp", "price": "decimal(9,2)", "x": "float64"})
+    for part in range(3):
+        rows = [
+            {
+                "id": n,
+                "name": f"a name of over 16 bytes {n}",
+                "at": f"2026-01-0{part + 1}T00:00:00Z",
+                "price": n,
+                "x": n,
+            }
+            | {"odd": n if n % 2 else None, "unit price": {"n": n}}
+            for n in range(part * 10, part * 10 + 10)
+        ]
+        await sink.write(lake.batch(*rows))
+    await sink.write(lake.batch(None, key=12))
+    await sink.write(lake.batch({"id": 29, "x": "NaN"}))
+    read, rows_of = [], reader.rows_of
+
+    def noting(scan, file, deleted):
+        read.append((file.file_path, tuple(field.name for field in scan._projected_schema.fields)))
+        return rows_of(scan, file, deleted)
+
+    monkeypatch.setattr(reader, "rows_of", noting)
+    judge = duckdb.connect()
+    judge.register("whole", lake.table().scan().to_arrow()).execute(
+        "set TimeZone = 'UTC'; create table t as from whole"
+    )
+    files_by_condition = {
+        "id = 11": 1,
+        "id = 12": 1,
+        "id in (1, 3)": 1,
+        "id between 8 and 13": 2,
+        "id < 0": 0,
+        "price > 20.5 and id < 29": 1,
+        "\"at\" < '2026-01-02'": 1,
+        "odd > 19 and id < 29": 1,
+        **dict.fromkeys(("odd is null", "x > 100", "id = 1 or odd = 21", "name like '%5'", '"unit price".n = 4'), 4),
+    }
+    for condition, files in files_by_condition.items():
+        read.clear()
+        done = sql(
+            f"select id, price from lake.t where {condition} order by id", "--lake", str(lake.directory), "-o", "csv"
+        )
+        expected = judge.sql(f"select id, price from t where {condition} order by id").fetchall()
+        assert done.out.splitlines()[1:] == [f"{key},{price}" for key, price in expected], (condition, done.err)
+        assert len({path for path, _ in read}) <= files, condition
+        assert all(len(columns) <= 3 for _, columns in read), condition
+    assert sql("select count(*) from lake.t", "--lake", str(lake.directory), "-o", "csv").out.split()[1] == "29"
+
+
+async def test_a_table_is_read_as_of_a_time_or_a_tag(lake, sql):
+    sink = lake.sink()
+    for row in ({"id": 1}, {"id": 2}, {"id": 3}, {"id": 4, "later": 1}):
+        await sink.write(lake.batch(row))
+    history = lake.table().history()
+    times = [datetime.fromtimestamp(each.timestamp_ms / 1000, UTC).isoformat() for each in history]
+    lake.table().manage_snapshots().create_tag(history[0].snapshot_id, "first").commit()
+    lake.table().maintenance.expire_snapshots().by_id(history[1].snapshot_id).commit()
+
+    def query(as_of, text="select count(*) from lake.t"):
+        done = sql(text, "--lake", str(lake.directory), "--as-of", as_of, "-o", "csv")
+        return done.err if done.code else done.out.split()[1]
+
+    assert [query(each) for each in ("first", times[2], str(history[2].snapshot_id), "main")] == ["1", "3", "3", "4"]
+    assert "has no snapshot of that time" in query(times[1])
+    assert "has no snapshot of that time" in query("-1h")
+    assert "It has main, first" in query("frist")
+    assert "later" in query("first", "select later from lake.t")
+    assert "is for Iceberg tables" in query("first", "select 1")
+
+
+def test_queries_with_the_released_names_of_columns_still_work(warehouse, sql):
+    for query in (
+        "select _partition from lake.lake.items where not _deleted",
+        "select _partition + _topic_partition from lake.lake.items",
+    ):
+        assert sql(query, "--lake", warehouse, "-o", "csv").out.splitlines()[1:] == ["0"]
