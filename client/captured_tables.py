@@ -1,8 +1,8 @@
 """The topic ``connect-tables``, in which sources describe the tables that they capture.
 
 The records of a table cannot describe it while it is empty, and do not name its database. So each source writes a
-``CapturedTable`` for each table and topic, before the first row and whenever the definition changes. The topic is
-compacted. Its single partition orders the sources that claim a topic at the same time.
+``CapturedTable`` for each table and topic, before the first row and whenever the definition changes or a copy
+ends. The topic is compacted. Its single partition orders the sources that claim a topic at the same time.
 """
 
 from collections.abc import Iterable, Iterator
@@ -18,6 +18,13 @@ from .origins import origin_of
 from .table_headers import TableHeader
 
 TABLES_CONFIG = {"cleanup.policy": "compact"}
+
+
+class CopyEnd(msgspec.Struct, frozen=True, array_like=True):
+    """The end of the copy with which a generation began: all its rows are below these offsets of the partitions."""
+
+    generation: int
+    ends: tuple[int, ...]
 
 
 class CapturedTable(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -36,6 +43,8 @@ class CapturedTable(msgspec.Struct, frozen=True, omit_defaults=True):
     """Why compaction would lose data of current rows, or nothing."""
     has_envelope: bool = False
     """Whether the values are change events around the rows."""
+    copies: tuple[CopyEnd, ...] = ()
+    """The last complete copies, oldest first. A sink that lags may still need an earlier one."""
 
     @property
     def origin(self) -> tuple[str, str, str]:

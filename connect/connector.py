@@ -130,6 +130,10 @@ class Sink(Connector):
     only_appends = False
     """Whether no record ever replaces an earlier one in the destination."""
 
+    def waiting_for(self) -> str:
+        """Return why readers do not see the written records yet, for the task's status. It must not block."""
+        return ""
+
     def copies_empty_tables(self) -> bool:
         """Whether ``copy_empty_table`` is to be called. It never is for a sink with transforms."""
         return False

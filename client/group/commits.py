@@ -21,6 +21,7 @@ from ottla.protocol.message import PIECE, pieces
 
 from ..cluster.backoff import backoff_s
 from ..cluster.coordinator import GroupCoordinatorClient
+from ..cluster.metadata import Cluster
 from ..errors import OttlaError, TopicNotFound, error_for
 from ..metrics import Latencies
 
@@ -241,6 +242,21 @@ class Commits:
             if found.error is not ErrorCode.NONE:
                 raise error_for(found.error, f"{found.topic}-{found.partition}: {found.error.name}")
         return {TopicPartition(found.topic, found.partition): found for found in response.partitions}
+
+
+async def fetch_group_commits(
+    cluster: Cluster, group: str, topic: str, partitions: Iterable[int]
+) -> dict[int, tuple[int, str]]:
+    """Return the offset and metadata of a group's commits in a topic, without joining it. Raises OttlaError."""
+    coordinator, found = GroupCoordinatorClient(cluster, group), dict[int, tuple[int, str]]()
+    for some in pieces([OffsetPartition(topic, number) for number in partitions], PIECE):
+        request = OffsetFetchRequest(group, tuple(some), "", None, require_stable=True)
+        response = await coordinator.ask(request, OffsetFetchResponse, timeout_s=ATTEMPT_S)
+        for error in (response.error, *(each.error for each in response.partitions)):
+            if error is not ErrorCode.NONE:
+                raise error_for(error, f"the offsets of {group} in {topic}: {error.name}")
+        found |= {it.partition: (it.offset, it.metadata) for it in response.partitions if it.offset is not None}
+    return found
 
 
 class NoCommits(Commits):

@@ -4,6 +4,7 @@ from ..administration.permissions import Need, check_permission, require_all
 from ..cluster.metadata import matching
 from ..consume.offsets import partition_offset
 from ..group.assignors import TopicPartition
+from ..group.commits import fetch_group_commits
 from ..group_consumer import (
     commit_with_metadata,
     fetch_commits,
@@ -25,6 +26,7 @@ __all__ = [
     "check_permission",
     "commit_with_metadata",
     "fetch_commits",
+    "fetch_group_commits",
     "fetch_topic_commits",
     "finished_offsets",
     "hand_records_on",

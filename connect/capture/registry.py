@@ -41,7 +41,8 @@ class TableRegistry:
         self._topic_id, self._next_offset = "", 0
         self._by_topic: defaultdict[str, dict[tuple[str, str, str], CapturedTable]] = defaultdict(dict)
         self._inherited_ids: dict[str, str] = {}  # by the id of a topic
-        self.origins: set[tuple[str, str, str]] = set()  # of all tables that were ever described
+        # All tables that were ever described, by origin and topic. Only these descriptions have their ``copies``.
+        self.described: dict[tuple[str, str, str], dict[str, CapturedTable]] = {}
         self.written_ms: dict[tuple[str, ...], int] = {}  # the timestamp of each description, by topic and origin
 
     def tables(self, topic: str, topic_id: str) -> list[CapturedTable]:
@@ -100,13 +101,16 @@ class TableRegistry:
             tables = self._by_topic[table.topic]
             if tables.get(table.origin, table).topic_id != table.topic_id:
                 del tables[table.origin]  # a new claim is the last one
-            tables[table.origin] = table
-            self.origins.add(table.origin)
+            tables[table.origin] = replace(table, copies=())
+            self.described.setdefault(table.origin, {})[table.topic] = table
             self.written_ms[table.topic, *table.origin] = timestamp_ms
 
     async def put(self, table: CapturedTable) -> None:
-        """Store a description, and read all that precede it."""
+        """Store a description, and read all that precede it. Without ``copies`` it keeps those of its topic."""
         await self._choose_access()
+        before = self.described.get(table.origin, {}).get(table.topic)
+        if before is not None and before.topic_id == table.topic_id and not table.copies:
+            table = replace(table, copies=before.copies)
         value = msgspec.json.encode(table)
         if self._is_allowed and not self.uses_node:
             with self._directly():
@@ -128,6 +132,13 @@ class TableRegistry:
             self._is_allowed = self.uses_node = self._can_use_node
             if self._consequence and not self._is_allowed:
                 log.warning("%s: %s", self._consequence, error)
+
+
+async def partition_ends(client: Client, topic: str) -> tuple[int, ...]:
+    """Return the high watermarks of a topic. Its last stable offsets may lack a transaction that has just committed."""
+    await client.cluster.refresh([topic])
+    async with client.consumer(topic, start="latest", isolation="read_uncommitted") as consumer:
+        return tuple(end for _, end in sorted((await consumer.end_offsets()).items()))
 
 
 async def sampled_tables(client: Client, topic: str) -> list[CapturedTable]:

@@ -16,13 +16,16 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from ottla.client import Client, ConfigError, NotAuthorized, TopicExists, TopicNotFound
-from ottla.client.captured_tables import TABLES_TOPIC, CapturedTable, current_topic_id
+from ottla.client.captured_tables import TABLES_TOPIC, CapturedTable, CopyEnd, current_topic_id
 
 from ..model import Record
-from .registry import TableRegistry, sampled_tables
+from .registry import TableRegistry, partition_ends, sampled_tables
 from .retention import SHARED, TopicConfig, is_compacted, keeping_config, retention_problem
 
 log = logging.getLogger("ottla.connect")
+
+COPIES_KEPT = 8
+"""A description has the ends of this many copies. A sink that lags by more waits for the oldest of them."""
 
 
 class CaptureTopics:
@@ -41,6 +44,7 @@ class CaptureTopics:
         self._routes: dict[str, set[str]] = {}  # the topics after transforms, by the topic before them
         self._prepared: dict[str, dict[str, CapturedTable]] = {}  # by the topic after transforms, and by name
         self._configs: dict[str, TopicConfig] = {}
+        self._reported: dict[tuple[str, str], int] = {}  # the generation of each table's last complete copy
 
     async def declare(self, tables: Sequence[CapturedTable], resumed: Collection[str], *, may_share: bool) -> None:
         """Prepare the topics of new and changed tables. Raises ConfigError.
@@ -78,6 +82,33 @@ class CaptureTopics:
             header = replace(table.header, columns={})
             await self._prepare(replace(table, topic=transformed.topic, header=header, compaction_risk=risk))
         self._routes.setdefault(record.topic, set()).add(transformed.topic)
+
+    async def report_copy(self, schema: str, table: str, generation: int, written_id: str) -> None:
+        """Store the end of a copy whose records are all committed, in each topic to which the table was written.
+
+        A source calls it again after each start, since it may have died before. The ends are then later than needed.
+        ``written_id`` is the id that the table's topic had during the copy, if that is known.
+        """
+        if self._reported.get((schema, table)) == generation:
+            return
+        async with self._lock:
+            if not self._reported:
+                await self._registry.refresh()
+            for described in list(self._registry.described.get((self._name, schema, table), {}).values()):
+                if described.topic_id and all(copy.generation != generation for copy in described.copies):
+                    await self._store_end(described, generation, written_id)
+            self._reported[schema, table] = generation
+
+    async def _store_end(self, described: CapturedTable, generation: int, written_id: str) -> None:
+        topic = described.topic
+        with suppress(NotAuthorized):  # a topic to which the source wrote with earlier settings
+            topic_id = await current_topic_id(self._client.cluster, topic)
+            if topic in self._declared and written_id not in ("", topic_id):
+                return  # the topic was replaced, perhaps by a part of it, and the source will copy the table again
+            if any(it.origin == described.origin for it in await self._registry.current_tables(topic, topic_id)):
+                earlier = described.copies[1 - COPIES_KEPT :] if described.topic_id == topic_id else ()
+                end = CopyEnd(generation, await partition_ends(self._client, topic))
+                await self._registry.put(replace(described, topic_id=topic_id, copies=(*earlier, end)))
 
     def is_compacted(self, topic: str) -> bool:
         """Whether this is a compacted topic of a table."""
@@ -148,7 +179,7 @@ class CaptureTopics:
         registry = self._registry
         claims = await registry.current_tables(table.topic, table.topic_id)
         before = next((claim for claim in claims if claim.origin == table.origin), None)
-        is_upgraded = table.origin in self._resumed and table.origin not in registry.origins
+        is_upgraded = table.origin in self._resumed and table.origin not in registry.described
         if before is None and not is_upgraded and not self._may_share:
             await self._check_owner(table, claims or await sampled_tables(self._client, table.topic))
             await registry.put(table)

@@ -123,6 +123,15 @@ def first_offset(
     return offset
 
 
+def finished_offset(stored: int | None, commit: tuple[int, str] | None) -> int:
+    """Return the offset before which a destination lacks no record, given its own offset and the group's commit."""
+    if commit is None:
+        return stored or 0
+    written = _note(commit[1]).written
+    is_valid = stored is None if written is None else (stored or 0) >= written
+    return max(stored or 0, commit[0] if is_valid else 0)
+
+
 class TopicIds:
     """The ids of the topics to which the offsets in a sink's destination belong."""
 

@@ -145,7 +145,12 @@ class SinkTask:
     @property
     def is_idle(self) -> bool:
         """Whether it has written everything, and waits for records."""
-        return self._is_reading and not self._is_behind()
+        return self._is_reading and not self._is_behind() and not self._sink.waiting_for()
+
+    def _sample(self) -> bool:
+        """Report what the sink waits for. Returns ``is_idle``."""
+        self.progress.wait_for("sink", self._sink.waiting_for())
+        return self.is_idle
 
     def _is_behind(self) -> bool:
         return self._tracked is not None and self._tracked.is_behind()
@@ -154,7 +159,7 @@ class SinkTask:
         """Work until cancelled. Raises what the sink raises. What is being written is finished first."""
         self._is_dropped = self._is_gone = False
         totals = LoggedTotals(self._sink)
-        watching = asyncio.create_task(self.progress.watch(lambda: self.is_idle, totals))
+        watching = asyncio.create_task(self.progress.watch(self._sample, totals))
         try:
             with self.progress.calling("the sink to open"):
                 await call(self._sink.open)
@@ -188,7 +193,7 @@ class SinkTask:
                 if not writing.cancelled() and (error := writing.exception()) is not None:
                     log.warning("The last batch is not committed, and will be delivered again: %s", error)
                 raise
-            if is_last:
+            if is_last and not self._sink.waiting_for():
                 self.progress.complete(read_s)
 
     async def _write_part(self, part: Batch) -> bool:

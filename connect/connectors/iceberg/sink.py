@@ -43,6 +43,7 @@ from ottla.client.table_headers import KEY, TABLE, TRUNCATE, header
 from ...capture.registry import TableRegistry
 from ...model import Bad, Batch, Columns, DestinationError, Record, blaming
 from ...tasks.calls import call
+from ...tasks.copy_ends import CopyEnds, awaited_copies
 from ...typed_sink import BadRecords, TypedSink
 from ..parquet.evolution import warnings_about
 from . import expiry, locations, maintenance
@@ -106,14 +107,17 @@ class IcebergWriter(TypedSink):
         self._committing = asyncio.Lock()
         self._checked: set[UUID] = set()  # the tables whose metadata was found to be the newest
         self._copying: set[str] = set()  # the topics whose tables had a branch with a new copy
-        self._captured: TableRegistry | None = None
+        self._captured: CopyEnds | None = None
         self._idle_tables: IdleTables | None = None
         self._watching: asyncio.Task[None] | None = None
 
     def attach(self, client: Client) -> None:
         super().attach(client)
         registry = TableRegistry(client, f"{self.connector_name} adds and drops columns only at a table's next record")
-        self._captured, self._idle_tables = registry, IdleTables(registry, self.follow_definition)
+        self._captured, self._idle_tables = (
+            CopyEnds(client, self.connector_name),
+            IdleTables(registry, self.follow_definition),
+        )
 
     def reassigned(self) -> None:
         if self._watching is None and self._idle_tables is not None and not self.only_appends:
@@ -301,6 +305,9 @@ class IcebergWriter(TypedSink):
                     converted.refuse_nulls(name, f"the required column {stored} gets no value", in_deletions=False)
         return converted
 
+    def waiting_for(self) -> str:
+        return awaited_copies([self._name(topic) for topic in sorted(self._copying)])
+
     async def _publish_if_complete(self, topic: str) -> None:
         """Show readers the copy that is being built, if it has all rows. After a conflict, the next call does that."""
         table, position = await self._current(topic)
@@ -315,6 +322,7 @@ class IcebergWriter(TypedSink):
                 return
         with destination_errors(f"the table {self._name(topic)} cannot be written"), suppress(*_CONFLICTS):
             await call(publish, table, position)
+            self._copying.discard(topic)
             log.info("%s publishes the new copy of %s.", self.connector_name, name_of(table))
 
     # --- tables without new records -----------------------------------------------------------------------------------

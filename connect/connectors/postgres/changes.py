@@ -86,7 +86,9 @@ class TableWriter:
         self.rows = RowFormat(self.schema, state.key)
         self._format = self.rows if output.envelope is None else output.envelope(self.schema)
         types = {column: info.portable for column, info in columns.items()} if output.has_types else {}
-        about = self._about = TableHeader(output.source, state.schema, table, state.generation, state.truncated, types)
+        about = self._about = TableHeader(
+            output.source, state.schema, table, state.generation, state.truncated, types, is_copy=state.is_copy
+        )
         self._headers = (KEY, msgspec.json.encode(self._format.key_names)), (TABLE, msgspec.json.encode(about))
 
     @classmethod
@@ -310,7 +312,7 @@ class ChangeDecoder:
             return None
         if is_new:
             log.warning("%s copies %s again: it has another primary key.", self._output.source, name)
-            self.set_state(name, replace(state, key=key).next_generation(self._begun.time_us).copied_again())
+            self.set_state(name, replace(state, key=key).replaced_by_copy(self._begun.time_us))
             self.has_diverged = True
         sent = [column.name for column in relation.columns]
         present = set() if table is None else {column.name for column in table.entry.columns}
@@ -390,6 +392,7 @@ class ChangeDecoder:
             self.set_state(name, state.next_generation(begun.time_us))
             if state.oid not in relations and not state.partitions.keys() <= set(relations):
                 self.copy_again(name, "a partition was truncated")
+                self.set_state(name, state.replaced_by_copy(begun.time_us))
             generation = self.states[name].generation
             binding = self._binding(name, self._relations[oid])
             if binding is not None and self.states[name].generation == generation:

@@ -9,7 +9,7 @@ its rows replace all earlier ones as a new generation (see ``table_headers``). A
 import base64
 import zlib
 from collections import ChainMap
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 import msgspec
@@ -50,6 +50,7 @@ class TableState(msgspec.Struct, frozen=True, omit_defaults=True):
     schema: str = "public"
     generation: int = 0
     truncated: bool = False  # as in TableHeader
+    is_copy: bool = False  # likewise. That copy is complete once ``copies`` is empty.
     key: tuple[str, ...] = ()  # in the order of a record's key
     constraint: int = 0  # the OID of the primary key
     member: int = 0  # the OID of its entry in the publication
@@ -72,7 +73,11 @@ class TableState(msgspec.Struct, frozen=True, omit_defaults=True):
     def next_generation(self, now_us: int) -> "TableState":
         """Return this state with a generation that replaces all earlier records."""
         # The time keeps generations rising after a reset of the position, and the increment if the clock goes back.
-        return replace(self, generation=max(self.generation + 1, now_us), truncated=True)
+        return replace(self, generation=max(self.generation + 1, now_us), truncated=True, is_copy=False)
+
+    def replaced_by_copy(self, now_us: int) -> "TableState":
+        """Return this state with a new generation that begins with a snapshot of all rows."""
+        return replace(self.next_generation(now_us).copied_again(), is_copy=True)
 
     def has_had(self, column: str) -> bool:
         """Whether the table has or had a column of this name."""
@@ -164,6 +169,15 @@ def joined(position: Mapping[str, Any], stored: Iterable[Mapping[str, Any]]) -> 
     return {**position, **{key: dict(ChainMap(*(part[key] for part in parts))) for key in ("copied", "tables")}}
 
 
+def complete_copies(position: Mapping[str, Any]) -> Iterator[tuple[str, str, int, str]]:
+    """Yield the schema, name, generation and topic id of the tables whose generation began with a copy that is done."""
+    for part in position.parts if isinstance(position, SplitPosition) else (position,):
+        for name, state in part.get("tables", {}).items():
+            if state.get("is_copy") and not state.get("copies"):
+                schema = state.get("schema", "public")
+                yield schema, name[len(schema) + 1 :], state["generation"], state.get("topic_id", "")
+
+
 def origin_of(position: Mapping[str, Any], slot: str) -> SlotIdentity:
     """Return what a stored position belongs to. ``slot`` is the setting."""
     if "slot" in position:
@@ -253,12 +267,12 @@ def reconcile(
     if topic.id is not None or (old is not None and old.output != new.output):
         new = replace(new, topic_id=topic.id or "")
     if old is None:
-        return TableDecision(replace(new, generation=now_us).copied_again())
+        return TableDecision(replace(new, generation=now_us, is_copy=True).copied_again())
     if reason := _discontinuity_reason(old, new, topic):
-        return TableDecision(new.next_generation(now_us).copied_again(), reason)
+        return TableDecision(new.replaced_by_copy(now_us), reason)
     if snapshot and snapshot != old.snapshot:
         if policy.snapshots_replace:
-            return TableDecision(new.next_generation(now_us).copied_again(), "it has a new label in snapshots")
+            return TableDecision(new.replaced_by_copy(now_us), "it has a new label in snapshots")
         new = new.copied_again()
     return _after_migrations(old, new, table, publication, policy, now_us)
 
@@ -283,7 +297,7 @@ def _after_migrations(
     follows_migrations = policy.follows_migrations
     rewritten = _rewritten(old, new)
     if reason := _row_loss_reason(old, new, table, rewritten, publication):
-        return TableDecision(new.next_generation(now_us).copied_again() if follows_migrations else new, reason)
+        return TableDecision(new.replaced_by_copy(now_us) if follows_migrations else new, reason)
     if reason := _value_change_reason(old, new, table, bool(rewritten)):
         return TableDecision(new.copied_again() if follows_migrations else new, reason)
     attached = [

@@ -30,6 +30,7 @@ from .position import (
     SlotIdentity,
     SnapshotPolicy,
     checkpoint_of,
+    complete_copies,
     joined,
     origin_of,
     state_of,
@@ -130,6 +131,7 @@ class PostgresSource(Source):
     async def confirm(self, unit: Any, position: Any) -> None:
         if self._replication is not None:
             self._replication.confirm(position_of(position["lsn"]))
+        await self._report_copies(position)
 
     async def remove(self) -> bool:
         """Drop the source's slot, and its publication if the source has created it."""
@@ -181,6 +183,7 @@ class PostgresSource(Source):
             slot = await server.free_slot(context.session, origin.slot)
             await server.check_position(replication, identity, origin, slot, start.lsn)
         await self._prepare_topics(context, catalog_snapshot, identity.system, start)
+        await self._report_copies(position or {})
         codec = PositionCodec(replace(origin, system=identity.system, timeline=identity.timeline))
         if start is None:
             is_reset = _has_run_before(slot, catalog_snapshot)
@@ -330,6 +333,12 @@ class PostgresSource(Source):
             risk = 'updates lack large values with unchanged_columns = "omit"' if omits else ""
             tables = [writer.captured(f"{self._system}/{database}", risk) for writer in writers]
             await self.capture_topics.declare(tables, self._resumed, may_share=self.share_topics)
+
+    async def _report_copies(self, position: Mapping[str, Any]) -> None:
+        """Tell sinks which copies are complete at a stored position."""
+        if self.capture_topics is not None:
+            for copy in complete_copies(position):
+                await self.capture_topics.report_copy(*copy)
 
     def _reads_for_compaction(self, topic: str) -> bool:
         """Whether ``auto`` must read unchanged values, because compaction removes the records that have them."""

@@ -1,0 +1,119 @@
+"""Tells a sink when it has all records of a new copy of a table, so that it can show the copy to readers.
+
+A source stores the end offsets of a copy in the table's description, after the copy's last transaction (see
+``CaptureTopics.report_copy``). A sink has the copy if it has passed these offsets in all partitions. Its destination
+has only the offset after the last record that it wrote. What follows may be transaction markers, aborted or compacted
+records, which a read of the topic shows, or dead letters and dropped records, which the commit of its group shows.
+
+A table is described before its first record. So if there is a description, a source will report the end, or begin a
+later generation, and the sink waits. Without one, nobody will: the sink then takes a pause in the topic for the end.
+"""
+
+import logging
+import time
+from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple
+
+from ottla.client import Client, OttlaError
+from ottla.client.captured_tables import current_topic_id
+from ottla.client.spi.cluster import fetch_group_commits
+from ottla.client.spi.origins import origin_of
+
+from ..capture.registry import TableRegistry, partition_ends
+from .sink_positions import finished_offset
+
+log = logging.getLogger("ottla.connect")
+
+QUIET_S, UNKNOWN_MAX_S = 60.0, 3600.0
+"""A copy without a description ends when its topic has not grown for QUIET_S, or after UNKNOWN_MAX_S."""
+
+
+class _AssumedEnd(NamedTuple):
+    """The ends of a topic without a description, since when it has had them, and since when the sink has waited."""
+
+    generation: int
+    ends: Sequence[int]
+    since_s: float
+    first_s: float
+
+
+class CopyEnds:
+    """The ends of the copies for which the sink ``name`` waits."""
+
+    def __init__(self, client: Client, name: str, now_s: Callable[[], float] = time.monotonic) -> None:
+        self._client, self._name, self._now_s = client, name, now_s
+        self._registry = TableRegistry(client, f"{name} cannot know when a new copy of a table is complete")
+        self._assumed: dict[str, _AssumedEnd] = {}
+
+    async def is_copy_complete(
+        self, topic: str, topic_id: str, origin: tuple[str, str, str], generation: int, offsets: Mapping[int, int]
+    ) -> bool:
+        """Whether a destination with these offsets has all rows of the copy that began a generation."""
+        try:
+            await self._registry.refresh([topic])
+            if all(table.origin != origin for table in await self._registry.current_tables(topic, topic_id)):
+                return await self._seems_complete(topic, generation, offsets)
+            ends = await self._reported_ends(topic, topic_id, origin, generation)
+            return ends is not None and await self._has_passed(topic, ends, offsets)
+        except OttlaError as error:
+            if not error.retriable:
+                raise
+            log.info("%s cannot tell yet whether the copy in %s is complete: %s", self._name, topic, error)
+            return False
+
+    async def topic_id(self, topic: str) -> str:
+        """Return the id of a topic that other tasks of the sink read."""
+        return await current_topic_id(self._client.cluster, topic)
+
+    async def _reported_ends(
+        self, topic: str, topic_id: str, origin: tuple[str, str, str], generation: int
+    ) -> Sequence[int] | None:
+        """Return the ends of a copy. A restore or a promotion that has cut it off makes the source copy again."""
+        described = self._registry.described[origin][topic]
+        ends = next((copy.ends for copy in described.copies if copy.generation == generation), None)
+        if ends is None or described.topic_id == topic_id:
+            return ends
+        forked = await origin_of(self._client.cluster, topic_id)
+        is_whole = forked is not None and all(end <= forked.fork(number) for number, end in enumerate(ends))
+        return ends if is_whole else None
+
+    async def _seems_complete(self, topic: str, generation: int, offsets: Mapping[int, int]) -> bool:
+        now_s, ends, assumed = self._now_s(), await partition_ends(self._client, topic), self._assumed.get(topic)
+        if assumed is None or assumed.generation != generation:
+            assumed = _AssumedEnd(generation, ends, now_s, now_s)
+        elif ends != assumed.ends and now_s - assumed.first_s < UNKNOWN_MAX_S:
+            assumed = assumed._replace(ends=ends, since_s=now_s)
+        self._assumed[topic] = assumed
+        if now_s - assumed.since_s < QUIET_S or not await self._has_passed(topic, assumed.ends, offsets):
+            return False
+        log.warning(
+            "%s assumes that the new copy in %s is complete, because connect-tables does not describe its table. "
+            "If the source is still copying, readers miss rows until it has finished.",
+            *(self._name, topic),
+        )
+        return True
+
+    async def _has_passed(self, topic: str, ends: Sequence[int], offsets: Mapping[int, int]) -> bool:
+        behind = [number for number, end in enumerate(ends) if offsets.get(number, 0) < end]
+        if not behind:
+            return True
+        commits = await fetch_group_commits(self._client.cluster, f"connect-{self._name}", topic, behind)
+        for number in behind:
+            begin = finished_offset(offsets.get(number), commits.get(number))
+            if begin < ends[number] and await self._may_have_records(topic, number, begin, ends[number]):
+                return False
+        return True
+
+    async def _may_have_records(self, topic: str, partition: int, begin: int, end: int) -> bool:
+        async with self._client.consumer(topic, partitions=[partition], start="latest", max_wait_ms=20) as consumer:
+            if (await consumer.end_offsets())[partition] < end:  # an open transaction hides them
+                return True
+            await consumer.seek(topic, partition, max(begin, (await consumer.beginning_offsets())[partition]))
+            async for _ in consumer.read_to_end({partition: end}):
+                return True
+        return False
+
+
+def awaited_copies(names: Sequence[str]) -> str:
+    """Return what a sink waits for while it builds new copies of these tables."""
+    return f"the rest of the new copy of {', '.join(names)}, whose readers see the old rows until then" if names else ""
