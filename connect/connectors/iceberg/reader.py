@@ -145,6 +145,7 @@ class TableSnapshot:
         """Return what is true for all rows of a file."""
         known = pc.scalar(True)
         for column in columns:
+            assert isinstance(column.field_type, iceberg.PrimitiveType)
             value, kind = pc.field(column.name), self.schema.field(column.name).type
             for bounds, compare in ((file.lower_bounds, pc.greater_equal), (file.upper_bounds, pc.less_equal)):
                 if (bound := (bounds or {}).get(column.field_id)) is not None:

@@ -225,8 +225,8 @@ def spark_problems(table: Table) -> Iterator[str]:
         yield f"Iceberg reserves the name {name}, so Spark cannot read all columns. Rename it: {statement}"
     for field_id in sorted(schema.field_ids):
         if isinstance(schema.find_type(field_id), iceberg.TimeType):
-            name = schema.find_column_name(field_id)
-            yield f"{name} has the type time, so Spark cannot read the table. In a new table it is a string."
+            path = schema.find_column_name(field_id)
+            yield f"{path} has the type time, so Spark cannot read the table. In a new table it is a string."
 
 
 def _column_of(term: str, state: ColumnState) -> tuple[str, str]:
