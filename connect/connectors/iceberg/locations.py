@@ -104,14 +104,20 @@ def check_is_newest(table: Table) -> None:
     )
 
 
-def newest_metadata(catalog: Catalog, name: str) -> MetadataFile | None:
-    """Return the newest metadata file beside the missing one that a SQL catalog names for a table."""
-    if not isinstance(catalog, SqlCatalog):  # a REST catalog reads the file itself, and reports its own error
-        return None
-    namespace, _, table = name.rpartition(".")
-    row = {"catalog_name": catalog.name, "table_namespace": namespace, "table_name": table}
-    with Session(catalog.engine) as session:
-        missing = session.scalar(select(IcebergTables.metadata_location).filter_by(**row))
+def metadata_named_by(error: Exception) -> str | None:
+    """Return the file that a REST catalog cannot find. Java's answers with 404 then, as for a table that it lacks."""
+    return found[0] if (found := re.search(r"(\w+:)?/.*\.metadata\.json", str(error))) else None
+
+
+def newest_metadata(catalog: Catalog, name: str, error: Exception) -> MetadataFile | None:
+    """Return the newest metadata file beside the missing one, which has kept a catalog from loading a table."""
+    if isinstance(catalog, SqlCatalog):
+        namespace, _, table = name.rpartition(".")
+        row = {"catalog_name": catalog.name, "table_namespace": namespace, "table_name": table}
+        with Session(catalog.engine) as session:
+            missing = session.scalar(select(IcebergTables.metadata_location).filter_by(**row))
+    else:
+        missing = metadata_named_by(error)
     files = metadata_files(catalog._load_file_io(location=missing), missing.rpartition("/")[0]) if missing else []
     return files[0] if files else None
 
@@ -119,8 +125,8 @@ def newest_metadata(catalog: Catalog, name: str) -> MetadataFile | None:
 def registration_advice(name: str, newest: MetadataFile) -> str:
     """Return how to continue with a table whose catalog was restored."""
     return (
-        "If the catalog was restored, register the newest metadata, which loses nothing. With pyiceberg and a SQL "
-        f"catalog: catalog.drop_table({name!r}); catalog.register_table({name!r}, {newest.location!r})."
+        "If the catalog was restored, register the newest metadata, which loses nothing. With pyiceberg: "
+        f"catalog.drop_table({name!r}); catalog.register_table({name!r}, {newest.location!r})."
     )
 
 

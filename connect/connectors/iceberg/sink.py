@@ -161,9 +161,9 @@ class IcebergWriter(TypedSink):
         with destination_errors(f"the table {self._name(topic)} cannot be loaded"):
             try:
                 table = self._connected().load_table(self._name(topic))
-            except (exceptions.NoSuchTableError, exceptions.NoSuchNamespaceError):
-                return None
-            except FileNotFoundError as error:
+            except (exceptions.NoSuchTableError, exceptions.NoSuchNamespaceError, FileNotFoundError) as error:
+                if not isinstance(error, FileNotFoundError) and not locations.metadata_named_by(error):
+                    return None
                 raise DestinationError(self._missing_metadata(topic, error)) from error
         if table.format_version != 2:
             problem = f"the table {name_of(table)} has format version {table.format_version}."
@@ -177,9 +177,9 @@ class IcebergWriter(TypedSink):
         (self._copying.add if isinstance(table, TableCopy) else self._copying.discard)(topic)
         return table
 
-    def _missing_metadata(self, topic: str, error: FileNotFoundError) -> str:
+    def _missing_metadata(self, topic: str, error: Exception) -> str:
         """Return the message for a catalog that names a missing file. Dropping the table is the last resort."""
-        name, newest = self._name(topic), locations.newest_metadata(self._connected(), self._name(topic))
+        name, newest = self._name(topic), locations.newest_metadata(self._connected(), self._name(topic), error)
         remedy = (
             "Restore its files. If they are lost, remove it from the catalog with pyiceberg's drop_table; the sink "
             "then writes only the records that the topic still has."

@@ -6,9 +6,11 @@ import re
 import shutil
 import sqlite3
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 from pyiceberg.catalog.sql import SqlCatalog
+from pyiceberg.exceptions import NoSuchTableError
 from pyiceberg.table.update import SetSnapshotRefUpdate
 from pyiceberg.types import StringType
 
@@ -214,6 +216,17 @@ async def test_the_advice_for_a_restored_catalog_loses_nothing(lake, versions_ke
     exec(re.search(r"catalog\.drop_table.*?json'\)", str(raised.value))[0], {"catalog": lake.catalog})
     await write_each(lake, lake.sink(), [4])
     assert lake.ids() == [0, 1, 2, 3, 4]
+
+
+async def test_a_table_whose_metadata_a_rest_catalog_cannot_find_is_not_taken_for_dropped(lake):
+    await write_each(lake, lake.sink(), [0])
+    older = lake.table().metadata_location
+    await write_each(lake, lake.sink(), [1])
+    answer = NoSuchTableError(f"NotFoundException: Failed to open input stream for file: {older}")
+    sink = lake.sink()
+    sink._catalog = Mock(load_table=Mock(side_effect=answer), _load_file_io=lake.catalog._load_file_io)
+    with pytest.raises(DestinationError, match=f"register_table.*{re.escape(lake.table().metadata_location)}"):
+        await sink.offsets([("t", 0)])
 
 
 async def test_a_new_table_does_not_share_the_directory_of_a_renamed_one(lake):
