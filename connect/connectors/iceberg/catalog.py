@@ -4,7 +4,7 @@ import logging
 import os
 import re
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from io import BufferedWriter, FileIO
@@ -16,7 +16,7 @@ from pyiceberg import exceptions
 from pyiceberg.catalog import Catalog
 from pyiceberg.catalog.rest import RestCatalog
 from pyiceberg.catalog.sql import SqlCatalog
-from pyiceberg.io import OutputStream
+from pyiceberg.io import InputFile, OutputFile, OutputStream
 from pyiceberg.io.pyarrow import PyArrowFile, PyArrowFileIO
 from sqlalchemy.exc import ArgumentError, SQLAlchemyError
 
@@ -190,6 +190,11 @@ class WarehouseIO(PyArrowFileIO):
         if scheme != "file":
             return super().new_output(location)
         return _LocalFile(location, path, self.fs_by_scheme(scheme, netloc))
+
+    def delete(self, location: str | InputFile | OutputFile) -> None:
+        # Java's REST catalog deletes old metadata itself, and pyiceberg would then log a warning at each commit.
+        with suppress(FileNotFoundError):
+            super().delete(location)
 
 
 @lru_cache(maxsize=8)

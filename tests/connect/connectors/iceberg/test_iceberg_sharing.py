@@ -229,6 +229,15 @@ async def test_a_table_whose_metadata_a_rest_catalog_cannot_find_is_not_taken_fo
         await sink.offsets([("t", 0)])
 
 
+async def test_old_metadata_that_the_catalog_has_deleted_itself_causes_no_warning(lake, caplog):
+    sink = lake.sink()
+    await write_each(lake, sink, [0])
+    lake.set_properties({"write.metadata.previous-versions-max": "1"})
+    (table := lake.table()).io.delete(table.metadata.metadata_log[0].metadata_file)
+    await write_each(lake, sink, [1])
+    assert not caplog.text
+
+
 async def test_a_new_table_does_not_share_the_directory_of_a_renamed_one(lake):
     await lake.sink().write(batch := lake.batch({"id": 0}))
     lake.catalog.rename_table("default.t", "default.old")
