@@ -9,7 +9,6 @@ import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from shlex import quote
 from types import FrameType
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -21,6 +20,7 @@ from ottla.client.errors import (
     RecordTooLarge,
     TopicNotFound,
 )
+from ottla.client.grants import Need, grants_hint, refused_need
 from ottla.common.command_errors import SUPER_USER_HINT
 from ottla.common.messages import eprint
 
@@ -30,7 +30,6 @@ from .signals import clean_up_on_ctrl_c
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription
     from ottla.client.client import Client
-    from ottla.client.grants import Need
     from ottla.protocol.security.requests import Operation, ResourceType
 
 T = TypeVar("T")
@@ -47,7 +46,6 @@ TLS_HINTS = {
 }
 """By a part of the reason why a node was not reached."""
 KAFKA_PORT = re.compile(r"this is the Kafka port; use the HTTP port, (\d+)")
-REFUSED = re.compile(r"(?:.*: )?User:(.+) may not (\S+) (.+?)\.?$")
 NO_TOPIC = re.compile(r"there is no topic ([a-zA-Z0-9._-]*[a-zA-Z0-9_-])")
 
 
@@ -58,7 +56,7 @@ def with_client(
     is_removal: bool = False,
     secret_file: Path | None = None,
     login: tuple[str, str] | None = None,
-    needs: "Sequence[Need]" = (),
+    needs: Sequence[Need] = (),
 ) -> T:
     """Run ``work`` with a connected client, and close the client. Raises ConnectFailed if no node responds.
 
@@ -173,11 +171,12 @@ def advise(error: OttlaError, servers: str, is_removal: bool = False) -> str | N
         )
     if isinstance(error, NotAuthorized) and error.hint:
         return error.hint
-    if isinstance(error, NotAuthorized) and (refused := REFUSED.match(str(error.args[0]))):
-        who, operation, resource = map(quote, refused.groups())
-        if operation == "cluster-action":  # it gives all records and the keys of all passwords
+    if isinstance(error, NotAuthorized) and error.operation:
+        if error.operation == "cluster-action":  # it gives all records and the keys of all passwords
             return SUPER_USER_HINT
-        return f"A super user can allow it: ottla acl grant {who} {operation} {resource}"
+        hint = grants_hint(error.args[0], [refused_need(error)])
+        is_all = (error.operation, error.resource) == ("alter", "cluster")
+        return f"Ask a super user: that permission lets a user grant itself all others. {hint}" if is_all else hint
     if isinstance(error, RecordTooLarge):
         return "Compress or split the record, or raise the limit: ottla topic set TOPIC max.message.bytes=N"
     if isinstance(error, TopicNotFound) and (missing := NO_TOPIC.search(str(error.args[0]))):

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import NamedTuple, TypeVar, cast
 
-from ottla.protocol.security.refusals import resource_text
+from ottla.protocol.security.refusals import DENIED, OTHER_HOSTS, resource_text
 from ottla.protocol.security.requests import Operation, ResourceType
 
 from .errors import NotAuthorized
@@ -45,14 +45,19 @@ def to_consume(topics: Iterable[str], group: str | None = None) -> list[Need]:
     return [*(Need("read", "topic", topic) for topic in topics), *([Need("read", "group", group)] if group else [])]
 
 
+def refused_need(error: NotAuthorized) -> Need:
+    """Return the permission that a refusal names."""
+    resource_type, _, name = error.resource.partition(":")
+    return Need(cast(Operation, error.operation), cast(ResourceType, resource_type), name)
+
+
 def advise_grants(error: E, needs: Iterable[Need]) -> E:
     """Return the error. If it is a refusal, its hint names these permissions, and the refused one.
 
     A node names only the first permission that a request lacks, and that is often ``describe``, which never suffices.
     """
     if isinstance(error, NotAuthorized) and error.operation and not error.hint:
-        resource_type, _, name = error.resource.partition(":")
-        refused = Need(cast(Operation, error.operation), cast(ResourceType, resource_type), name)
+        refused = refused_need(error)
         # Whoever may write to any topic gets a producer id.
         error.hint = grants_hint(error.args[0], needs if refused.operation == "idempotent-write" else (*needs, refused))
     return error
@@ -70,8 +75,10 @@ def advising_grants(needs: Iterable[Need]) -> Iterator[None]:
 
 def grants_hint(refusal: str, needs: Iterable[Need], purpose: str = "") -> str:
     """Return the advice for the user whom the text of a node's refusal names."""
-    user = _USER.search(refusal)
-    commands = grant_commands(user[1] if user else "USER", needs)
+    user = found[1] if (found := _USER.search(refusal)) else "USER"
+    if DENIED in refusal or OTHER_HOSTS in refusal:
+        return f"A super user can list the entries: ottla acl ls --for {shlex.quote(user)}"
+    commands = grant_commands(user, needs)
     if len(commands) == 1:
         return f"A super user can allow it: {commands[0]}"
     what = f"all that {purpose} needs" if purpose else "it"

@@ -1,7 +1,5 @@
 """Messages for the user of a command: counts, sizes and lists in words, and printing them safely."""
 
-import re
-import shlex
 import sys
 from collections.abc import Sequence
 
@@ -43,9 +41,3 @@ def some_of(names: Sequence[str]) -> str:
 def each_of(names: Sequence[str]) -> str:
     """Return names as the subject of a sentence in the singular."""
     return some_of(names) if len(names) == 1 else f"each of {some_of(names)}"
-
-
-def grant_command(refusal: str, *permission: str) -> str:
-    """Return the command that grants a permission to the user whom a node's refusal names."""
-    user = re.search(r"User:(.+?) may not ", refusal)
-    return shlex.join(("ottla", "acl", "grant", user[1] if user else "USER", *permission))

@@ -10,7 +10,7 @@ from ottla.common.clock import SystemClock
 from ottla.common.errors import OttlaError
 from ottla.log.environment.storage import Storage
 from ottla.log.partition.checkpoint import write_atomically
-from ottla.protocol.security.refusals import refused_permission
+from ottla.protocol.security.refusals import DENIED, OTHER_HOSTS, refusal_text, refused_permission
 from ottla.raft.metadata.image import NO_SECURITY, Mode, Operation, ResourceType, Security
 from ottla.raft.metadata.security.decisions import CLUSTER
 
@@ -122,6 +122,19 @@ class AccessControl:
         if host:  # otherwise the node that has the client's connection records it
             self.note_refusal(sender, operation, resource_type, name)
         return False
+
+    def obstacle(
+        self, sender: AuthenticatedClient, operation: Operation, resource_type: ResourceType, name: str
+    ) -> str:
+        """Return the cause of a refusal that was just decided, unless it is only a missing grant."""
+        principal, roles, decide = sender.principal, sender.roles, self._authorizer.decide
+        decided = decide(principal, sender.host, operation, resource_type, name, roles)
+        if decided.entry is not None and not decided.allowed:
+            return DENIED
+        own = (entry for entry in self._security().acls if entry.principal == principal) if self.names_hosts else ()
+        hosts = {entry.host.partition("/")[0] for entry in own} - {"*"}
+        is_bound = any(decide(principal, host, operation, resource_type, name, roles).allowed for host in hosts)
+        return OTHER_HOSTS if is_bound else ""
 
     def note_refusal(
         self, sender: AuthenticatedClient, operation: Operation, resource_type: ResourceType, name: str
@@ -294,6 +307,14 @@ class Caller:
         if self.is_node or (resource_type == "transactional-id" and name.startswith(own_transactions(self.principal))):
             return True
         return self._access.is_permitted(self, operation, resource_type, name, or_cluster=or_cluster)
+
+    def refusal(self, operation: Operation, resource_type: ResourceType, name: str) -> str:
+        """Return the message for a request that ``is_permitted`` has refused."""
+        text = refusal_text(self.principal, operation, resource_type, name)
+        obstacle = self._access.obstacle(
+            self, operation, resource_type, CLUSTER if resource_type == "cluster" else name
+        )
+        return f"{obstacle}: {text}" if obstacle else text
 
     def while_authorized(self, authorize: Callable[[], None]) -> AbstractContextManager[None]:
         return self._access.in_flight.while_authorized(authorize)

@@ -74,6 +74,8 @@ def change_password(
     try:
         change(None if old_password_file is None else read_password(old_password_file))
     except NotAuthorized as error:
+        if keep_old:
+            error.hint = "A super user must give the second password, and end the first."
         if keep_old or not str(error.args[0]).startswith(f"User:{name} may not"):
             raise
         if not sys.stdin.isatty():

@@ -3,6 +3,7 @@
 from ..administration.permissions import Need, check_permission, require_all
 from ..cluster.metadata import matching
 from ..consume.offsets import partition_offset
+from ..grants import grants_hint, refused_need
 from ..group.assignors import TopicPartition
 from ..group.commits import fetch_group_commits
 from ..group_consumer import (
@@ -21,6 +22,8 @@ from ..group_consumer import (
 from ..heartbeats import send_heartbeat
 
 __all__ = [
+    "refused_need",
+    "grants_hint",
     "Need",
     "TopicPartition",
     "check_permission",

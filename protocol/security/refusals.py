@@ -5,6 +5,10 @@ import re
 _TEXT = re.compile(r" may not (?P<operation>[a-z-]+) (?P<resource>cluster|[a-z-]+:[^\n]*?)\.?$")
 
 
+DENIED, OTHER_HOSTS = "an ACL entry denies this", "its ACL entries allow this only from other addresses"
+"""Causes for which a further grant is no remedy. One may stand before the text, where released clients ignore it."""
+
+
 def refusal_text(principal: str, operation: str, resource_type: str, name: str) -> str:
     """Return the message, such as "User:billing may not read topic:orders"."""
     return f"{principal} may not {operation} {resource_text(resource_type, name)}"

@@ -1,16 +1,19 @@
 """A user without any permission is told all the grants for a job at once, and nothing broader."""
 
+import asyncio
 import itertools
 import re
 from collections.abc import Callable
 
 import pytest
 
-from ottla.client import ConfigError, NotAuthorized, TransactionAborted, sync
+from ottla.client import ConfigError, NotAuthorized, TransactionAborted, connect, sync
 from ottla.client.administration.acl_texts import entries_for, resource_text
 from ottla.client.grants import Need, grant_commands
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.security.requests import RemoveTokensRequest
 
-from .shared_cluster import Shared, shared
+from .shared_cluster import PASSWORD, Shared, shared
 
 __all__ = ["shared"]  # fixtures
 
@@ -145,3 +148,33 @@ def test_a_team_gets_only_names_with_its_prefix() -> None:
 def test_a_prefix_that_reaches_other_teams_is_refused(prefix: str) -> None:
     with pytest.raises(ConfigError, match="prefix"):
         entries_for("ann", "team", [prefix], (), "*", "allow")
+
+
+@pytest.mark.parametrize(
+    ("grants", "cause"),
+    [
+        (["team 'x.*'", "write topic:x.a --deny --host 127.0.0.0/24"], "an ACL entry denies this"),
+        (["team 'x.*' --host 10.0.0.0/8"], "only from other addresses"),
+    ],
+)
+def test_no_grant_is_advised_where_it_would_not_help_or_would_undo_a_restriction(filled, grants, cause) -> None:
+    user = new_user(filled)
+    follow(filled, user, "\n".join(f"ottla acl grant {user} {words}" for words in grants))
+    output = filled.command(user, "produce x.a < line")[1]
+    assert (cause in output, "acl grant" in output) == (True, False), output
+
+
+def test_users_manage_their_own_tokens_with_their_password(shared: Shared) -> None:
+    user = new_user(shared)
+    with shared.connect("admin") as client:
+        foreign = next(each for each in client.admin.list_tokens() if each.user == "b")
+    with sync.connect(shared.running, user=user, password=PASSWORD) as client:
+        [own] = client.admin.list_tokens()
+        client.admin.remove_token(own.token_id)
+        assert client.admin.list_tokens() == ()
+
+    async def remove_foreign() -> object:
+        async with connect(shared.running.servers, user=user, password=PASSWORD) as client:
+            return (await client.cluster.ask_any(RemoveTokensRequest((foreign.digest,))))[0].error
+
+    assert asyncio.run(remove_foreign()) is ErrorCode.CLUSTER_AUTHORIZATION_FAILED

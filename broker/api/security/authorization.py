@@ -22,8 +22,14 @@ from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMeta
 from ottla.protocol.produce import InitProducerIdRequest, ProduceRequest, ProduceResponse, ProduceResult
 from ottla.protocol.requests import ErrorResponse, Request, Response
 from ottla.protocol.schemas import SchemasRequest
-from ottla.protocol.security.refusals import refusal_text
-from ottla.protocol.security.requests import AddTokenRequest, AlterUsersRequest, SecurityRequest
+from ottla.protocol.security.requests import (
+    AddTokenRequest,
+    AlterUsersRequest,
+    ListTokensRequest,
+    ListTokensResponse,
+    RemoveTokensRequest,
+    SecurityRequest,
+)
 from ottla.protocol.topic_patterns import BadPattern, matching
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage, Operation, ResourceType
@@ -113,7 +119,7 @@ class RequestAuthorizer:
 
     def _refusal(self, operation: Operation, resource: ResourceType, name: str) -> ApiError:
         error = ERRORS.get(resource, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
-        return ApiError(error, refusal_text(self.caller.principal, operation, resource, name))
+        return ApiError(error, self.caller.refusal(operation, resource, name))
 
     # --- requests that are allowed as a whole or not at all ----------------------------------------------------------
 
@@ -146,10 +152,17 @@ class RequestAuthorizer:
     async def _call(self, request: Request) -> Response:
         return (await self._begin(request, NOTHING))[0]
 
-    def _is_own(self, request: AddTokenRequest) -> bool:
-        """Return whether users request a token of their own. That needs the password: no token creates another one."""
+    def _has_only_own_tokens(self, request: Request) -> bool:
+        """Return whether users manage their own tokens. That needs the password: no token creates or ends another."""
         login = self.caller.login
-        return login is not None and login.user == request.user and login.token is None and not login.is_console
+        if login is None or login.token is not None or login.is_console:
+            return False
+        if isinstance(request, RemoveTokensRequest):
+            stored = self._image().security.tokens
+            return all(digest in stored and stored[digest].user == login.user for digest in request.digests)
+        return isinstance(request, ListTokensRequest) or (
+            isinstance(request, AddTokenRequest) and login.user == request.user
+        )
 
     def _is_own_password(self, request: AlterUsersRequest) -> bool:
         """Return whether users change nothing but their own password. That needs the old one.
@@ -171,7 +184,7 @@ class RequestAuthorizer:
             if not self.caller.may_with_any("write", "topic") and not may("idempotent-write", "cluster", CLUSTER):
                 raise self._refusal("idempotent-write", "cluster", CLUSTER)
             return
-        if isinstance(request, AddTokenRequest) and self._is_own(request):
+        if self._has_only_own_tokens(request):
             return
         if isinstance(request, CheckPermissionRequest):
             self._require_named(request)
@@ -227,6 +240,10 @@ class RequestAuthorizer:
         if isinstance(request, ConnectAccessRequest) and isinstance(response, ConnectAccess):
             return self._connect_access(request.connector, response.has_own_offsets)
         may = self.caller.may
+        if isinstance(response, ListTokensResponse) and not may("describe", "cluster", CLUSTER):
+            return ListTokensResponse(
+                tuple(each for each in response.tokens if f"User:{each.user}" == self.caller.principal)
+            )
         for need in PERMISSIONS[type(request)]:
             if isinstance(need, Filtered) and not (need.or_cluster and may(need.operation, "cluster", CLUSTER)):
                 elements = getattr(response, need.array)

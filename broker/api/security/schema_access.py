@@ -41,7 +41,6 @@ from ottla.protocol.schemas import (
     split_path,
     without_context,
 )
-from ottla.protocol.security.refusals import refusal_text
 from ottla.protocol.topic_names import topic_name_error
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage, Operation
@@ -327,5 +326,4 @@ class SchemaAccess:
         narrow = _permission(operation, subject)
         operation, topic = (operation, SCHEMA_TOPIC) if topic_name_error(narrow[1]) else narrow
         if not self._caller.is_permitted(operation, "topic", topic):
-            reason = refusal_text(self._caller.principal, operation, "topic", topic)
-            raise ApiError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, reason)
+            raise ApiError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, self._caller.refusal(operation, "topic", topic))

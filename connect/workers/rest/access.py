@@ -16,8 +16,8 @@ from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
 from ottla.client import AuthenticationFailed, ConfigError, NotAuthorized, OttlaError
+from ottla.client.spi.cluster import grants_hint, refused_need
 from ottla.client.spi.http import TLS_REQUIRED, HttpAuthenticator, is_loopback, while_authorized
-from ottla.common.messages import grant_command
 
 from ...configuration import installed_connectors
 from ...secrets import REFERENCE
@@ -162,7 +162,7 @@ def _refusals(*, only_of_logins: bool = False) -> Iterator[None]:
     except AuthenticationFailed as error:
         raise RestError(401, str(error.args[0]), hint=LOGIN_HINT) from error
     except NotAuthorized as error:
-        hint = f"A super user can allow it: {grant_command(error.args[0], error.operation, error.resource)}"
+        hint = grants_hint(error.args[0], [refused_need(error)])
         raise RestError(403, str(error.args[0]), hint=hint, code=error.code) from error
     except OttlaError as error:
         if error.code == TLS_REQUIRED:

@@ -22,6 +22,7 @@ from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMeta
 from ottla.protocol.produce import ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
 from ottla.protocol.requests import ErrorResponse, Request
 from ottla.protocol.schemas import SchemasRequest
+from ottla.protocol.security.requests import ListTokensRequest, RemoveTokensRequest
 from ottla.raft.metadata.image import AclEntry, Security
 
 from .accounts import Cluster
@@ -82,6 +83,8 @@ def test_without_an_entry_a_user_gets_nothing(request_type: type) -> None:
     if any(isinstance(need, NoPermission) for need in row) or all(isinstance(need, Filtered) for need in row):
         return
     behind, request = Behind(), sample(request_type)
+    if request_type in (ListTokensRequest, RemoveTokensRequest):  # with the password, users manage their own
+        behind.checks.caller.login = Authentication("a", 1, token=b"digest")
     if request_type is ProduceRequest:
         permitted = behind.checks.permitted(request, [memoryview(b"")])
         assert (permitted.request.partitions, permitted.batches) == ((), [])
