@@ -209,11 +209,11 @@ class DestinationError(Exception):
 
 
 @contextmanager
-def blaming(topic: str) -> Iterator[None]:
+def blaming(topic: str, kind: type[Exception] = Exception) -> Iterator[None]:
     """Note in a sink's error that it concerns only one topic, so that the task can hold that and write the others."""
     try:
         yield
-    except Exception as error:
+    except kind as error:
         vars(error).setdefault("blamed_topic", topic)
         raise
 

@@ -132,7 +132,7 @@ class _Run:
             waiting=is_restarting or bool(progress.waiting),
             skipped_records=self._skipped + (0 if task is None else task.skipped),
             unfit_records=self._unfit + (0 if task is None else task.unfit),
-            failure_code=self._failure_code,
+            failure_code=progress.held_code if progress.held else self._failure_code,
         )
 
 

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from bisect import bisect_right
-from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import accumulate
@@ -20,6 +20,7 @@ from ..connector import Sink
 from ..model import Bad, Batch, Columns, Headers, Record
 from ..typed_sink import TypedSink
 from .dead_letters import write_dead_letters
+from .held_topics import HeldTopics
 from .offset_store import OFFSETS
 from .progress import TaskProgress
 from .sink_positions import SinkPositions, TopicIds
@@ -103,7 +104,7 @@ def _row_headers(headers: Headers, raw_key: bytes | None, key: JsonRow, value: J
 
 
 class SinkGroupInputs:
-    """The ``TrackedInputs`` of a sink: it joins the group, and validates its positions against the topics."""
+    """The ``TrackedInputs`` and ``HoldingInputs`` of a sink: it joins the group, and validates its positions."""
 
     def __init__(
         self,
@@ -121,7 +122,7 @@ class SinkGroupInputs:
             session_timeout_s=SESSION_S,
             start="earliest",
             auto_commit=False,
-            on_assigned=self._begin,
+            on_assigned=self._assigned,
         )
         hand_records_on(self.consumer)
         readable = None if isinstance(sink, TypedSink) else Readable().bound(client.cluster, "value")
@@ -134,13 +135,75 @@ class SinkGroupInputs:
         self._has_new_topic = self._is_reading = False
         # Since when each last stable offset has not moved.
         self._blocked_s: dict[tuple[TopicPartitionKey, int | None], float] = {}
+        self.held = HeldTopics(topics, progress)
+        self._calling_sink = asyncio.Lock()  # an assignment may come during ``maintain``
 
-    async def _begin(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
+    async def _assigned(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
+        async with self._calling_sink:
+            await self._begin(topic_partitions)
+
+    async def _begin(self, topic_partitions: Collection[TopicPartitionKey], *, again: bool = False) -> None:
+        """Move partitions to their first offsets, and pause those of held topics."""
         self._begun.difference_update(topic_partitions)
         self._reader.discard(topic_partitions)
-        with self._progress.calling("the positions of the sink"):
-            await self._positions.begin(self.consumer, topic_partitions)
-        self._begun.update(topic_partitions)
+        self._pause([each for each in topic_partitions if self.held.is_paused(each[0])])
+        while ready := [each for each in topic_partitions if not self.held.is_paused(each[0])]:
+            try:
+                with self._progress.calling("the positions of the sink"):
+                    await self._positions.begin(self.consumer, ready, again=again)
+            except Exception as error:
+                if getattr(error, "blamed_topic", "") not in dict(ready) or not self.hold(error):
+                    raise
+            else:
+                self._begun.update(ready)
+                return
+
+    def _pause(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
+        if topic_partitions:
+            self._begun.difference_update(topic_partitions)
+            self._reader.discard(topic_partitions)
+            self.consumer.pause(*topic_partitions)
+
+    def _partitions_of(self, topic: str) -> list[TopicPartitionKey]:
+        return [each for each in self.consumer.assignment if each.topic == topic]
+
+    def hold(self, error: Exception, unwritten: Mapping[int, int] | None = None, *, is_costly: bool = False) -> bool:
+        if topic := self.held.hold(error, unwritten, is_costly=is_costly):
+            self._pause(self._partitions_of(topic))
+        return bool(topic)
+
+    async def maintain(self, check: Callable[[bool], Awaitable[None]]) -> None:
+        async with self._calling_sink:
+            # A batch that ``read`` is about to return may have records from before the hold.
+            due = self.held.take_due() if self._reader.is_fetching or not self._is_reading else []
+            for topic in due:
+                await self._retry(topic)
+            await check(any(not self.held.is_paused(topic) for topic in due))
+            for topic in self.held.retried():
+                if not self._has_unwritten(topic):
+                    self.held.release(topic)
+
+    async def _retry(self, topic: str) -> None:
+        topic_partitions = self._partitions_of(topic)
+        try:
+            await self._begin(topic_partitions, again=True)
+        except Exception as error:
+            if self.consumer.assignment.issuperset(topic_partitions):
+                raise
+            vars(error)["blamed_topic"] = topic  # a rebalance has come between, so the next attempt has other ones
+            if not self.hold(error):
+                raise
+        if not self.held.is_paused(topic) and (owned := self.consumer.assignment.intersection(topic_partitions)):
+            self.consumer.resume(*owned)
+
+    def _has_unwritten(self, topic: str) -> bool:
+        """Whether the records whose write has failed are still this task's to write."""
+        unwritten = self.held.unwritten(topic)
+        return any(
+            self._positions.first_offsets.get((topic, number), 0) <= unwritten[number]
+            for _, number in self._partitions_of(topic)
+            if number in unwritten
+        )
 
     async def read(self) -> Batch:
         self._is_reading = True
@@ -166,14 +229,16 @@ class SinkGroupInputs:
             raise
         firsts = {(columns.topic, columns.partition): columns.offsets[0] for columns in reversed(batch.columns)}
         await self._positions.claim(self.consumer, firsts)
-        return batch
+        return self.held.without_paused(batch)
 
     async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:
         await self._positions.commit(self.consumer, ends)
+        for topic, _ in ends if self.held else ():
+            self.held.release(topic)
 
     def is_behind(self) -> bool:
         consumer = self.consumer
-        if self._progress.is_waiting("transactions"):
+        if self.held or self._progress.is_waiting("transactions"):
             return True
         if not consumer.assignment:
             return consumer.member_id is None or self._progress.now_s() < self._joined_by_s
@@ -240,6 +305,7 @@ async def group_inputs(
                 watching.cancel()
             await asyncio.wait([watching])
             progress.wait_for("transactions", "")
+            inputs.held.clear()
 
 
 @asynccontextmanager

@@ -53,6 +53,8 @@ class TaskProgress:
         self._unlogged = 0
         self.dead_letters = 0
         self.topics: list[str] = []  # that a sink reads
+        self.held = ""  # which of them are held, and why
+        self.held_code: str | None = None  # the destination's code for that
 
     def complete(self, as_of_s: float) -> None:
         """Note that everything which the origin had at that time is stored."""

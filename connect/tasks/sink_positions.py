@@ -251,13 +251,18 @@ class SinkPositions:
         self._write_dead_letters = write_dead_letters
         self._committed: dict[TopicPartitionKey, int] = {}  # by this member, since the partition was assigned to it
         self._written: dict[TopicPartitionKey, int] = {}
+        self.first_offsets: dict[TopicPartitionKey, int] = {}  # at which each partition has last begun
         self._partitions: dict[str, int] = {}
         self._incomplete: set[str] = set()  # the topics that were reported
 
     async def begin(
-        self, consumer: GroupConsumer[bytes, bytes], topic_partitions: Collection[TopicPartitionKey]
+        self,
+        consumer: GroupConsumer[bytes, bytes],
+        topic_partitions: Collection[TopicPartitionKey],
+        *,
+        again: bool = False,
     ) -> None:
-        """Move newly assigned partitions to their first offsets. Raises ConfigError."""
+        """Move partitions to their first offsets. They are newly assigned, unless ``again``. Raises ConfigError."""
         sink = self._sink
         ids = {topic: topic_id_of(consumer, topic, partition) for topic, partition in topic_partitions}
         for topic in sorted(topic for topic in ids if sink.topic_ids.get(topic, ids[topic]) != ids[topic]):
@@ -292,8 +297,9 @@ class SinkPositions:
                 await self._dead_letter_passed_suspects(
                     topic_partition, max(committed, known.start), min(until, offset)
                 )
-            if offset != committed:
+            if again or offset != committed:
                 await consumer.seek(*topic_partition, offset)
+            self.first_offsets[topic_partition] = offset
             self._committed.pop(topic_partition, None)
             self._written.pop(topic_partition, None)
             if known.stored is not None:

@@ -11,6 +11,8 @@ A ``TypedSink`` names all bad records at once. Their dead letters come first, an
 
 If a topic is created or deleted, the task joins the group again. If the destination closes the connection, the sink is
 reopened before the next write. An error that no record explains ends ``run``, and the supervisor restarts the task.
+If the error blames one of several topics, only that is held (see ``held_topics``). Between batches, and while it waits
+for one, the task tries held topics again, and lets the sink check its destination.
 
 Delivery is at least once. It is exactly once if the destination recognizes duplicates, or if the sink stores
 ``Batch.ends`` together with its records and returns them from ``Sink.offsets`` (see ``sink_positions``).
@@ -41,12 +43,16 @@ from ..typed_sink import BadRecords, TypedSink
 from .bisect_batch import FailurePolicy, WriteResult, index_of, is_dropped, write_bisecting
 from .calls import call
 from .encoding import encoded, field_values, json_fields
+from .held_topics import HeldTopics
 from .progress import LoggedTotals, TaskProgress, not_tolerated
 from .transforms import UNCHANGED, Transform
 
 log = logging.getLogger("ottla.connect")
 
 WriteDeadLetters = Callable[[list[Bad]], Awaitable[None]]
+
+MAINTAIN_S, CHECK_MARGIN_S = 1.0, 5.0
+"""The interval at which retries and checks are looked for, and by which that of checks exceeds ``batch_s``."""
 
 NO_TRUNCATE = "the table was truncated, and this sink cannot apply that. Remove the earlier rows from the destination"
 
@@ -73,6 +79,34 @@ class TrackedInputs(Protocol):
 
     async def suspect(self, records: Sequence[Record]) -> None:
         """Store that earlier records are done, and that these are dead letters if the destination passes them."""
+
+
+@runtime_checkable
+class HoldingInputs(Protocol):
+    """Inputs that can leave out the records of single topics for a time."""
+
+    held: HeldTopics
+
+    def hold(self, error: Exception, unwritten: Mapping[int, int] | None = None, *, is_costly: bool = False) -> bool:
+        """Pause the topic that an error blames. Returns False if the task must fail instead."""
+
+    async def maintain(self, check: Callable[[bool], Awaitable[None]]) -> None:
+        """Resume the held topics that are due, and then call ``check``, with True if there were any."""
+
+
+@runtime_checkable
+class ChecksDestination(Protocol):
+    """A sink that has work without new records, such as noticing a rollback.
+
+    It is called about every ``check_every_s`` seconds if it has that attribute, and never during a write.
+    """
+
+    def check_destination(self) -> object:
+        """Raise what ``write`` would. A blamed topic is left out from then on, until ``offsets`` is called for it.
+
+        BadRecords names records of earlier batches. The task stores their dead letters, and passes them to a further
+        call as its argument.
+        """
 
 
 class TopicsChanged(Exception):
@@ -120,12 +154,13 @@ class SinkTask:
         # Whether earlier records may be written after later ones. Not if the destination tracks offsets.
         self._replays = not stores_offsets(sink)
         self._tracked: TrackedInputs | None = None
+        self._holding: HoldingInputs | None = None
+        self._checked_s = self.progress.now_s()
         self._routes: dict[TopicPartitionKey, TopicPartitionKey] = {}  # the input partition of each routed one
         # Of the current batch:
         self._ahead: dict[TopicPartitionKey, int] = {}  # the destination's offsets, where they are ahead
-        # Invariant: this prefix of the bad records is stored, so that repeated calls write no dead letter twice.
-        self._dead_letters_written = 0
         self._suspects: list[Bad] = []  # that the inputs have stored
+        self._dead: set[Origin] = set()  # the stored dead letters, so that repeated attempts write none twice
 
     @property
     def skipped(self) -> int:
@@ -145,7 +180,7 @@ class SinkTask:
     @property
     def is_idle(self) -> bool:
         """Whether it has written everything, and waits for records."""
-        return self._is_reading and not self._is_behind() and not self._sink.waiting_for()
+        return self._is_reading and not (self._is_behind() or self._sink.waiting_for())
 
     def _sample(self) -> bool:
         """Report what the sink waits for. Returns ``is_idle``."""
@@ -176,12 +211,10 @@ class SinkTask:
 
     async def _consume(self, inputs: SinkInputs) -> None:
         self._tracked = inputs if isinstance(inputs, TrackedInputs) else None
+        self._holding = inputs if isinstance(inputs, HoldingInputs) else None
         while True:
-            self._is_reading = True
-            try:
-                batch = await inputs.read()
-            finally:
-                self._is_reading = False
+            await self._maintain()
+            batch = await self._next_batch(inputs)
             read_s, is_last = self.progress.now_s(), not self._is_behind()
             # A cancellation between the write and its commit would repeat the batch, so both are shielded.
             writing = asyncio.create_task(self._write(inputs, batch))
@@ -193,8 +226,64 @@ class SinkTask:
                 if not writing.cancelled() and (error := writing.exception()) is not None:
                     log.warning("The last batch is not committed, and will be delivered again: %s", error)
                 raise
-            if is_last and not self._sink.waiting_for():
+            if is_last and not (self.progress.held or self._sink.waiting_for()):
                 self.progress.complete(read_s)
+
+    async def _read(self, inputs: SinkInputs) -> Batch:
+        self._is_reading = True
+        try:
+            return await inputs.read()
+        finally:
+            self._is_reading = False
+
+    async def _next_batch(self, inputs: SinkInputs) -> Batch:
+        if self._holding is None:
+            return await self._read(inputs)
+        reading = asyncio.create_task(self._read(inputs))
+        try:
+            while not (await asyncio.wait([reading], timeout=MAINTAIN_S))[0]:
+                await self._maintain()
+            return reading.result()
+        finally:
+            reading.cancel()
+            await asyncio.gather(reading, return_exceptions=True)
+
+    async def _maintain(self) -> None:
+        if self._holding is not None:
+            await self._holding.maintain(self._check_if_due)
+
+    async def _check_if_due(self, has_resumed: bool) -> None:
+        sink, now_s = self._sink, self.progress.now_s
+        interval_s = getattr(sink, "check_every_s", sink.batch_s + CHECK_MARGIN_S)
+        if not isinstance(sink, ChecksDestination) or not (has_resumed or now_s() - self._checked_s >= interval_s):
+            return
+        assert self._holding is not None
+        blamed: set[str] = set()
+        while True:
+            try:
+                await self._check(sink.check_destination)
+                break
+            except Exception as error:
+                topic = getattr(error, "blamed_topic", "")
+                if not self._holding.hold(error, is_costly=True):
+                    raise
+                if topic in blamed:
+                    break
+                blamed.add(topic)
+        self._checked_s = now_s()
+
+    async def _check(self, check_destination: Callable[..., object]) -> None:
+        dead: list[Bad] = []
+        while True:
+            try:
+                with self.progress.calling("the destination to be checked or updated"):
+                    await call(check_destination, *([dead] if dead else ()))
+                return
+            except BadRecords as error:
+                if self._sink.errors_tolerance == "none":
+                    raise not_tolerated(error.bad[0]) from error
+                await self._store_dead_letters(list(error.bad))
+                dead += error.bad
 
     async def _write_part(self, part: Batch) -> bool:
         """Transform and write records. Returns False if none is left. Raises Bad with the record as it was read."""
@@ -325,9 +414,25 @@ class SinkTask:
         self._is_dropped = self._is_gone = False
 
     async def _write(self, inputs: SinkInputs, batch: Batch) -> None:
-        self._ahead, self._dead_letters_written, self._suspects = {}, 0, []
+        """Write a batch, except for the topics that are held, or turn out to need that."""
+        self._dead = set()
+        while batch := (batch if self._holding is None else self._holding.held.without_paused(batch)):
+            done, error = await self._write_prefix(inputs, batch)
+            if error is None:
+                return
+            batch, topic = batch[done:] if done else batch, getattr(error, "blamed_topic", "")
+            unwritten = {each.partition: each.offsets[0] for each in batch.columns if each.topic == topic}
+            if not unwritten or self._holding is None or not self._holding.hold(error, unwritten):
+                raise error
+
+    async def _write_prefix(self, inputs: SinkInputs, batch: Batch) -> tuple[int, Exception | None]:
+        """Write and commit records. Returns how many are done, and the error that has stopped the others."""
+        self._ahead, self._suspects = {}, []
         if isinstance(self._sink, TypedSink):
-            outcome = await self._write_typed(self._sink, batch)
+            try:
+                outcome = await self._write_typed(self._sink, batch)
+            except Exception as error:
+                return 0, error
         else:
             before_write = self._before_write if stores_offsets(self._sink) else None
             policy = FailurePolicy(self._sink.errors_tolerance != "none", self._replays, before_write)
@@ -343,8 +448,7 @@ class SinkTask:
                     for topic_partition, end in ends.items()
                 }
             )
-        if outcome.error is not None:
-            raise outcome.error
+        return outcome.done, outcome.error
 
     async def _write_typed(self, sink: TypedSink, batch: Batch) -> WriteResult:
         """Write the good records of a batch together, after the dead letters of the others."""
@@ -386,13 +490,16 @@ class SinkTask:
             self._suspects = list(suspects)
 
     async def _write_new_dead_letters(self, bad: Sequence[Bad]) -> None:
-        if new := list(bad[self._dead_letters_written :]):
-            for letter in new:
-                letter.identity = self._identity(letter.record)
-            await self._write_dead_letters(new)
-            self._dead_letters_written = len(bad)
-            for letter in new:
-                self.progress.dead_letter(letter)
+        if new := [each for each in bad if each.record.coordinates not in self._dead]:
+            await self._store_dead_letters(new)
+            self._dead.update(each.record.coordinates for each in new)
+
+    async def _store_dead_letters(self, bad: list[Bad]) -> None:
+        for letter in bad:
+            letter.identity = self._identity(letter.record)
+        await self._write_dead_letters(bad)
+        for letter in bad:
+            self.progress.dead_letter(letter)
 
 
 def _truncate_in(batch: Batch) -> Record | None:

@@ -84,6 +84,8 @@ class Report(msgspec.Struct):
     waiting: str = ""
     skipped: int = 0
     unfit: int = 0
+    held: str = ""  # see TaskProgress
+    held_code: str | None = None
 
 
 def run_task(spec: TaskSpec, channel: socket.socket) -> None:
@@ -186,7 +188,7 @@ class _Reports:
         report = Report(
             task.records, task.dead_letters, task.is_idle, topics, dict(offset_store.limits), skipped=task.skipped
         )
-        report.unfit = task.unfit
+        report.unfit, report.held, report.held_code = task.unfit, task.progress.held, task.progress.held_code
         lag_s = task.progress.lag_s(report.is_idle)
         report.lag_s, report.waiting = lag_s if task.progress.was_complete else None, hide(task.progress.waiting)
         if (task.has_begun or report.waiting) and report != self._sent:

@@ -278,7 +278,7 @@ class ConnectWorker:
             return Status(ConnectorStatus.PAUSED, me, VERSION)
         if process is None:
             return Status(ConnectorStatus.UNASSIGNED, me, VERSION)
-        failure = "" if process.failure is None else process.failure.message
+        failure = process.report.held if process.failure is None else process.failure.message
         return Status(process.state, me, VERSION, process.trace, process.waiting, failure)
 
     async def write_statuses(self, records: Iterable[tuple[str, Any]]) -> None:

@@ -334,8 +334,14 @@ class IcebergWriter(TypedSink):
             partitions[topic].append(partition)
         for topic in sorted(partitions.keys() & self.topic_ids.keys()):
             async with self._committing:
-                with blaming(topic):
-                    self._observe((await self._current(topic))[1], partitions[topic])
+                try:
+                    with blaming(topic):
+                        self._observe((await self._current(topic))[1], partitions[topic])
+                except (
+                    Exception
+                ):  # the task reads the offsets again, but only those of the partitions that it still has
+                    self._seen = {key: end for key, end in self._seen.items() if key[0] != topic}
+                    raise
 
     def copies_empty_tables(self) -> bool:
         return self._settings.values == "fields"

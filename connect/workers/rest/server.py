@@ -51,7 +51,7 @@ class WorkerMetrics:
                 waiting=bool(task.waiting),
                 skipped_records=task.skipped + task.report.skipped,
                 unfit_records=task.unfit + task.report.unfit,
-                failure_code=None if task.failure is None else task.failure.code,
+                failure_code=task.report.held_code if task.failure is None else task.failure.code,
             )
             memory.add_metric([name, str(number)], task.memory_bytes())
         yield from (*task_metrics(samples), memory)
