@@ -4,17 +4,17 @@ import asyncio
 import os
 import re
 import socket
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 
 import psycopg
 
 from ottla.client.captured_tables import CapturedTable
 
-from ...model import Batch
+from ...model import Bad, Batch
 from ...secrets import Secret
 from ..tables.destination import TableName
-from ..tables.writer import DatabaseWriter, TableSink
+from ..tables.writer import DatabaseWriter, StagedCopy, TableSink
 from .connection import connected
 from .tables import PostgresTables
 
@@ -57,8 +57,11 @@ class PostgresSink(TableSink):
             await self._writer.open(tables)
 
     @contextmanager
-    def _timeout(self) -> Iterator[None]:
-        """Raise TimeoutError if the block takes too long. Keepalives miss a server whose host still responds."""
+    def _timeout(self) -> Iterator[Callable[[], None]]:
+        """Raise TimeoutError if the block takes too long. Keepalives miss a server whose host still responds.
+
+        The block gets a function that restarts the time.
+        """
         expired = asyncio.Event()
 
         def abort() -> None:  # cancelling the statement would wait for the server, too
@@ -67,8 +70,14 @@ class PostgresSink(TableSink):
                 duplicate.shutdown(socket.SHUT_RDWR)
 
         timer = asyncio.get_running_loop().call_later(self.timeout_s, abort)
+
+        def restart() -> None:
+            nonlocal timer
+            timer.cancel()
+            timer = asyncio.get_running_loop().call_later(self.timeout_s, abort)
+
         try:
-            yield
+            yield restart
         except Exception as error:
             if expired.is_set():
                 reason = f"PostgreSQL has not completed a transaction in {self.timeout_s:g} s"
@@ -110,6 +119,16 @@ class PostgresSink(TableSink):
         async with self._lock:
             with self._timeout():
                 await self._writer.write(batch)
+
+    async def staged_copy(self, name: TableName, ids: Mapping[str, str]) -> StagedCopy | None:
+        async with self._lock:
+            with self._timeout():
+                return await self._writer.staged_copy(name, ids)
+
+    async def publish(self, copy: StagedCopy, dead: Sequence[Bad]) -> None:
+        async with self._lock:
+            with self._timeout() as restart:
+                await self._writer.publish(copy, dead, restart)
 
     async def _retry(self) -> None:
         now_s, took_s = asyncio.get_running_loop().time, 0.0

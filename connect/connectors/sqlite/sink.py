@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 
 from ottla.client.captured_tables import CapturedTable
 
-from ...model import Batch
+from ...model import Bad, Batch
 from ..tables.column_types import (
     JSONS,
     NUMBERS,
@@ -42,7 +42,7 @@ from ..tables.destination import (
     quoted,
 )
 from ..tables.records import RecordRun, RecordShape, key_value, text_of
-from ..tables.writer import DatabaseWriter, TableSink
+from ..tables.writer import DatabaseWriter, StagedCopy, TableSink
 from .cells import CellConverter, DecimalStorage, is_integer
 from .database import open_database
 
@@ -536,6 +536,12 @@ class SqliteSink(TableSink):
         if not Path(self.file).exists() or Path(self.file).stat().st_ino != self._inode:
             raise TableError(f"{self.file} was removed or replaced.", hint="The sink restarts from its positions.")
         _finished(self._writer.write(batch))
+
+    def staged_copy(self, name: TableName, ids: Mapping[str, str]) -> StagedCopy | None:  # type: ignore[override]
+        return _finished(self._writer.staged_copy(name, ids))
+
+    def publish(self, copy: StagedCopy, dead: Sequence[Bad]) -> None:  # type: ignore[override]
+        _finished(self._writer.publish(copy, dead))
 
 
 def _finished(work: Coroutine[Any, Any, T]) -> T:

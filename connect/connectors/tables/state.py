@@ -49,6 +49,8 @@ class Fact(IntEnum):
     PENDING = -6  # nothing: the number of pending changes
     ORIGIN = -7  # source, schema, table, topic: 1 if the topic has had records of this origin
     INFERRED = -8  # column: 1 if the sink has made it numeric only because its first value was a number
+    STAGED = -9  # connector, setting: the number of their batches in ottla_connect_staged
+    HAS_STAGED = -10  # topic, connector, setting: 1 if they have ever staged a batch
 
 
 def _listed(*parts: str) -> str:
@@ -192,9 +194,9 @@ class StoredOffsets:
                     raise TableError(f"another process has written {topic}-{partition} up to {end} already.")
 
     async def tables(self, database: Database, topic: str) -> list[TableName]:
-        """Return the tables to which this sink has written records of a topic."""
-        select = f"SELECT sink FROM {OFFSETS} WHERE number = ? AND topic = ?"
-        rows = await database.query(select, int(Fact.TABLE_ID), _listed(topic, *self.owner))
+        """Return the tables to which this sink has written records of a topic, or for which it has staged some."""
+        select = f"SELECT DISTINCT sink FROM {OFFSETS} WHERE number IN (?, ?) AND topic = ?"
+        rows = await database.query(select, int(Fact.TABLE_ID), int(Fact.HAS_STAGED), _listed(topic, *self.owner))
         return sorted(TableName(*msgspec.json.decode(name)) for (name,) in rows)
 
     async def released_topics(self, database: Database) -> set[str]:

@@ -7,6 +7,8 @@ A batch is one transaction. It stores the positions, and then for each table it
 3. evolves the table's schema with that of the source, if that is allowed;
 4. applies the records, together with the changes that are pending from earlier batches.
 
+If a generation begins with a copy of the rows, its batches are staged instead, until it is complete (see ``staging``).
+
 Several processes may write to one table. They hold a shared lock on it while they only write rows. A transaction that
 must do more is rolled back, and repeated with an exclusive lock.
 """
@@ -15,19 +17,22 @@ import logging
 import re
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
-from typing import Literal, cast
+from typing import Literal, NamedTuple, cast
 
 import msgspec
 
-from ottla.client import ConfigError
+from ottla.client import Client, ConfigError
 from ottla.client.captured_tables import CapturedTable
 from ottla.client.spi.records import TopicPartitionKey
 from ottla.client.table_headers import KEY
 
 from ...connector import Sink
-from ...model import Bad, Batch, Columns, Record
+from ...model import Bad, Batch, Columns, Record, blaming
+from ...tasks.calls import call
+from ...tasks.copy_ends import CopyEnds, awaited_copies
+from ...typed_sink import BadRecords
 from ..rows import described
 from .applying import Applier, ChangeError
 from .changes import Decoder, Keying, NeedsColumnsError, NeedsTextError, TableChanges, UnknownOrderError
@@ -46,6 +51,7 @@ from .records import (
     unwrapped,
 )
 from .schema import ADD_COLUMNS, TableDefinition, declared_type, definition, inferred_numbers, null_columns
+from .staging import STAGED, STAGED_COLUMNS, AwaitedCopy, Coordinates, ReadRecords, StagedBatches, split_at
 from .state import (
     OFFSETS,
     OFFSETS_COLUMNS,
@@ -67,8 +73,13 @@ REPORT_S = 60.0
 SAMPLES = 200
 """This many records of a run are compared with their keys, to find the order of the key's columns."""
 
-Routes = dict[tuple[str, int, int], set[str]]
-"""The topics from which transformed records were read, by their new topic, partition and offset."""
+
+class StagedCopy(NamedTuple):
+    """A copy whose records are staged for a table, with the id and the stored offsets of each of its topics."""
+
+    name: TableName
+    awaited: AwaitedCopy
+    positions: Mapping[str, tuple[str, Mapping[int, int]]]
 
 
 class TableSink(Sink):
@@ -92,6 +103,49 @@ class TableSink(Sink):
     rewind_statement = REWIND_STATEMENT
     known_keys = cast("Mapping[str, tuple[str, ...]]", {})
     """The columns by which the rows of each topic were last identified."""
+    check_every_s = 0.5
+    copy_ends = cast("CopyEnds | None", None)
+    """None without a cluster. Copies are then written directly."""
+    _writer: "DatabaseWriter"
+
+    def attach(self, client: Client) -> None:
+        self.copy_ends = CopyEnds(client, self.connector_name)
+
+    def waiting_for(self) -> str:
+        return awaited_copies(sorted(map(str, list(self._writer.staged)))) if hasattr(self, "_writer") else ""
+
+    async def check_destination(self, dead: Sequence[Bad] = ()) -> None:
+        """Apply the staged copies that are complete. See ChecksDestination."""
+        for name, topics in list(self._writer.staged.items()):
+            assert self.copy_ends is not None
+            try:
+                with blaming(topics[0], TableError):
+                    ids = {topic: self.topic_ids.get(topic) or await self.copy_ends.topic_id(topic) for topic in topics}
+                    copy = await call(self.staged_copy, name, ids)
+                    if copy is not None and await self._is_complete(self.copy_ends, copy):
+                        await call(self.publish, copy, dead)
+            except TableError:
+                self._writer.staged.pop(name, None)
+                raise
+
+    @staticmethod
+    async def _is_complete(ends: CopyEnds, copy: StagedCopy) -> bool:
+        origin, generation, is_copy, topics = copy.awaited
+        for topic in topics if is_copy else ():
+            topic_id, offsets = copy.positions.get(topic, ("", None))
+            if offsets is None:  # another task has just added the topic
+                return False
+            if topic_id and not await ends.is_copy_complete(topic, topic_id, origin, generation, offsets):
+                return False
+        return True
+
+    async def staged_copy(self, name: TableName, ids: Mapping[str, str]) -> StagedCopy | None:
+        """Call ``DatabaseWriter.staged_copy``."""
+        raise NotImplementedError
+
+    async def publish(self, copy: StagedCopy, dead: Sequence[Bad]) -> None:
+        """Call ``DatabaseWriter.publish``."""
+        raise NotImplementedError
 
     def copies_empty_tables(self) -> bool:
         return self.create
@@ -121,6 +175,7 @@ class DatabaseWriter:
         self.positions = StoredOffsets(sink.connector_name, sink.table)
         self.skipped: Counter[str] = Counter()
         self.pending: dict[TableName, int] = {}  # the number of pending changes
+        self.staged: dict[TableName, tuple[str, ...]] = {}  # the topics of the copies that are staged
         self._reported_s: dict[object, float] = {}
 
     async def open(self, database: Database) -> None:
@@ -166,18 +221,8 @@ class DatabaseWriter:
             topic_id = self.sink.topic_ids.get(topic, "")
             async with self.database.transaction():
                 for name in await self.positions.tables(self.database, topic):
-                    await self.database.lock(name, is_exclusive=True)
-                    facts = await self.facts(name)
-                    if self.is_replaced(facts, topic, await self.describe(name)):
-                        self.warn(f"{name} was dropped, so {topic} is written again from its beginning")
-                        await self.positions.rewind(self.database, topic, topic_id)
-                        facts.put(Fact.TABLE_ID, (topic, *self.positions.owner), 0)
-                        for column in facts.inferred():
-                            facts.put(Fact.INFERRED, (column,), 0)
-                        pending = PendingChanges(self.database, facts)
-                        await pending.load()
-                        await pending.store({})
-                        await facts.store(self.database)
+                    with blaming(topic, TableError):
+                        await self._resume(name, topic, topic_id)
                 stored = await self.positions.load(self.database, topic, topic_id)
                 if not stored and await self.positions.foreign(self.database, topic, topic_id):
                     self.warn(f"{topic} was created again. Records of the old one that it had not read are lost")
@@ -186,6 +231,28 @@ class DatabaseWriter:
                 if partition in stored:
                     found[topic, partition] = stored[partition]
         return found
+
+    async def _resume(self, name: TableName, topic: str, topic_id: str) -> None:
+        """Rewind a topic if its table was dropped, and note a staged copy."""
+        await self.database.lock(name, is_exclusive=True)
+        facts = await self.facts(name)
+        if self.is_replaced(facts, topic, await self.describe(name)):
+            self.warn(f"{name} was dropped, so {topic} is written again from its beginning")
+            await self.positions.rewind(self.database, topic, topic_id)
+            facts.put(Fact.TABLE_ID, (topic, *self.positions.owner), 0)
+            for column in facts.inferred():
+                facts.put(Fact.INFERRED, (column,), 0)
+            pending = PendingChanges(self.database, facts)
+            await pending.load()
+            await pending.store({})
+            await facts.store(self.database)
+        self._note_staged(name, await StagedBatches(self.database, facts, self.positions.owner).awaited())
+
+    def _note_staged(self, name: TableName, awaited: AwaitedCopy | None) -> None:
+        if awaited is None or self.sink.copy_ends is None:
+            self.staged.pop(self._canonical(name), None)
+        else:
+            self.staged[self._canonical(name)] = awaited.topics
 
     async def foreign_positions(self, topic: str) -> dict[str, dict[int, int]]:
         """See AdoptsPositions."""
@@ -200,14 +267,13 @@ class DatabaseWriter:
     async def write(self, batch: Batch) -> None:
         try:
             tables: dict[TableName, list[RecordRun]] = {}
+            routes: dict[Coordinates, list[Record]] = {}
+            for each, read in zip(batch, batch.origins, strict=True) if batch.origins else ():
+                routes.setdefault((each.topic, each.partition or 0, each.offset or 0), []).append(read)
             for records in batch.columns:
                 for run in runs_of(records):
-                    tables.setdefault(self._name(run), []).append(run)
-            routes: Routes = {}
-            for transformed, read in zip(batch, batch.origins, strict=True) if batch.origins else ():
-                routes.setdefault((transformed.topic, transformed.partition or 0, transformed.offset or 0), set()).add(
-                    read.topic
-                )
+                    with blaming(_first_topic([run], routes), TableError):
+                        tables.setdefault(self._name(run), []).append(run)
             await self._commit(tables, batch.ends, routes)
         except RecordError as error:
             record = next(
@@ -242,7 +308,7 @@ class DatabaseWriter:
             await self._commit({name: []}, {}, {})
 
     async def _commit(
-        self, tables: Mapping[TableName, list[RecordRun]], ends: Mapping[TopicPartitionKey, int], routes: Routes
+        self, tables: Mapping[TableName, list[RecordRun]], ends: Mapping[TopicPartitionKey, int], routes: ReadRecords
     ) -> None:
         is_exclusive = any(self._canonical(name) in self.pending for name in tables)
         while True:
@@ -253,12 +319,67 @@ class DatabaseWriter:
                         await self.database.lock(each.name, is_exclusive=is_exclusive)
                     await self.positions.store(self.database, ends, self.sink.topic_ids)
                     for each in writes:
-                        await each.run(tables[each.name])
+                        with blaming(_first_topic(tables[each.name], routes), TableError):
+                            await each.run(tables[each.name])
                 break
             except _NeedsLockError:
                 is_exclusive = True
         for each in writes:
             self._report(each)
+            if each.awaited is not None:
+                self._note_staged(each.name, each.awaited)
+
+    async def staged_copy(self, name: TableName, ids: Mapping[str, str]) -> StagedCopy | None:
+        """Return the copy that is staged for a table, with its positions in the topics that have these ids."""
+        async with self.database.transaction():
+            await self.database.lock(name, is_exclusive=False)
+            awaited = await StagedBatches(self.database, await self.facts(name), self.positions.owner).awaited()
+            positions = {topic: (it, await self.positions.load(self.database, topic, it)) for topic, it in ids.items()}
+        self._note_staged(name, awaited)
+        return None if awaited is None else StagedCopy(name, awaited, positions)
+
+    async def publish(
+        self, copy: StagedCopy, dead: Sequence[Bad], on_batch: Callable[[], object] = lambda: None
+    ) -> None:
+        """Apply all staged batches of a table in one transaction.
+
+        Raises BadRecords, and changes nothing, if the table refuses records that are not among the ``dead`` letters.
+        """
+        name, done, bad = copy.name, _TableWrite(self, copy.name, True, {}), list[Bad]()
+        async with self.database.transaction():
+            await self.database.lock(name, is_exclusive=True)
+            staged = StagedBatches(self.database, facts := await self.facts(name), self.positions.owner)
+            if await staged.awaited() != copy.awaited:  # another task was first, or has staged a later generation
+                return
+            for number in range(len(staged)):
+                on_batch()
+                bad += await self._replay(*await staged.batch(number), done)
+            stored = {each.record.coordinates for each in dead}
+            if new := {it.record.coordinates: it for it in bad if it.record.coordinates not in stored}:
+                raise BadRecords(list(new.values()))
+            await staged.clear()
+            await facts.store(self.database)
+        done.lines.append(f"publishes the new copy of {name}")
+        self._report(done)
+        self._note_staged(name, None)
+
+    async def _replay(self, runs: list[RecordRun], routes: ReadRecords, done: "_TableWrite") -> list[Bad]:
+        """Write a staged batch without its bad records, and return these. ``done`` collects what is to be reported."""
+        parts, bad = [runs], list[Bad]()
+        while parts:
+            part, write = parts.pop(), _TableWrite(self, self._name(runs[0]), True, routes)  # in its own case
+            try:
+                async with self.database.transaction():
+                    await write.run(part, may_stage=False)
+            except RecordError as error:
+                before, record, after = split_at(part, error.coordinates)
+                bad += (Bad(read, str(error)) for read in routes.get(error.coordinates, [record]))
+                parts += filter(None, (after, before))
+            else:
+                done.lines += write.lines
+                done.skipped.update(write.skipped)
+                done.left = write.left
+        return bad
 
     def _name(self, run: RecordRun) -> TableName:
         header = run.shape.table
@@ -271,7 +392,7 @@ class DatabaseWriter:
                 hint="Use {topic} in the setting table.",
             ) from None
         is_reserved = name.schema.startswith("pg_") or name.schema == "information_schema"
-        if is_reserved or not name.table or folded(name.table) in (OFFSETS, PENDING):
+        if is_reserved or not name.table or folded(name.table) in (OFFSETS, PENDING, STAGED):
             raise TableError(f"records of {run.records.topic} cannot be written to {name}.", hint="Change table.")
         return name
 
@@ -292,12 +413,22 @@ class DatabaseWriter:
             total = self.skipped[reason]
             self.warn(f"skipped {count} {reason} records for {done.name}, {total} in all", (done.name, reason))
         name = self._canonical(done.name)
+        if done.awaited is not None:  # it has not looked at the pending changes
+            return
         if done.left:
             self.pending[name] = len(done.left)
             reason = next(iter(done.left.values())).reason
             self.warn(f"{len(done.left)} changes of {done.name} wait in {PENDING}: {reason}", (name, PENDING))
         elif self.pending.pop(name, 0):
             log.info("%s has applied all pending changes of %s", self.sink.connector_name or "the sink", done.name)
+
+
+def _first_topic(runs: Sequence[RecordRun], routes: ReadRecords) -> str:
+    """Return the topic from which the first record was read, or nothing."""
+    if not runs:
+        return ""
+    records = runs[0].records
+    return routes[records.topic, records.partition, records.offsets[0]][0].topic if routes else records.topic
 
 
 def no_table(name: TableName) -> TableError:
@@ -309,7 +440,7 @@ def no_table(name: TableName) -> TableError:
 class _TableWrite:
     """The work of one transaction on one table."""
 
-    def __init__(self, writer: DatabaseWriter, name: TableName, is_exclusive: bool, routes: Routes) -> None:
+    def __init__(self, writer: DatabaseWriter, name: TableName, is_exclusive: bool, routes: ReadRecords) -> None:
         self._writer, self._database, self._sink = writer, writer.database, writer.sink
         self._is_exclusive, self._routes = is_exclusive, routes
         self._is_new = False  # whether a generation begins
@@ -317,6 +448,7 @@ class _TableWrite:
         self.lines: list[str] = []
         self.skipped: Counter[str] = Counter()
         self.left: dict[str, KeyChange] = {}
+        self.awaited: AwaitedCopy | None = None  # if the records were staged
 
     def _exclusively(self, line: str = "") -> None:
         if not self._is_exclusive:
@@ -329,14 +461,16 @@ class _TableWrite:
         if not self._routes:
             return {run.records.topic for run in runs}
         coordinates = ((records.topic, records.partition, offset) for _, records in runs for offset in records.offsets)
-        return {topic for each in coordinates for topic in self._routes[each]}
+        return {read.topic for each in coordinates for read in self._routes[each]}
 
-    async def run(self, runs: list[RecordRun]) -> None:
+    async def run(self, runs: list[RecordRun], *, may_stage: bool = True) -> None:
         """Write records, and the pending changes."""
         self._facts = facts = await self._writer.facts(self.name)
         table = await self._writer.describe(self.name)
-        runs = self._rows(runs, table)
+        given, runs = runs, self._rows(runs, table)
         table = await self._table(runs, table)
+        if may_stage and runs and table is not None and await self._stage(given, table):
+            return
         if table is None:
             advance_generations(facts, runs)
             await self._store_facts()
@@ -357,6 +491,44 @@ class _TableWrite:
             self._exclusively()
         await pending.store(self.left)
         await self._store_facts()
+
+    async def _stage(self, runs: list[RecordRun], table: DestinationTable) -> bool:
+        """Stage records if they begin a copy that replaces rows, or follow such records. Returns whether it did."""
+        facts, owner = self._facts, self._writer.positions.owner
+        staged = StagedBatches(self._database, facts, owner)
+        if (awaited := await staged.awaited() or await self._new_copy(runs, table)) is None:
+            return False
+        self._exclusively()
+        own = [(run.shape.table, run) for run in runs if run.shape.table and run.shape.origin == awaited.origin]
+        newest = max((header for header, _ in own), key=lambda header: header.generation, default=None)
+        if newest is not None and newest.generation > awaited.generation:
+            awaited = AwaitedCopy.of(newest)._replace(topics=awaited.topics)
+        earlier = {about[3] for about in facts.all(Fact.ORIGIN) if about[:3] == awaited.origin}
+        topics = {*awaited.topics, *self._topics(*(run for _, run in own)), *(earlier & self._sink.topic_ids.keys())}
+        self.awaited = awaited._replace(topics=tuple(sorted(topics)))
+        await staged.append(runs, self._routes, self.awaited)
+        for topic in self._topics(*runs):  # so that the next task of the topic finds this table
+            facts.put(Fact.HAS_STAGED, (topic, *owner), 1)
+        await self._store_facts()
+        return True
+
+    async def _new_copy(self, runs: list[RecordRun], table: DestinationTable) -> AwaitedCopy | None:
+        """Return the copy with which these records would replace the table's rows, if it can be staged."""
+        if self._sink.copy_ends is None or self._sink.truncate == "skip":
+            return None
+        replacing = advance_generations(Facts(self.name, dict(self._facts.known)), runs)
+        header = next((run.shape.table for run in replacing if run.shape.table and run.shape.table.is_copy), None)
+        if header is None or await self._database.is_empty(table):
+            return None
+        self._exclusively()
+        try:
+            async with self._database.transaction():
+                await self._database.own_table(STAGED, STAGED_COLUMNS)
+        except TableError as error:
+            self._writer.warn(f"readers of {self.name} miss rows until its new copy is complete, because {error}")
+            return None
+        self.lines.append(f"stages a new copy of {self.name}. Readers see the old rows until it is complete")
+        return AwaitedCopy.of(header)
 
     async def define(self, run: RecordRun, key: Sequence[str]) -> None:
         """Give a table that has had no records the columns that a run declares."""

@@ -8,7 +8,9 @@ import pytest
 
 import ottla.client as sdk
 from ottla.client.testing import cluster
+from ottla.connect.capture.topics import CaptureTopics
 from ottla.connect.tasks.offset_store import forget_positions
+from tests import polling
 from tests.connect.postgres_server import server
 
 pytest.importorskip("psycopg", reason="psycopg is not installed")
@@ -69,6 +71,48 @@ async def test_a_topic_that_was_deleted_gets_all_rows_again(systems, tmp_path, c
         await source.stop()
     assert "its topic gone was deleted" in caplog.text
     assert "gone was created again" in caplog.text
+
+
+@pytest.mark.real_system
+@pytest.mark.parametrize("cause", ["reset", "truncate"])
+async def test_a_copy_is_published_although_its_source_dies_before_the_report(systems, tmp_path, monkeypatch, cause):
+    postgres, servers = systems
+    file, table = tmp_path / "copy.db", f"parted_{cause}"
+    settings = {"use": "sqlite-sink", "file": str(file), "table": "t", "topics": table, "create": True}
+
+    def rows():
+        with closing(sqlite3.connect(file)) as copy, suppress(sqlite3.OperationalError):
+            return sorted(copy.execute("SELECT id FROM t"))
+
+    async def lose_report(*_):
+        pass
+
+    async with sdk.connect(servers) as client, session(postgres.url) as database:
+        await database.execute(
+            f"CREATE TABLE {table} (id int PRIMARY KEY) PARTITION BY LIST (id);"
+            f"CREATE TABLE {table}1 PARTITION OF {table} FOR VALUES IN (1);"
+            f"CREATE TABLE {table}2 PARTITION OF {table} DEFAULT; INSERT INTO {table} VALUES (1), (2)"
+        )
+        reading = {"use": "postgres-source", "url": postgres.url, "tables": table, "topic": table, "slot": table}
+        source, sink = Connector(client, table, reading), Connector(client, f"{table}-sink", settings)
+        with monkeypatch.context() as patch:
+            patch.setattr(CaptureTopics, "report_copy", lose_report)
+            source.start()
+            sink.start()
+            await polling.until(lambda: rows() == [(1,), (2,)])
+            await source.stop()
+            await database.execute(f"TRUNCATE {table}1")
+            if cause == "reset":
+                await forget_positions(client, table)
+            source.start()
+            await polling.until(lambda: sink.task and "new copy of t" in sink.task.progress.waiting)
+            await polling.until(lambda: source.task and source.task.is_idle)
+            await source.stop()
+        assert rows() == [(1,), (2,)]
+        source.start()
+        await polling.until(lambda: rows() == [(2,)])
+        await source.stop()
+        await sink.stop()
 
 
 @pytest.mark.parametrize(
