@@ -4,7 +4,7 @@ import json
 import logging
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -155,7 +155,17 @@ _PAIRS = [
     )
 ]
 _HEADER = re.compile(r"(?:^|,)\s*([\w-]+)\s*:\s*([^,]+)")
-_URL_SECRET = re.compile(r"://[^/\s:@]*:([^\s/]+)@|[?&]key=([^\s&#,]+)")
+_URL_SECRETS = [
+    re.compile(pattern, re.I)
+    for pattern in (
+        r"://[^/\s:@]*:([^\s/]+)@",
+        r"://[^/\s:@\[]*:(?!\d+[/?#,;\"'])([^\s@]+)@",  # a password may have a slash; a port is none
+        r"(?:http|ws)s?://([^/\s:@?#]+):?@",  # HTTP has no login without a password, so this is a token
+        r"[?&]key=([^\s&#,]+)",
+        r"[?&]code=([^\s&#,]{20,})",  # the key of an Azure function; a short one is that of a country or a product
+    )
+]
+_NAME_IN_TEXT = re.compile(r"""(?<![\w.-])-*+([\w.-]++)["']?(?:\s*[=:]|\s)\s*["']?""")
 _NO_SECRET = re.compile(r"(true|false|null|none|basic|bearer|oauth2?|\{\w*\})?", re.I)
 _ANY_REFERENCE = re.compile(r"\$\{[^}]*\}")
 """Also those of Kafka Connect's other config providers."""
@@ -197,12 +207,21 @@ def _secrets_in_text(name: str, text: str, *, is_header: bool) -> Iterator[str]:
         yield from pattern.findall(text)
     if is_header:
         yield from (value for header, value in _HEADER.findall(text) if _is_secret(header, is_header))
-    yield from map("".join, _URL_SECRET.findall(text))
+    for pattern in _URL_SECRETS:
+        yield from pattern.findall(text)
 
 
 def _is_secret(name: str, is_header: bool) -> bool:
     name = name.lower()
     return bool(_INNER_NAME.search(name)) or (is_header and name.endswith("-key") and name != "idempotency-key")
+
+
+def names_of_secrets(value: str, secrets: Sequence[str]) -> list[str]:
+    """Return the names of the parameters, options or headers in a setting that have these secrets as their values."""
+    names = (found[1] for found in _NAME_IN_TEXT.finditer(value) if value.startswith(tuple(secrets), found.end()))
+    # Any other word before a secret may be a part of it.
+    known = {name for name in names if _is_secret(name, is_header=True) or name.lower() in ("key", "code")}
+    return sorted(name for name in known if not any(name in secret for secret in secrets))
 
 
 def shown_value(name: str, value: str) -> str:

@@ -9,7 +9,7 @@ from ottla.client import ConfigError
 from ottla.common.sizes import bytes_of
 
 from ..configuration import Configured, check_connector
-from ..secrets import REFERENCE, SECRET_NAME, check_reference, written_secrets
+from ..secrets import REFERENCE, SECRET_NAME, check_reference, names_of_secrets, written_secrets
 from ..settings import normal_name
 from ..topic_selection import REGEX
 
@@ -79,9 +79,10 @@ def check_storable(properties: Properties, stored: Properties) -> None:
     Those that are ``stored`` already pass, so that a connector of an earlier release can still be changed.
     """
     for name, value in properties.items():
-        if stored.get(name) != value and written_secrets(name, value):
+        if stored.get(name) != value and (secrets := written_secrets(name, value)):
             hint = "Write a reference in its place, such as ${env:PASSWORD}."
-            raise ConfigError(f"{name} contains a secret.", hint=hint)
+            where = ", ".join(names_of_secrets(value, secrets))
+            raise ConfigError(f"{name} contains a secret{f' in {where:.200}' if where else ''}.", hint=hint)
 
 
 def _given(name: str, properties: Properties) -> dict[str, Any]:

@@ -28,6 +28,8 @@ WRITTEN = [
     ("url", "https://example.org/a?key=hunter2"),
     ("url", "https://example.org/a?next=/b?sig=hunter2"),
     ("url", "postgresql://me:hunter2@${env:HOST}/shop"),
+    ("url", "https://hunter2@example.org/a"),
+    ("url", "https://hunter2:@example.org/a"),
     ("command", "tap-shop --token hunter2"),
     ("credentials", "access_key_id=${env:ID} secret_access_key=hunter2"),
     ("database.password", "hunter2"),
@@ -55,6 +57,9 @@ def test_a_secret_is_refused_unless_it_is_stored_and_is_never_shown(name: str, v
         ("headers", "authorization,x-api-key"),
         ("config", '{"primary_key": "id", "use_token": true, "token_url": "https://id", "password": ""}'),
         ("signature", "github"),
+        ("url", "https://example.org:8443/@me?mail=a@example.org&code=DE"),
+        ("url", "http://[::1]:80/@me"),
+        ("url", "postgresql://me@a:5432,b:5432/shop?application_name=a@b"),
         ("config", '{"auth": "basic", "bypass": "all"}'),
         ("columns", '{"password": "text"}'),
         ("transforms.r.renames", "password:hash"),
@@ -84,3 +89,21 @@ def test_a_table_of_settings_may_have_references(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(secrets, "_known", set())
     monkeypatch.setenv("SECRET", "hunter2")
     assert configured(Nested, {"properties": {"token": "${env:SECRET}"}}).properties == {"token": "hunter2"}
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "where"),
+    [
+        ("url", "http://bob:hunter2/x+y=@example.org/", ""),
+        ("url", "redis://:/hunter2@example.org/0", ""),
+        ("url", "http://example.org/?code=hunter2hunter2hunter2", " in code"),
+        ("url", "http://example.org/?a=b&page_token=hunter2", " in page_token"),
+        ("headers", "Accept: a,X-Api-Key: hunter2", " in X-Api-Key"),
+        ("config", '{"db": {"password": "hunter2"}}', " in password"),
+        ("options", "password=hunter2-token=abcd", " in password"),
+    ],
+)
+def test_a_refusal_names_the_parameter_and_no_part_of_the_secret(name: str, value: str, where: str) -> None:
+    with pytest.raises(ConfigError) as refused:
+        check_storable({name: value}, {})
+    assert refused.value.args[0] == f"{name} contains a secret{where}."
