@@ -9,6 +9,7 @@ from ottla.client import Client, ConfigError, TopicNotFound
 from ottla.client.captured_tables import TABLES_TOPIC
 from ottla.client.spi.cluster import matching
 from ottla.common.connect_topics import OWN_OFFSETS_PREFIX
+from ottla.common.streams_topics import REGISTRY_SUFFIX, application_of
 
 from .tasks.dead_letters import dead_letter_topic
 from .tasks.offset_store import OFFSETS
@@ -75,12 +76,18 @@ class TopicSelection:
         for text, pattern in self._patterns.items():
             for topic in matching(pattern, topics):
                 is_internal = topic in internal or topic.startswith(OWN_OFFSETS_PREFIX)
-                is_meant = not is_internal and all(part in text for part in RESERVED.findall(topic))
+                is_meant = not is_internal and all(part in text for part in _reserved_parts(topic, topics))
                 (selected if is_meant else excluded).add(topic)
         if new := excluded.difference(selected, self._names, self._logged):
             self._logged |= new
             log.info("%s leaves out internal and dead letter topics: %s.", self._sink, ", ".join(sorted(new)))
         return selected
+
+
+def _reserved_parts(topic: str, topics: Collection[str]) -> list[str]:
+    """Return the parts of a topic's name that a pattern must spell out. A user's topic may end in -roster, too."""
+    is_registry = topic.endswith(REGISTRY_SUFFIX) and application_of(topic, topics) is not None
+    return RESERVED.findall(topic) + ([REGISTRY_SUFFIX] if is_registry else [])
 
 
 def _as_regex(pattern: str) -> str:

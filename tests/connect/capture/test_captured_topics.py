@@ -231,6 +231,12 @@ async def test_a_refused_source_leaves_no_slot(url, database, client, name, tmp_
 # --- patterns and empty tables ----------------------------------------------------------------------------------------
 
 
+def test_patterns_match_the_worker_registry_of_an_application_only_on_purpose():
+    topics = {"pay.words-roster", "pay.words-counts-changelog", "pay.staff-roster"}
+    assert TopicSelection("copy", ["pay.*"]).matches(topics) == {"pay.staff-roster"}
+    assert TopicSelection("copy", ["*-roster"]).matches(topics) == {"pay.words-roster", "pay.staff-roster"}
+
+
 def test_patterns_match_reserved_topics_only_on_purpose():
     topics = {"a.b", "axb", "order-status", "dlq.a.b", "dlq.connect-copy", "a.b-changelog", "__consumer_offsets"}
     topics |= {"connect-offsets", "connect-tables", "g-configs", "g-offsets", "g-status", "g-work"}
