@@ -218,15 +218,15 @@ class StartChecks:
         yield from (Need("read", "topic", topic) for topic in (*self._inputs, *self._internal))
         yield from (Need("write", "topic", topic) for topic in (*self._graph.outputs, *self._internal))
 
-    def _further_needs(self, *, has_dead_letters: bool) -> Iterator[Need]:
+    def _further_needs(self) -> Iterator[Need]:
         """Yield the permissions that a worker uses too, or whose lack other checks report."""
         app, registry = self._app, self._app.name + SUFFIX
-        dead_letters = [app.dead_letters] if app.on_error == "dead_letter" or has_dead_letters else []
-        for topic in (*self._graph.outputs, *self._internal, *dead_letters):
+        # Any step, and any function that is an on_error, may choose dead letters. The topic is the application's own.
+        for topic in (*self._graph.outputs, *self._internal, app.dead_letters):
             yield Need("describe-configs", "topic", topic)
             if topic not in self.present:
                 yield Need("create", "topic", topic)
-        yield from (Need("write", "topic", topic) for topic in dead_letters)
+        yield Need("write", "topic", app.dead_letters)
         yield from (Need("delete", "topic", topic) for topic in self._graph.repartition_topics)  # handled records
         yield from (
             Need("read", "topic", registry),
@@ -236,10 +236,8 @@ class StartChecks:
 
     async def advise(self, denial: NotAuthorized) -> None:
         """Give a refusal the commands that grant all that the application lacks."""
-        # A single step may have on_error="dead_letter".
-        further = self._further_needs(has_dead_letters=denial.resource == f"topic:{self._app.dead_letters}")
         try:
-            await require_all(self._client.cluster, self._app.name, [*self._needs(), *further])
+            await require_all(self._client.cluster, self._app.name, [*self._needs(), *self._further_needs()])
         except NotAuthorized as error:
             denial.hint = error.hint
 

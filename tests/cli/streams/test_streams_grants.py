@@ -72,6 +72,7 @@ def test_the_commands_of_one_refusal_are_enough(
     with pytest.raises(NotAuthorized) as refused:
         asyncio.run(load_app(str(program)).serve(servers, data=str(tmp_path)))
     assert commands == commands_of(refused.value.hint) != []
+    assert name == "ids" or any(f"dlq.streams-{name}" in command for command in commands)  # a step may write there
     assert name != "ids" or refused.value.resource == "transactional-id:ids-*"
 
     monkeypatch.setenv("OTTLA_USER", "admin")
