@@ -2,10 +2,12 @@
 
 import difflib
 import importlib
+import json
 import os
+import re
 import sys
 import tomllib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from importlib.metadata import entry_points
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -96,29 +98,47 @@ def read_file(path: Path) -> list[Configured]:
         try:
             found.append(check_connector(name, given))
         except ConfigError as error:
-            raise ConfigError(f"{path}: [{name}]: {error.args[0]}", hint=error.hint) from error
+            raise ConfigError(f"{path}: {table_header(name)}: {error.args[0]}", hint=error.hint) from error
     return found
 
 
 def read_tables(path: Path) -> dict[str, dict[str, Any]]:
     """Read the settings of each connector, without checking them. Raises ConfigError."""
     try:
-        tables = tomllib.loads(read_text(path.read_bytes()))
+        document = tomllib.loads(read_text(path.read_bytes()))
     except OSError as error:
         raise ConfigError(f"{path} cannot be read: {error.strerror}.") from error
     except (NotText, tomllib.TOMLDecodeError) as error:
         hint = "" if isinstance(error, NotText) else 'Write texts and lists as TOML has them: use = "files-source".'
         raise ConfigError(f"{path}: {error}.", hint=hint) from error
     sys.path.insert(0, str(path.parent.resolve()))  # for connectors and transforms beside the file
-    for name, given in tables.items():
+    tables: dict[str, dict[str, Any]] = {}
+    for name, given in _named_tables(document):
         if not isinstance(given, dict):
             raise ConfigError(f"{path}: {name} is outside of a connector.", hint="Begin each connector with [NAME].")
+        if tables.setdefault(name, given) is not given:
+            raise ConfigError(f"{path} has two connectors with the name {name}.", hint="Rename one.")
         for first in ("tasks", "memory", "errors", "topics"):  # TOML reads tasks.max as a table
             if isinstance(given.get(first), dict):
                 given |= {f"{first}.{last}": value for last, value in given.pop(first).items()}
     if not tables:
         raise ConfigError(f"{path} has no connectors.", hint='Add one: [logs], use = "files-source".')
     return tables
+
+
+def _named_tables(parent: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield each connector with its whole name. TOML reads [pay.logs] as a table in a table that has no settings."""
+    for key, given in parent.items():
+        if given and isinstance(given, dict) and all(isinstance(each, dict) for each in given.values()):
+            yield from _named_tables(given, f"{prefix}{key}.")
+        else:
+            yield prefix + key, given
+
+
+def table_header(name: str) -> str:
+    """Return the line that begins a connector in a TOML file."""
+    is_bare = re.fullmatch(r"[\w-]+(\.[\w-]+)*", name, re.ASCII)
+    return f"[{name if is_bare else json.dumps(name, ensure_ascii=False)}]"
 
 
 def check_connector(name: str, given: Mapping[str, Any]) -> Configured:

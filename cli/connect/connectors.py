@@ -12,16 +12,22 @@ from pathlib import Path
 from typing import Any
 
 from ottla.client import Client, ConfigError, OttlaError
-from ottla.client.spi.cluster import require_all
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, eprint, show_bytes, visible
-from ottla.connect.configuration import find_connector, installed_connectors, read_tables
+from ottla.connect.configuration import find_connector, installed_connectors, read_tables, table_header
 from ottla.connect.connector import Source
 from ottla.connect.secrets import shown_settings, shown_value
 from ottla.connect.tasks.calls import call
 from ottla.connect.tasks.offset_store import OFFSETS, stored_positions
 from ottla.connect.workers.configs import ConfigRecords, Configs, TargetState, created, removed, restarted, targeted
-from ottla.connect.workers.groups import changer_needs, create_topics, creator_needs, group_of, reader_needs
+from ottla.connect.workers.groups import (
+    changer_needs,
+    create_topics,
+    creator_needs,
+    group_of,
+    reader_needs,
+    require_for_group,
+)
 from ottla.connect.workers.overview import (
     ConnectorOverview,
     DecideConfigChange,
@@ -44,6 +50,7 @@ from ..cluster.status import CLEAR, REDRAW_S
 from ..options import confirm
 from ..output import Output, show_document, show_rows, show_table
 from ..sdk import advised, run_async, with_client
+from .hints import in_group
 
 # --- data that another system retains for a source, such as WAL -------------------------------------------------------
 
@@ -89,7 +96,7 @@ def list_all(servers: str, group: str, output: Output) -> None:
     found = with_client(servers, lambda client: overview(client, group_of(group)))
     show_rows([_row(each) for each in found.connectors.values()], COLUMNS, output)
     if found.connectors and not found.workers:
-        eprint("No worker runs. Start one: ottla connect start")
+        eprint(f"No worker runs. Start one: {in_group('start', group)}")
 
 
 def _row(each: ConnectorOverview) -> dict[str, Any]:
@@ -114,7 +121,7 @@ def show(name: str, servers: str, group: str, output: Output, watch: bool) -> No
     while True:
         found, lag = with_client(servers, fetch_overview)
         if name not in found.connectors:
-            raise no_connector(name)
+            raise no_connector(name, group)
         if watch and sys.stdout.isatty():
             sys.stdout.write(CLEAR)
         _print(found.connectors[name], lag, output)
@@ -125,9 +132,10 @@ def show(name: str, servers: str, group: str, output: Output, watch: bool) -> No
         time.sleep(REDRAW_S)
 
 
-def no_connector(name: str) -> NotFound:
+def no_connector(name: str, group: str) -> NotFound:
     """Return the error for a connector that the workers do not have."""
-    return NotFound(f"the workers have no connector {name}.", hint="List them: ottla connect ls")
+    hint = f"List those of the group {group_of(group).name}: {in_group('ls', group)}"
+    return NotFound(f"the workers have no connector {name}.", hint=hint)
 
 
 async def _lag(client: Client, name: str) -> int | None:
@@ -181,7 +189,7 @@ def apply(file: str, servers: str, group_text: str, *, dry_run: bool, yes: bool)
     async def fetch_overview(client: Client) -> Overview:
         changing = (need._replace(is_optional=True) for need in changer_needs(group))  # nothing may change
         needs = [*reader_needs(group), *creator_needs(group), *changing]
-        await require_all(client.cluster, f"applying connectors to {group.name}", needs)
+        await require_for_group(client, group, "applying connectors to", needs)
         await create_topics(client, group, validate_only=dry_run)
         return await overview(client, group)
 
@@ -192,7 +200,7 @@ def apply(file: str, servers: str, group_text: str, *, dry_run: bool, yes: bool)
         try:
             check_storable(properties, before.get(name, {}))
         except ConfigError as error:
-            raise ConfigError(f"{file}: [{name}]: {error.args[0]}", hint=error.hint) from error
+            raise ConfigError(f"{file}: {table_header(name)}: {error.args[0]}", hint=error.hint) from error
     for name, properties in changed.items():
         for line in difference(name, before.get(name, {}), properties):
             print(visible(line))
@@ -214,9 +222,8 @@ def apply(file: str, servers: str, group_text: str, *, dry_run: bool, yes: bool)
 
     with advised(servers):
         run_async(change(servers, group, decide))
-    eprint(
-        "Done. See them: ottla connect ls" if found.workers else "No worker runs yet. Start one: ottla connect start"
-    )
+    text, command = ("Done. See them", "ls") if found.workers else ("No worker runs yet. Start one", "start")
+    eprint(f"{text}: {in_group(command, group_text)}")
 
 
 def read(path: Path) -> dict[str, Properties]:
@@ -229,13 +236,13 @@ def read(path: Path) -> dict[str, Properties]:
             found[name] = properties_of(name, given)
             check_properties(name, found[name])
         except ConfigError as error:
-            raise ConfigError(f"{path}: [{name}]: {error.args[0]}", hint=error.hint) from error
+            raise ConfigError(f"{path}: {table_header(name)}: {error.args[0]}", hint=error.hint) from error
     return found
 
 
 def difference(name: str, before: Properties, after: Mapping[str, str]) -> Iterator[str]:
     """Yield the lines of the diff of a connector's settings."""
-    yield f"[{name}]" if before else f"[{name}] is new"
+    yield table_header(name) + ("" if before else " is new")
     for key in sorted({*before, *after} - {"name"}):
         if before.get(key) != after.get(key):
             if key in before:
@@ -254,7 +261,7 @@ def _change(name: str, decide: DecideConfigChange, servers: str, group: str) -> 
     def find_and_decide(configs: Configs) -> ConfigRecords:
         nonlocal found
         if name not in configs.connectors:
-            raise no_connector(name)
+            raise no_connector(name, group)
         found = configs.connectors[name]
         return decide(configs)
 
@@ -279,7 +286,7 @@ def remove(name: str, servers: str, group: str, *, yes: bool) -> None:
     """Remove a connector."""
     confirm(
         f"Remove the connector {name} with its settings? What it has written stays. A replication slot or MQTT session "
-        "is dropped, and what waits there is lost; ottla connect stop keeps it.",
+        f"is dropped, and what waits there is lost; {in_group('stop', group)} keeps it.",
         yes,
     )
     _change(name, lambda configs: removed(name, configs.connectors[name]), servers, group)

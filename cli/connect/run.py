@@ -9,7 +9,7 @@ import msgspec
 from ottla.client import Client, ConfigError, NotAuthorized, TopicNotFound
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, eprint, visible
-from ottla.connect.configuration import find_connector, installed_connectors, read_file
+from ottla.connect.configuration import find_connector, installed_connectors, read_file, table_header
 from ottla.connect.needs import check_may_reset
 from ottla.connect.preview import preview
 from ottla.connect.run import run as run_connectors
@@ -23,6 +23,7 @@ from ottla.connect.workers.overview import change
 from ..options import confirm
 from ..output import Output, Row, show_rows
 from ..sdk import advised, announcing_stop, run_async, with_client
+from .hints import in_group
 
 
 def run(file: str, servers: str, metrics: str | None = None, group: str = DEFAULT_GROUP) -> None:
@@ -36,7 +37,7 @@ def run(file: str, servers: str, metrics: str | None = None, group: str = DEFAUL
 def show_first(file: str, servers: str, count: int) -> None:
     """Print the first records of each connector."""
     for connector in read_file(Path(file)):
-        eprint(f"[{connector.name}]")
+        eprint(table_header(connector.name))
         with advised(servers), errors_without_secrets():
             lines = run_async(preview(connector, servers, count))
         for line in lines:
@@ -100,12 +101,13 @@ def _found(name: str, servers: str, group: str) -> list[tuple[Any, Any]]:
     found = with_client(servers, read)
     if not found:
         hint = (
+            f"If it runs in another worker group, name that: {in_group(f'offsets {name}', 'GROUP')}\n"
             f"The position of a sink is that of its group: ottla group show connect-{name}. postgres-sink, "
             "sqlite-sink, files-sink for lines, and redis-sink follow a position in their destination instead. To move "
             "one, which skips or repeats records, stop it, remove that position, and then run: "
             f"ottla group seek connect-{name}"
         )
-        raise NotFound(f"no source {name} has stored a position", hint=hint)
+        raise NotFound(f"no source {name} has stored a position in the worker group {group_of(group).name}", hint=hint)
     return found
 
 

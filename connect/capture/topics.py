@@ -131,7 +131,8 @@ class CaptureTopics:
             try:
                 topic_id = await current_topic_id(self._client.cluster, table.topic) or await self._create(table)
             except NotAuthorized as error:  # an empty table must not stop the others; a row fails with the cause
-                log.warning("%s cannot create the topic of %s: %s", self._name, table.name, error)
+                text = "%s cannot create the topic of %s. Choose another with the setting topic, or get the grant: %s"
+                log.warning(text, self._name, table.name, error)
             table = replace(table, topic_id=topic_id)
             if topic_id:
                 is_shared = bool(prepared.keys() - {table.name})

@@ -4,11 +4,11 @@ The names and the content of the topics are those of Kafka Connect.
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
-from ottla.client import Client, ConfigError
-from ottla.client.spi.cluster import Need
+from ottla.client import Client, ConfigError, NotAuthorized
+from ottla.client.spi.cluster import Need, require_all
 from ottla.client.spi.connect_topics import connect_access
 
 from ..tasks.offset_store import OFFSETS, OFFSETS_PARTITIONS, create_compacted
@@ -55,6 +55,26 @@ async def create_topics(client: Client, group: WorkerGroup, *, validate_only: bo
 def transactional_id_of(group: WorkerGroup) -> str:
     """Return the id with which connectors are changed."""
     return f"connect-cluster-{group.name}"
+
+
+def grant_warning(group: WorkerGroup) -> str:
+    """Return the line that must precede advice to grant permissions on a group. Only the default group has one."""
+    if group.configs != group_of().configs:
+        return ""
+    return (
+        f"The worker group {group.name} is shared: whoever may use it can see and change the connectors of all its "
+        "users, and act with its workers' login. A team needs no further grant for a group with its own prefix: pass "
+        "--group PREFIX.workers, or set OTTLA_CONNECT_GROUP.\n"
+    )
+
+
+async def require_for_group(client: Client, group: WorkerGroup, purpose: str, needs: Iterable[Need]) -> None:
+    """Raise NotAuthorized if the client lacks a permission on a group. The group's name completes ``purpose``."""
+    try:
+        await require_all(client.cluster, f"{purpose} {group.name}", needs)
+    except NotAuthorized as error:
+        error.hint = grant_warning(group) + error.hint
+        raise
 
 
 def reader_needs(group: WorkerGroup) -> list[Need]:

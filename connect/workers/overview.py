@@ -8,12 +8,11 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ottla.client import Client, Fenced, OttlaError, TopicNotFound, TransactionAborted, connect
-from ottla.client.spi.cluster import require_all
 from ottla.client.version import VERSION
 
 from ..tasks.supervisor import ConnectorStatus
 from .configs import STATES, ConfigRecords, Configs, TargetState
-from .groups import WorkerGroup, changer_needs, reader_needs, transactional_id_of
+from .groups import WorkerGroup, changer_needs, reader_needs, require_for_group, transactional_id_of
 from .properties import Properties
 from .statuses import CONNECTOR, TASK, TOPIC, Status, Statuses, status_record
 from .topic_reader import Replay, replay
@@ -52,7 +51,7 @@ async def read_statuses(client: Client, group: WorkerGroup) -> Statuses:
 
 async def overview(client: Client, group: WorkerGroup) -> Overview:
     """Return the overview of a group from its topics."""
-    await require_all(client.cluster, f"listing the connectors of {group.name}", reader_needs(group))
+    await require_for_group(client, group, "listing the connectors of", reader_needs(group))
     configs, statuses = await read_configs(client, group), await read_statuses(client, group)
     return overview_of(configs, statuses, await count_workers(client, group))
 
@@ -155,7 +154,7 @@ async def change(servers: str, group: WorkerGroup, decide: DecideConfigChange) -
 
 async def check_may_change(client: Client, group: WorkerGroup) -> None:
     """Raise NotAuthorized if the client lacks a permission that ``change`` needs."""
-    await require_all(client.cluster, f"changing the connectors of {group.name}", changer_needs(group))
+    await require_for_group(client, group, "changing the connectors of", changer_needs(group))
 
 
 async def change_through(new_client: Callable[[], Client], group: WorkerGroup, decide: DecideConfigChange) -> int:

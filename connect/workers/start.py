@@ -6,10 +6,9 @@ from collections.abc import Collection
 from pathlib import Path
 
 from ottla.client import connect
-from ottla.client.spi.cluster import require_all
 from ottla.client.spi.http import HttpAuthenticator, TlsOptions, WorkerTls, is_loopback
 
-from .groups import WorkerGroup, worker_needs
+from .groups import WorkerGroup, require_for_group, worker_needs
 from .rest.access import read_secret
 from .rest.server import DEFAULT, listen, parse_address, serve
 from .worker import ConnectWorker, WorkerLocation
@@ -35,7 +34,7 @@ async def run_worker(
     with listen(http) as port:
         number = port.getsockname()[1]
         async with connect(servers) as client:
-            await require_all(client.cluster, f"a worker of {group.name}", worker_needs(group))
+            await require_for_group(client, group, "a worker of", worker_needs(group))
             location = WorkerLocation(servers, group, f"{socket.gethostname()}:{number}")
             worker = ConnectWorker(client, location)
             restricted = None if is_loopback(host) else [_absolute(each) for each in allowed]

@@ -13,6 +13,7 @@ import pytest
 from ottla.broker.http import connect_topics
 from ottla.client import NotAuthorized, OttlaError
 from ottla.client.captured_tables import CapturedTable
+from ottla.client.spi.cluster import check_permission
 from ottla.client.spi.connect_topics import positions_through_node, store_through_node
 from ottla.client.table_headers import TableHeader
 from ottla.connect.capture.registry import TableRegistry
@@ -20,6 +21,8 @@ from ottla.connect.configuration import Configured, check_connector
 from ottla.connect.run import run
 from ottla.connect.tasks.offset_store import ClusterOffsetStore, forget_positions, read_positions
 from ottla.connect.workers.groups import create_topics, group_of
+from ottla.connect.workers.rest.access import _refusals
+from ottla.connect.workers.rest.problems import RestError
 from ottla.connect.workers.start import run_worker
 from ottla.mirror.settings import MirrorSettings
 from ottla.streams import App
@@ -240,7 +243,9 @@ async def test_a_refused_dead_letter_ends_an_application_with_the_grant(
         for lacking in (f"{user}.in", app.dead_letters):
             with pytest.raises(NotAuthorized, match=lacking) as refused:
                 await app.serve(shared.servers, http=None, data=str(tmp_path))
-            await shared.follow_advice(refused.value.hint)
+            assert any(app.dead_letters in line for line in await shared.follow_advice(refused.value.hint))
+            if lacking != app.dead_letters:
+                assert await shared.command("admin", f"acl revoke {user} write topic:{app.dead_letters}") == 0
         assert calls.count("good") == 1
         async with in_background(app.serve(shared.servers, http=None, data=str(tmp_path))) as task:
             await shared.has(app.dead_letters, b"bad", task)
@@ -256,3 +261,27 @@ async def test_a_team_captures_an_empty_table_of_postgres(shared: Shared, url: s
         async with in_background(run([check_connector("pg.x", source)], shared.servers)) as task:
             await shared.has("pg.items", b"4711", task)
             await shared.has("connect-tables", b"pg.stock", task)
+
+
+async def test_commands_warn_of_the_shared_group_and_repeat_the_teams_own(
+    shared: Shared, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async def output_of(line: str) -> str:
+        await shared.command("web", f"connect {line}")
+        return "".join(capsys.readouterr())
+
+    await shared.add_user("web", is_team=True)
+    (file := tmp_path / "web.toml").write_text('[web.logs]\nuse = "files-source"\nfiles = "a"\ntopic = "web.logs"')
+    for line in ("ls", f"apply {file} -y", "pause web.logs", "start --http 127.0.0.1:0"):
+        warning, advice, _ = (await output_of(line)).partition("ottla acl grant")
+        assert advice
+        assert "is shared" in warning
+        assert "--group PREFIX.workers" in warning
+    assert "is shared" not in await output_of("ls --group other")
+    for line, hint in ((f"apply {file} -y", "start"), ("ls", "start"), ("show x", "ls"), ("pause x", "ls")):
+        assert f"ottla connect {hint} --group web.workers" in await output_of(f"{line} --group web.workers")
+    assert "in the worker group connect" in await output_of("offsets web.logs")
+    async with shared.client("web") as team:
+        with pytest.raises(RestError) as refused, _refusals():  # as at the port of a shared worker
+            await check_permission(team.cluster, "read", "topic", "connect-configs")
+    assert "is shared" in refused.value.hint

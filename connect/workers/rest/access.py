@@ -21,7 +21,7 @@ from ottla.client.spi.http import TLS_REQUIRED, HttpAuthenticator, is_loopback, 
 
 from ...configuration import installed_connectors
 from ...secrets import REFERENCE
-from ..groups import WorkerGroup
+from ..groups import WorkerGroup, grant_warning, group_of
 from ..properties import OF_KAFKA, Properties, full_class, use_of
 from .problems import RestError
 
@@ -163,6 +163,8 @@ def _refusals(*, only_of_logins: bool = False) -> Iterator[None]:
         raise RestError(401, str(error.args[0]), hint=LOGIN_HINT) from error
     except NotAuthorized as error:
         hint = grants_hint(error.args[0], [refused_need(error)])
+        if error.resource == f"topic:{group_of().configs}":
+            hint = grant_warning(group_of()) + hint
         raise RestError(403, str(error.args[0]), hint=hint, code=error.code) from error
     except OttlaError as error:
         if error.code == TLS_REQUIRED:
