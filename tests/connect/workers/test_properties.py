@@ -49,6 +49,7 @@ def properties(tmp_path: Path) -> dict[str, str]:
 def test_settings_of_a_file_keep_their_meaning_as_texts(
     properties: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("ottla.connect.secrets._known", set())  # or later tests find the word masked
     monkeypatch.setenv("HOME", "there")
     assert all(isinstance(value, str) for value in properties.values())
     assert (task_count(properties), properties["memory.max"]) == (3, "1 GiB")
