@@ -8,6 +8,7 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 SEAWEEDFS := .tox/seaweedfs
+ICEBERG_JARS := .tox/iceberg-jars
 COVERAGE_PYTHON := .tox/python3.13
 # For the targets that should not wait for the C compiler.
 INTERPRETED := OTTLA_INTERPRETED=1 OTTLA_REQUIRE_COMPILED=0
@@ -54,7 +55,7 @@ test-delayed: $(BIN)/tox
 	$(BIN)/tox run -e tests -- -n 3 --dist loadfile --failures-at-once --delay-metadata -m "not real_system"
 
 # Each part runs even if another has failed. Most fault tests use virtual time, so they can run at a lower priority.
-test-all: $(BIN)/tox $(SEAWEEDFS)/bin/weed $(COVERAGE_PYTHON)/bin/python
+test-all: $(BIN)/tox $(SEAWEEDFS)/bin/weed $(ICEBERG_JARS) $(COVERAGE_PYTHON)/bin/python
 	$(BIN)/tox run -e tests,chaos-nightly --notest
 	$(MAKE) --keep-going --jobs 2 all-tiers-and-clients fault-suite
 
@@ -62,7 +63,7 @@ test-all: $(BIN)/tox $(SEAWEEDFS)/bin/weed $(COVERAGE_PYTHON)/bin/python
 all-tiers-and-clients: export TESTS_COVERAGE_PYTHON = $(abspath $(firstword $(wildcard $(COVERAGE_PYTHON)/bin/python) $(BIN)/python))
 all-tiers-and-clients:
 	$(CLIENTS) --no-page; code=$$?; PATH="$$PATH:$(abspath $(SEAWEEDFS))/bin:$(abspath $(COVERAGE_PYTHON))/bin" \
-		$(BIN)/tox run -e checks,docs,lowest,covered,nightly && exit $$code
+		OTTLA_ICEBERG_JARS="$(abspath $(ICEBERG_JARS))" $(BIN)/tox run -e checks,docs,lowest,covered,nightly && exit $$code
 
 fault-suite:
 	nice -n 5 $(BIN)/tox run -e chaos-nightly --skip-pkg-install
@@ -70,6 +71,11 @@ fault-suite:
 # A real S3 server. Without micromamba, its tests use a `weed` in the PATH, or are skipped with its name.
 $(SEAWEEDFS)/bin/weed:
 	-micromamba create --yes --quiet --prefix "$(abspath $(SEAWEEDFS))" --channel conda-forge seaweedfs=4.18
+
+# Iceberg's Java REST catalog, and its runtime for Spark. Without Maven, their tests are skipped.
+$(ICEBERG_JARS): tests/connect/spark/pom.xml
+	rm -rf $@ $@.new
+	-mvn -q -f $< dependency:copy-dependencies -DoutputDirectory="$(abspath $@).new" && mv $@.new $@
 
 # A Python on which coverage costs little. Without micromamba, the tests are covered with the default one.
 $(COVERAGE_PYTHON)/bin/python:

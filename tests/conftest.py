@@ -29,6 +29,7 @@ for _variable in (
     "REQUIRE_COMPILED",
     "KAFKA_JARS",
     "DEBEZIUM_JARS",
+    "ICEBERG_JARS",
     "OPENSEARCH",
     "AZURITE",
     "KUBERNETES",

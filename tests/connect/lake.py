@@ -36,13 +36,14 @@ def as_bytes(value):
 
 
 class Lake:
-    def __init__(self, directory):
+    def __init__(self, directory, catalog=""):
         self.directory, self.sinks, self.ahead_s = directory, [], 0
-        self.catalog = open_catalog(CatalogAccess(str(directory)), create=True)
+        self.settings = {"warehouse": str(directory), "catalog": catalog}
+        self.catalog = open_catalog(CatalogAccess(**self.settings), create=True)
         self._offsets, self._times_ms = Counter(), count(1000)
 
     def sink(self, **settings):
-        sink = configured(IcebergSink, {"warehouse": str(self.directory), **settings})
+        sink = configured(IcebergSink, self.settings | settings)
         sink._registry, sink._now_s = EmptyRegistry(), lambda: time.time() + self.ahead_s
         sink.connector_name, sink.topic_ids = "lake", {"t": "first"}
         self.sinks.append(sink)

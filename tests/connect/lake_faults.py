@@ -8,31 +8,62 @@ import signal
 import subprocess
 import sys
 import threading
+from functools import partialmethod
 from itertools import count
 
 import pyarrow as pa
 from psycopg import DataError, sql
+from pyiceberg.catalog.rest import RestCatalog
 from pyiceberg.catalog.sql import SqlCatalog
 from pyiceberg.exceptions import CommitFailedException, CommitStateUnknownException
 
 from ottla.connect.configuration import check_connector
+from ottla.connect.connectors.iceberg import data_files
 from ottla.connect.run import run
 from tests.polling import wait_until
 
 KILLS = ("kill after", "kill before", "kill later")
 TIMEOUT_S = 180
+LARGE = "(SELECT string_agg(md5(random()::text), '') FROM generate_series(1, 100))"  # a TOAST value
 
 
 def wait_until_none(problem):
     wait_until(problem, accept=lambda text: not text, interval_s=0.3, timeout_s=TIMEOUT_S)
 
 
-def _run_with_faults(servers, connectors, fault, seed, paused):
+def work_until_killed(process, work):
+    wait_until_none(lambda: work() or (process.is_alive() and "the process does not commit"))
+    assert process.exitcode == -signal.SIGKILL
+
+
+def change_rows(database, rng, rows_min, keys, column):
+    """Change at least so many rows. Most updates leave the large column as it is."""
+    while rows_min > 0:
+        region, other = rng.sample(["'north'", "'süd'", "'a,\"b'"], 2)
+        first, last = (first := rng.randrange(keys)), first + rng.randrange(12)
+        chosen = f"WHERE region = {region} AND id BETWEEN {first} AND {last}"
+        insert = (
+            f"INSERT INTO items (region, id, qty, body) SELECT {region}, n, n, CASE WHEN n % 8 = 0 THEN {LARGE} END "
+            f"FROM generate_series({first}, {last}) n ON CONFLICT (region, id) DO UPDATE SET qty = items.qty + 1"
+        )
+        statements = {
+            insert: 4,
+            f"UPDATE items SET {column} = nullif({rng.randrange(9)}, 0) {chosen}": 4,
+            f"UPDATE items SET body = CASE WHEN id % 5 = 0 THEN {LARGE} END {chosen}": 1,
+            f"UPDATE items i SET region = {other} {chosen} "
+            f"AND NOT EXISTS (SELECT FROM items WHERE region = {other} AND id = i.id)": 2,
+            f"DELETE FROM items {chosen}": 2,
+        }
+        rows_min -= database.execute(rng.choices(list(statements), list(statements.values()))[0]).rowcount
+
+
+def _run_with_faults(servers, connectors, fault, seed, paused, rewritten_bytes):
     """The fault happens at the second or third commit. A fifth of all responses are lost."""
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
-    rng, numbers, commit_table = random.Random(seed), count(), SqlCatalog.commit_table
+    rng, numbers = random.Random(seed), count()
+    data_files.REWRITTEN_BYTES = rewritten_bytes
 
-    def commit_with_faults(*arguments):
+    def commit_with_faults(catalog, commit_table, *arguments):
         due = fault if next(numbers) == 1 + seed % 2 else None
         if due == "kill before":
             signal.raise_signal(signal.SIGKILL)
@@ -40,7 +71,7 @@ def _run_with_faults(servers, connectors, fault, seed, paused):
             paused.value = True
             signal.raise_signal(signal.SIGSTOP)
         try:
-            response = commit_table(*arguments)
+            response = commit_table(catalog, *arguments)
         finally:
             if due == "kill after":
                 signal.raise_signal(signal.SIGKILL)
@@ -51,15 +82,16 @@ def _run_with_faults(servers, connectors, fault, seed, paused):
             raise rng.choice([CommitStateUnknownException, CommitFailedException, TimeoutError])("a lost response")
         return response
 
-    SqlCatalog.commit_table = commit_with_faults
+    for kind in (SqlCatalog, RestCatalog):
+        kind.commit_table = partialmethod(commit_with_faults, kind.commit_table)
     asyncio.run(run([check_connector(name, settings) for name, settings in connectors.items()], servers))
 
 
 class ConnectProcesses:
     """Processes as of `ottla connect run`. They are forked with their libraries, which take seconds to import."""
 
-    def __init__(self, servers):
-        self.servers, self.started = servers, []
+    def __init__(self, servers, rewritten_bytes=data_files.REWRITTEN_BYTES):
+        self.servers, self.started, self._rewritten_bytes = servers, [], rewritten_bytes
         self._context = multiprocessing.get_context("forkserver")
         self._context.set_forkserver_preload(
             ["ottla.connect.connectors.iceberg.sink", "ottla.connect.run", "psycopg", "pandas", "pytest"]
@@ -68,7 +100,7 @@ class ConnectProcesses:
 
     def start(self, connectors, fault=None):
         self.paused.value = False
-        arguments = self.servers, connectors, fault, len(self.started), self.paused
+        arguments = self.servers, connectors, fault, len(self.started), self.paused, self._rewritten_bytes
         self.started.append(process := self._context.Process(target=_run_with_faults, args=arguments))
         process.start()
         return process

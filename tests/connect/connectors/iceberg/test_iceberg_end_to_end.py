@@ -17,17 +17,18 @@ from tests.connect.lake import lake  # noqa: F401
 from tests.connect.lake_faults import (
     KILLS,
     ConnectProcesses,
+    change_rows,
     difference,
     read_with_clickhouse,
     read_with_pyiceberg,
     wait_until_none,
+    work_until_killed,
 )
 from tests.connect.postgres_server import postgres
 
 # ruff: noqa: F811
 FULL_SIZE = [pytest.mark.slow, pytest.mark.skipif(not find_spec("chdb"), reason="chdb-core is not installed")]
 PARTITIONS = 3
-LARGE = "(SELECT string_agg(md5(random()::text), '') FROM generate_series(1, 100))"  # a TOAST value
 TYPE_CHANGES = [  # the old type, its values, the new type, USING, and the type in Iceberg
     ("numeric(8,2)", "id + 0.25", "numeric(12,4)", "{} * 1.0137", "decimal(12, 4)"),
     ("integer", "id", "text", "'0' || {}", "string"),
@@ -66,11 +67,6 @@ def sink_of(lake):
 
 def connectors_of(lake, url, **source):
     return {"shop": {"use": "postgres-source", "url": url, "tables": ["public.*"], **source}, "lake": sink_of(lake)}
-
-
-def work_until_killed(process, work):
-    wait_until_none(lambda: work() or (process.is_alive() and "the process does not commit"))
-    assert process.exitcode == -signal.SIGKILL
 
 
 def await_equal(lake, database, name, read):
@@ -117,27 +113,6 @@ def test_an_appended_table_has_each_offset_once(lake, processes, kills, read):
     wait_until_none(lambda: total - sum(stored_position(lake.table(topic), topic, "").offsets.values()))
     rows = read(lake.table(topic)).select(["id", "_offset", "_topic_partition"]).sort_by("id").to_pylist()
     assert [tuple(row.values()) for row in rows] == [(number, *divmod(number, PARTITIONS)) for number in range(total)]
-
-
-def change_rows(database, rng, rows_min, keys, column):
-    """Change at least so many rows. Most updates leave the large column as it is."""
-    while rows_min > 0:
-        region, other = rng.sample(["'north'", "'süd'", "'a,\"b'"], 2)
-        first, last = (first := rng.randrange(keys)), first + rng.randrange(12)
-        chosen = f"WHERE region = {region} AND id BETWEEN {first} AND {last}"
-        insert = (
-            f"INSERT INTO items (region, id, qty, body) SELECT {region}, n, n, CASE WHEN n % 8 = 0 THEN {LARGE} END "
-            f"FROM generate_series({first}, {last}) n ON CONFLICT (region, id) DO UPDATE SET qty = items.qty + 1"
-        )
-        statements = {
-            insert: 4,
-            f"UPDATE items SET {column} = nullif({rng.randrange(9)}, 0) {chosen}": 4,
-            f"UPDATE items SET body = CASE WHEN id % 5 = 0 THEN {LARGE} END {chosen}": 1,
-            f"UPDATE items i SET region = {other} {chosen} "
-            f"AND NOT EXISTS (SELECT FROM items WHERE region = {other} AND id = i.id)": 2,
-            f"DELETE FROM items {chosen}": 2,
-        }
-        rows_min -= database.execute(rng.choices(list(statements), list(statements.values()))[0]).rowcount
 
 
 @pytest.mark.parametrize(
