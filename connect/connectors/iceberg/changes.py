@@ -2,7 +2,9 @@
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
+from decimal import Context, Decimal, InvalidOperation
 from itertools import accumulate, compress, groupby
 from typing import Any, NamedTuple
 
@@ -78,6 +80,7 @@ class TopicRows:
     times_ms: list[int] = field(default_factory=list)  # only for upserts, like ``effects``
     effects: list[RowEffect] = field(default_factory=list)
     record_keys: list[bytes | None] = field(default_factory=list)  # only for upserts by the setting ``keys``
+    rounded: dict[str, str] = field(default_factory=dict)  # columns with rounded values, and those with the exact ones
     replaces_all: bool = False
     may_rewrite: bool = True  # whether a column may get a type that needs a rewrite of the table
     bad: dict[tuple[int, int], str] = field(default_factory=dict)  # the reasons, by partition and offset
@@ -100,6 +103,22 @@ class TopicRows:
         self.offsets += records.offsets
         return records
 
+    def round_decimals(self) -> None:
+        """Give a decimal column the rounded values of its variants with a higher scale. A null would spoil sums."""
+        columns = [column for column in self.state.layout.columns if column.type.kind == "decimal"]
+        first = {column.field: column.name for column in reversed(columns) if column not in self.state.key_columns}
+        for variant in columns:
+            if (name := first.get(variant.field, variant.name)) == variant.name:
+                continue
+            own, kind = self.rows[name], self.rows[name].type
+            exact = pc.if_else(own.is_null(), self.rows[variant.name], pa.scalar(None, self.rows[variant.name].type))
+            if exact.null_count < len(exact):
+                rounded = pa.array([_rounded(value, kind) for value in exact.to_pylist()], kind)
+                self.rows = self.rows.set_column(
+                    self.rows.schema.get_field_index(name), name, pc.coalesce(own, rounded)
+                )
+                self.rounded[name] = variant.name
+
     def converter_rule(self) -> MayWiden | None:
         """Return which wider types the columns may get, or None for all."""
         return None if self.may_rewrite else keeps_files
@@ -117,6 +136,7 @@ async def convert_topic(
         raise ConfigError(f"the table of {topic} has {was} rows, but its records would now be {now}.", hint=REFILL)
     if upserts:
         await _UpsertConversion(settings, registry, result).convert(partitions)
+        await call(result.round_decimals)
         return result
     converter = TopicConverter(settings.conversion_options(), registry, result.converter_rule())
     converted = await converter.convert(result.state.layout, partitions)
@@ -125,7 +145,16 @@ async def convert_topic(
     for records, part in zip(partitions, converted.partitions, strict=True):
         result.note(records, part)
         result.unfit += misfits(part).values()
+    await call(result.round_decimals)
     return result
+
+
+def _rounded(value: Decimal | None, kind: pa.Decimal128Type) -> Decimal | None:
+    """Return a value with the scale of a type, or None if it has too many digits before the point."""
+    if value is not None:
+        with suppress(InvalidOperation):
+            return value.quantize(Decimal(1).scaleb(-kind.scale), context=Context(prec=kind.precision))
+    return None
 
 
 def _names_key(records: Columns) -> bool:

@@ -597,6 +597,8 @@ def _schema_changes(before: Schema, after: Schema) -> str:
 
 def _column_warnings(converted: TopicRows, plan: SchemaPlan) -> Iterator[str]:
     yield from warnings_about(plan.state.layout.columns)
+    for name, variant in converted.rounded.items():
+        yield f"{name!r:.200} has values that are rounded to its scale. {variant!r:.200} has the exact ones."
     for name in plan.state.outgoing:
         successor = plan.state.names[name]
         yield f"{name!r} keeps its type until the source has copied all rows again. {successor!r} has the new values."

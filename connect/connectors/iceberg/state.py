@@ -171,7 +171,8 @@ def _check_rollback(table: Table, snapshot: Snapshot) -> None:
     schema = table.schemas().get(snapshot.schema_id or 0)
     if schema is not None and schema.field_ids - table.schema().field_ids:
         raise ConfigError(
-            f"the table {name_of(table)} was rolled back to a snapshot with columns that its schema no longer has.",
+            f"the table {name_of(table)} was rolled back to a snapshot with columns that its schema no longer has. "
+            "Readers get null in the columns that have replaced them.",
             hint=f"Make a later snapshot the current one, if there is one. Otherwise: {REFILL}",
         )
 
@@ -210,7 +211,9 @@ def _following_ids(table: Table, state: ColumnState) -> ColumnState:
     for name, stored in state.names.items():
         if (shown := now[stored] or (stored if stored in unclaimed else None)) is None:
             problem = f"another program has dropped the column {stored} of the table {name_of(table)}."
-            raise ConfigError(problem, hint="Add it again.")
+            raise ConfigError(
+                problem, hint="Add it again. It is then null in the stored rows, until the source sends them again."
+            )
         names[name] = shown
     renamed = {name: shown for name, shown in names.items() if shown != state.names[name]}
     return replace(state, names=names, renamed=state.renamed | renamed)

@@ -6,6 +6,7 @@ import re
 import shutil
 import sqlite3
 from contextlib import closing
+from decimal import Decimal
 from unittest.mock import Mock
 
 import pytest
@@ -318,3 +319,16 @@ async def test_a_paused_table_gets_no_commit(lake):
     lake.set_properties({"ottla.paused": "false"})
     await sink.write(batch[1:])
     assert lake.ids() == [0, 1]
+
+
+async def test_a_decimal_with_a_higher_scale_is_rounded_and_also_kept_exactly(lake, monkeypatch, caplog):
+    monkeypatch.setattr(sink_module, "REWRITTEN_BYTES_MAX", 0)
+    sink, headers = lake.sink(), captured({"id": "integer", "v": "numeric"})
+    values = ["1.5", "0.3333333333333333", "0.66666666666666666667", "123456789012345.5"]
+    for number, value in enumerate(values):
+        await sink.write(lake.batch(b'{"id": %d, "v": %s}' % (number, value.encode()), headers=headers))
+    rounded = ["1.5", "0.333333333333", "0.666666666667", values[3]]
+    assert [value for _, value in lake.rows("id", "v")] == list(map(Decimal, rounded))
+    rows = lake.table().scan().to_arrow().sort_by("id").to_pylist()
+    assert all(Decimal(value) in row.values() for value, row in zip(values, rows, strict=True))
+    assert "rounded to its scale" in caplog.text
