@@ -3,7 +3,9 @@
 Slow imports wait until the command is known.
 """
 
+import atexit
 import errno
+import gc
 import io
 import os
 import signal
@@ -38,6 +40,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     _print_utf8()
     if "sql" in arguments[:1]:
         sys.meta_path.insert(0, _WithoutPandas())
+        atexit.register(gc.freeze)  # the last collection would visit all objects of its large libraries
     code = run(arguments)
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # Python would print a traceback from here on

@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from difflib import get_close_matches
+from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
@@ -63,6 +64,12 @@ def read_errors(reported_as: type[OttlaError]) -> Iterator[None]:
         yield
     except DestinationError as error:
         raise reported_as(str(error)) from error
+
+
+def import_reader() -> None:
+    """Import pyiceberg and the reader. Raises ConfigError if the extra is missing."""
+    require_iceberg()
+    import_module("ottla.connect.connectors.iceberg.reader")
 
 
 def lake_settings(location: str) -> dict[str, dict[str, Any]]:
