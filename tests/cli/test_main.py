@@ -228,7 +228,7 @@ def test_a_bad_file_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str])
         (ConnectFailed([("a:1", "refused")]), "--servers HOST:PORT"),
         (
             NotAuthorized(ErrorCode.GROUP_AUTHORIZATION_FAILED, "User:a b may not read group:c d."),
-            "ottla acl grant 'a b' read 'group:c d'",
+            "ottla acl grant 'a b' consume -g 'c d'",
         ),
         (
             NotAuthorized(ErrorCode.TOPIC_AUTHORIZATION_FAILED, "User:shop may not write topic:t."),
