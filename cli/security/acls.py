@@ -1,11 +1,15 @@
 """`ottla acl`: grants, revokes, lists and tries permissions."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from shlex import quote
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from msgspec.structs import replace
+
+from ottla.client.errors import NotAuthorized
 from ottla.common.command_errors import NotFound
-from ottla.common.messages import eprint
+from ottla.common.messages import eprint, some_of
 
 from ..options import confirm
 from ..output import Output, show_document, show_rows
@@ -14,6 +18,7 @@ from .admin import with_admin
 
 if TYPE_CHECKING:
     from ottla.client import AclDecision, AclEntry
+    from ottla.client.admin import Admin
 
 COLUMNS = ("principal", "permission", "operation", "resource", "host")
 
@@ -43,24 +48,37 @@ def row_of(entry: "AclEntry") -> dict[str, Any]:
 
 def grant(servers: str, who: str, wanted: Permissions, output: Output) -> None:
     """Create entries, and print them. Raises ConfigError, OttlaError."""
-    with_admin(
-        servers,
-        lambda admin: admin.grant(
-            who, wanted.operations, wanted.resources, groups=wanted.groups, host=wanted.host, deny=wanted.deny
-        ),
-        lambda entries: _show(entries, output),
-    )
+
+    async def create(admin: "Admin") -> "Sequence[AclEntry]":
+        operations, resources, groups, host, deny = wanted
+        entries = await admin.grant(who, operations, resources, groups=groups, host=host, deny=deny)
+        name = entries[0].principal.removeprefix("User:")
+        with suppress(NotAuthorized):
+            is_user = name not in (entries[0].principal, "*", "ANONYMOUS")
+            if is_user and all(user.name != name for user in await admin.list_users()):
+                eprint(
+                    f"Warning: there is no user {name}. The entries apply to a later user of that name, and to such "
+                    "logins by a certificate or an identity provider."
+                )
+        return entries
+
+    with_admin(servers, create, lambda entries: _show(entries, output))
 
 
 def revoke(servers: str, who: str, wanted: Permissions, output: Output) -> None:
     """Remove the entries that ``grant`` creates, and print those that existed. Raises NotFound if there was none."""
-    with_admin(
-        servers,
-        lambda admin: admin.revoke(
-            who, wanted.operations, wanted.resources, groups=wanted.groups, host=wanted.host, deny=wanted.deny
-        ),
-        lambda entries: _show_removed(who, entries, output),
-    )
+
+    async def remove(admin: "Admin") -> "Sequence[AclEntry]":
+        operations, resources, groups, host, deny = wanted
+        removed = await admin.revoke(who, operations, resources, groups=groups, host=host, deny=deny)
+        with suppress(NotAuthorized):
+            gone = {replace(entry, host="") for entry in removed}
+            hosts = {entry.host for entry in await admin.list_acls(who) if replace(entry, host="") in gone}
+            if hosts:
+                eprint(f"Warning: the same entries remain for {some_of(sorted(hosts))}. Revoke each with --host.")
+        return removed
+
+    with_admin(servers, remove, lambda entries: _show_removed(who, entries, output))
 
 
 def revoke_all(servers: str, who: str, output: Output, *, yes: bool) -> None:

@@ -178,3 +178,10 @@ def test_users_manage_their_own_tokens_with_their_password(shared: Shared) -> No
             return (await client.cluster.ask_any(RemoveTokensRequest((foreign.digest,))))[0].error
 
     assert asyncio.run(remove_foreign()) is ErrorCode.CLUSTER_AUTHORIZATION_FAILED
+
+
+def test_a_grant_for_nobody_and_a_revocation_that_leaves_other_hosts_are_reported(shared: Shared) -> None:
+    assert "there is no user tpyo" in shared.command("admin", "acl grant tpyo team 'h.*' --host 10.0.0.0/8")[1]
+    assert "Warning" not in shared.command("admin", "acl grant a consume h.x")[1]
+    shared.command("admin", "acl grant tpyo team 'h.*'")
+    assert "entries remain for 10.0.0.0/8" in shared.command("admin", "acl revoke tpyo team 'h.*'")[1]
