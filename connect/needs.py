@@ -6,9 +6,10 @@ Only those without which it cannot work at all are required. The others are part
 import re
 from collections.abc import Iterator, Sequence
 
-from ottla.client import Client, OttlaError
+from ottla.client import Client, NotAuthorized, OttlaError
 from ottla.client.spi.cluster import Need, require_all
 
+from .capture.topics import topic_advice
 from .configuration import Configured
 from .connector import Sink, Source
 from .secrets import REFERENCE
@@ -32,6 +33,14 @@ async def check_connectors(client: Client, connectors: Sequence[tuple[Configured
             needs += connector_needs(each, offsets, store.transactional_id)
         names = ", ".join(each.name for each, _ in connectors)
         await require_all(client.cluster, f"the connector {names}" if len(connectors) == 1 else "this file", needs)
+    except NotAuthorized as error:
+        for each, _ in connectors:
+            source = each.unresolved or each.kind()
+            if isinstance(source, Source) and (topic := error.resource.removeprefix("topic:")) in (
+                need.name for need in _topics_of_source(each, source) if need.operation == "write"
+            ):
+                error.hint += topic_advice(each.name, getattr(source, "topic", topic))
+        raise
     except OttlaError as error:
         if not error.retriable:  # otherwise the connector waits for the cluster, and reports that
             raise
@@ -82,17 +91,38 @@ def _topics_of_source(each: Configured, source: Source) -> Iterator[Need]:
     template = getattr(source, "topic", None)
     if not isinstance(template, str):
         return
-    is_certain = not each.transforms and type(source).__module__.startswith("ottla.")
+    is_certain = _follows_template(each, source)
     for topic in _expanded(REFERENCE.sub("*", template), source):
         if not (name := re.split(r"[{*?\[]", topic)[0]):
             continue
         granted_as = "" if name == topic else f"{name}*"
-        yield Need("write", "topic", name, granted_as, is_optional=not is_certain or name != template)
+        is_exact = name == template or (name == topic and _lists_plain_names(source))
+        yield Need("write", "topic", name, granted_as, is_optional=not is_certain or not is_exact)
         yield Need("create", "topic", name, granted_as, is_optional=True)
         if hasattr(source, "share_topics") or hasattr(source, "patterns"):  # it checks the topic's settings
             yield Need("describe-configs", "topic", name, granted_as, is_optional=True)
         if hasattr(source, "patterns"):  # a copy gets more partitions with its original
             yield Need("alter", "topic", name, granted_as, is_optional=True)
+
+
+def output_patterns(each: Configured, source: Source) -> list[str]:
+    """Return patterns that match at least the topics to which a source writes."""
+    template = getattr(source, "topic", None)
+    if not isinstance(template, str) or not _follows_template(each, source):
+        return ["*"]
+    topics = _expanded(template, source) if _lists_plain_names(source) else [template]
+    return [re.sub(r"\{.*", "*", topic) for topic in topics]
+
+
+def _follows_template(each: Configured, source: Source) -> bool:
+    return not each.transforms and type(source).__module__.startswith("ottla.")
+
+
+def _lists_plain_names(source: Source) -> bool:
+    """Whether it reads all that it lists, and these names are unchanged in its topics."""
+    items = [item for setting in _LISTS for item in getattr(source, setting, None) or ()]
+    is_plain = all(re.fullmatch(r"[\w.-]+", str(item), re.ASCII) for item in items)
+    return is_plain and not getattr(source, "exclude_tables", None)
 
 
 def _expanded(template: str, source: Source) -> list[str]:
@@ -101,7 +131,7 @@ def _expanded(template: str, source: Source) -> list[str]:
         if isinstance(items := getattr(source, setting, None), list) and items:
             topics = []
             for item in (REFERENCE.sub("*", str(item)) for item in items if not str(item).startswith("!")):
-                schema, _, name = item.rpartition(".") if "{schema}" in template else ("", "", item)
+                schema, _, name = item.rpartition(".") if hasattr(source, "slot") else ("", "", item)
                 topics.append(template.replace("{schema}", schema or "public").replace(f"{{{placeholder}}}", name))
             return topics
     return [template]

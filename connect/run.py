@@ -13,7 +13,7 @@ from ottla.common.connect_topics import own_offsets_topic
 from .capture.topics import CaptureTopics
 from .configuration import Configured
 from .connector import Sink, Source
-from .needs import check_connectors
+from .needs import check_connectors, output_patterns
 from .tasks.dead_letters import dead_letter_topic, write_dead_letter_in_transaction, write_dead_letters
 from .tasks.encoding import SchemaForm
 from .tasks.group_inputs import group_inputs
@@ -25,7 +25,7 @@ from .tasks.subscription import SinkSubscription
 from .tasks.supervisor import ConnectorStatus, Supervisor, code_of, has_recovered
 from .tasks.transforms import chain
 from .topic_selection import TopicSelection
-from .workers.groups import WorkerGroup, group_of
+from .workers.groups import WorkerGroup, completing_hints, group_of
 
 log = logging.getLogger("ottla.connect")
 
@@ -76,7 +76,7 @@ class _Run:
         self._client = client
         self.connector = connector
         self.offset_store = ClusterOffsetStore(client, self.name, group.name, group.offsets)
-        self._group_topics = group[1:]
+        self._group = group
         self._supervisor = Supervisor(self.name, self._attempt)
         self._progress = TaskProgress(self.name)
         self._task: SourceTask | SinkTask | None = None
@@ -94,16 +94,15 @@ class _Run:
 
     async def _attempt(self) -> None:
         try:
-            await self._work()
+            with completing_hints(self.name, self._group):
+                await self._work()
         except Exception as error:
             self._failure_code = code_of(error)
             raise
 
     async def _work(self) -> None:
         """Run the connector until it fails."""
-        task = self._task = make_task(
-            self._client, self.connector, self.offset_store, self._progress, self._group_topics
-        )
+        task = self._task = make_task(self._client, self.connector, self.offset_store, self._progress, self._group[1:])
         try:
             await task.run()
         except Fenced as error:  # all further attempts of this process would be fenced, too
@@ -158,6 +157,7 @@ def make_task(
     }
     if isinstance(connector, Source):
         connector.connect_topics |= internal
+        offset_store.outputs = output_patterns(each, connector)
         connector.capture_topics = CaptureTopics(
             client, each.name, lambda: offset_store.offsets, has_transforms=bool(each.transforms)
         )

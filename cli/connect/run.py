@@ -15,7 +15,8 @@ from ottla.connect.preview import preview
 from ottla.connect.run import run as run_connectors
 from ottla.connect.secrets import errors_without_secrets, hide, log_to_stderr
 from ottla.connect.settings import SettingDescription, describe_settings
-from ottla.connect.tasks.offset_store import forget_positions, read_positions
+from ottla.connect.tasks.offset_store import begin_anew, forget_positions, read_positions
+from ottla.connect.tasks.other_groups import group_with_positions
 from ottla.connect.workers.configs import ConfigRecords, Configs, restarted
 from ottla.connect.workers.groups import DEFAULT_GROUP, group_of
 from ottla.connect.workers.overview import change
@@ -77,9 +78,18 @@ def reset_offsets(name: str, servers: str, group: str, *, yes: bool) -> None:
     """Delete the positions of a source, so that it starts from the beginning. Raises NotFound."""
     worker_group = group_of(group)
     with_client(servers, lambda client: check_may_reset(client, name, worker_group))
-    found = counted(len(_found(name, servers, group)), "position")
-    confirm(f"Delete {found} of {name} for good? It then writes again all that its origin still has.", yes)
-    with_client(servers, lambda client: forget_positions(client, name, worker_group.name, worker_group.offsets))
+    other = None
+    if not (positions := _stored(name, servers, group)):
+        other = with_client(servers, lambda client: group_with_positions(client, name, worker_group.offsets))
+    if other is None:
+        found = counted(len(positions or _found(name, servers, group)), "position")
+        question, done = f"Delete {found} of {name} for good?", f"Forgot {found}."
+    else:
+        question = f"Begin {name} anew in the worker group {worker_group.name}?"
+        done = f"Its positions in the worker group {other} are unchanged."
+    confirm(f"{question} It then writes again all that its origin still has.", yes)
+    reset = forget_positions if other is None else begin_anew
+    with_client(servers, lambda client: reset(client, name, worker_group.name, worker_group.offsets))
 
     def restart(configs: Configs) -> ConfigRecords:
         return restarted(name, include_tasks=True, only_failed=False) if name in configs.connectors else {}
@@ -88,17 +98,21 @@ def reset_offsets(name: str, servers: str, group: str, *, yes: bool) -> None:
     with advised(servers), suppress(NotAuthorized):  # `ottla connect run` needs no permission on the workers' topics
         in_worker = run_async(change(servers, worker_group, restart)) >= 0
     later = "" if in_worker else " at its next start. If it runs now, restart it"
-    eprint(f"Forgot {found}. {name} starts from the beginning{later}.")
+    eprint(f"{done} {name} starts from the beginning{later}.")
 
 
-def _found(name: str, servers: str, group: str) -> list[tuple[Any, Any]]:
+def _stored(name: str, servers: str, group: str) -> list[tuple[Any, Any]]:
     async def read(client: Client) -> list[tuple[Any, Any]]:
         try:
             return await read_positions(client, name, group_of(group).offsets)
         except TopicNotFound:
             return []
 
-    found = with_client(servers, read)
+    return with_client(servers, read)
+
+
+def _found(name: str, servers: str, group: str) -> list[tuple[Any, Any]]:
+    found = _stored(name, servers, group)
     if not found:
         hint = (
             f"If it runs in another worker group, name that: {in_group(f'offsets {name}', 'GROUP')}\n"

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from ottla.client import Client, ConfigError, NotAuthorized, TopicExists, TopicNotFound
 from ottla.client.captured_tables import TABLES_TOPIC, CapturedTable, CopyEnd, current_topic_id
+from ottla.client.spi.cluster import Need, require_all
 
 from ..model import Record
 from .registry import TableRegistry, partition_ends, sampled_tables
@@ -26,6 +27,14 @@ log = logging.getLogger("ottla.connect")
 
 COPIES_KEPT = 8
 """A description has the ends of this many copies. A sink that lags by more waits for the oldest of them."""
+
+
+def topic_advice(name: str, template: str) -> str:
+    """Return the line that follows the advice to grant a source its topics, unless they have its name's prefix."""
+    prefix = name.partition(".")[0] if "." in name else "PREFIX"
+    if template.startswith(f"{prefix}."):
+        return ""
+    return f'\nOr put its topics into a prefix that you may write, with the setting: topic = "{prefix}.{template}"'
 
 
 class CaptureTopics:
@@ -51,6 +60,8 @@ class CaptureTopics:
 
         ``resumed`` names the tables for which the source has a stored position.
         """
+        if not (self._declared or resumed or self._has_transforms):
+            await self._check_permissions(tables)
         self._may_share = may_share
         counts = Counter(table.topic for table in tables)
         for table in sorted(tables, key=lambda table: table.topic):  # of two sources, one gets all common topics
@@ -63,6 +74,16 @@ class CaptureTopics:
             if not self._has_transforms:
                 self._routes[table.topic] = {table.topic}
                 await self._prepare(table)
+
+    async def _check_permissions(self, tables: Sequence[CapturedTable]) -> None:
+        """Refuse before the first copy. Settings with patterns do not tell the topics, so the start has not checked."""
+        needs = [Need("write", "topic", table.topic) for table in tables]
+        needs += [Need("create", "topic", table.topic, is_optional=True) for table in tables]
+        try:
+            await require_all(self._client.cluster, f"the connector {self._name}", needs)
+        except NotAuthorized as error:
+            error.hint += topic_advice(self._name, "{schema}.{table}" if tables[0].header.schema else "{table}")
+            raise
 
     def declare_from_thread(self, table: CapturedTable, *, resumes: bool, may_share: bool) -> None:
         """Call ``declare`` from a synchronous ``read``."""

@@ -50,7 +50,6 @@ from ..model import Bad, Headers, Record, Records
 from .encoding import encoded, headers_error, position_value, unit_key
 from .offsets_topic import (
     Copies,
-    has_positions,
     move_positions,
     newest,
     positions_in,
@@ -58,6 +57,7 @@ from .offsets_topic import (
     read_positions as read_positions,
     topic_to_write,
 )
+from .other_groups import ANEW, check_first_start
 
 log = logging.getLogger("ottla.connect")
 
@@ -229,6 +229,7 @@ class ClusterOffsetStore:
         self.partitions: Mapping[bytes, Collection[int]] = {}  # those of ``offsets`` that have each key
         self.limits: dict[str, int] = {}
         self.topics: set[str] = set()
+        self.outputs: Collection[str] = ("*",)  # patterns of the topics to which it may write
 
     async def positions(self) -> Mapping[bytes, Any]:
         client, name = self._client, self._name
@@ -241,19 +242,9 @@ class ClusterOffsetStore:
             if (limit := await raise_dead_letter_limit(self._client, dead_letters)) is not None:
                 self.limits[dead_letters] = limit
         self.partitions = copies = await read_copies(client, name, self.offsets) if copies is None else copies
-        if not copies and self.group_offsets != OFFSETS:
-            await self._warn_of_default_group()
+        if not copies:  # not even a tombstone, which a reset leaves
+            await check_first_start(client, name, self.group, self.group_offsets, self.outputs)
         return {unit_key("", unit): position for unit, position in positions_in(newest(copies))}
-
-    async def _warn_of_default_group(self) -> None:
-        """Warn if the source has run in the default group, as before its team had workers of its own."""
-        with suppress(OttlaError):  # the start does not depend on another group
-            if await has_positions(self._client, self._name):
-                log.warning(
-                    "%s starts from the beginning, although it has positions in the default group. To continue there, "
-                    "stop it, and use: --group %s=%s-configs,%s,%s-status",
-                    *(self._name, self.group, self.group, OFFSETS, self.group),
-                )
 
     async def fetch_metadata(self, topics: Collection[str]) -> None:
         """Let the producer know these topics, so that it refuses a large record at once, and ``limits`` learns of it.
@@ -311,6 +302,12 @@ async def stored_positions(client: Client, name: str, topic: str = OFFSETS, *, w
 async def forget_positions(client: Client, name: str, group: str = "connect", topic: str = OFFSETS) -> None:
     """Delete the positions of a source, so that its next start reads from the beginning. A running source is fenced."""
     await change_positions(client, name, None, group, topic)
+
+
+async def begin_anew(client: Client, name: str, group: str, topic: str) -> None:
+    """Let a source start from the beginning in a group, although it has positions in another."""
+    await prepare_offsets(client, name, topic)
+    await change_positions(client, name, {unit_key(name, ANEW): None}, group, topic)
 
 
 async def change_positions(

@@ -3,11 +3,15 @@
 The names and the content of the topics are those of Kafka Connect.
 """
 
+import os
+import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from shlex import quote
 from typing import NamedTuple
 
-from ottla.client import Client, ConfigError, NotAuthorized
+from ottla.client import Client, ConfigError, NotAuthorized, OttlaError
 from ottla.client.spi.cluster import Need, require_all
 from ottla.client.spi.connect_topics import connect_access
 
@@ -42,6 +46,29 @@ def group_of(text: str = DEFAULT_GROUP) -> WorkerGroup:
         raise ConfigError(f"group is {text!r:.100}.", hint="Give NAME, or NAME=CONFIGS,OFFSETS,STATUS with its topics.")
     configs, offsets, status = topics
     return WorkerGroup(name, configs, offsets, status, f"{name}-work")
+
+
+@contextmanager
+def completing_hints(name: str, group: WorkerGroup) -> Iterator[None]:
+    """Complete the command for a reset in the errors of a connector, which does not know its group."""
+    text = group.name
+    if group != WorkerGroup(text, *(f"{text}-{kind}" for kind in WorkerGroup._fields[1:])):
+        text += f"={group.configs},{group.offsets},{group.status}"
+    is_implied = text == DEFAULT_GROUP == os.environ.get("OTTLA_CONNECT_GROUP", DEFAULT_GROUP)
+    flag = "" if is_implied else f" --group {quote(text)}"
+
+    def completed(advice: str) -> str:
+        return re.sub(
+            rf"(?<=connect offsets )(NAME|{re.escape(name)}) --reset", lambda _: f"{name} --reset{flag}", advice
+        )
+
+    try:
+        yield
+    except Exception as error:
+        error.args = tuple(completed(each) if type(each) is str else each for each in error.args)
+        if isinstance(error, OttlaError):
+            error.hint = completed(error.hint)
+        raise
 
 
 async def create_topics(client: Client, group: WorkerGroup, *, validate_only: bool = False) -> None:

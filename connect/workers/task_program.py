@@ -32,6 +32,7 @@ from ..tasks.sink_task import SinkTask
 from ..tasks.source_task import SourceTask
 from ..tasks.supervisor import code_of, is_invalid_topic, notes_of
 from ..topic_selection import is_pattern
+from .groups import WorkerGroup, completing_hints
 from .properties import Properties, checked
 
 SAMPLE_S, REPORT_S = 0.05, 1.0
@@ -119,7 +120,8 @@ async def _run(spec: TaskSpec, channel: socket.socket) -> None:
             reports = _Reports(spec.name, channel, task, offset_store, connector.topics)
             reporting = asyncio.create_task(reports.run())
             try:
-                await task.run()
+                with completing_hints(spec.name, _group_of(spec)):
+                    await task.run()
             finally:
                 reporting.cancel()
                 reports.send()
@@ -132,6 +134,13 @@ async def _run(spec: TaskSpec, channel: socket.socket) -> None:
         trace = message if is_final else "".join(traceback.format_exception(error))
         failure = Failure(hide(message), hide(trace)[-TRACE_MAX:], is_final, is_held, code_of(error))
         channel.sendall(msgspec.json.encode(Report(failure=failure)) + b"\n")
+
+
+def _group_of(spec: TaskSpec) -> WorkerGroup:
+    name = spec.group
+    return WorkerGroup(
+        name, *(spec.group_topics or (f"{name}-configs", spec.offsets, f"{name}-status", f"{name}-work"))
+    )
 
 
 async def _remove(client: Client, connector: Configured, spec: TaskSpec) -> None:

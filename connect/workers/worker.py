@@ -28,7 +28,7 @@ import time
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from typing import Any, NamedTuple
 
-from ottla.client import Client, OttlaError, Producer
+from ottla.client import Client, NotAuthorized, OttlaError, Producer
 from ottla.client.version import VERSION
 
 from ..tasks.supervisor import ConnectorStatus
@@ -165,6 +165,10 @@ class ConnectWorker:
                 async with consumer:
                     async for _ in consumer:
                         pass
+            except NotAuthorized as error:
+                log.warning("This worker runs no tasks until it has its permissions again: %s", error)
+                self._slots.clear()  # other workers get them
+                await self._on_revoked([])
             except OttlaError as error:
                 if not error.retriable:
                     raise

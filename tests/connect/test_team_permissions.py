@@ -11,13 +11,15 @@ import msgspec
 import pytest
 
 from ottla.broker.http import connect_topics
-from ottla.client import NotAuthorized, OttlaError
+from ottla.client import ConfigError, NotAuthorized, OttlaError
 from ottla.client.captured_tables import CapturedTable
 from ottla.client.spi.cluster import check_permission
 from ottla.client.spi.connect_topics import positions_through_node, store_through_node
 from ottla.client.table_headers import TableHeader
 from ottla.connect.capture.registry import TableRegistry
+from ottla.connect.capture.topics import CaptureTopics
 from ottla.connect.configuration import Configured, check_connector
+from ottla.connect.needs import check_connectors
 from ottla.connect.run import run
 from ottla.connect.tasks.offset_store import ClusterOffsetStore, forget_positions, read_positions
 from ottla.connect.workers.groups import create_topics, group_of
@@ -97,9 +99,7 @@ async def test_a_move_takes_all_positions_once_and_only_the_connectors_own(
         assert await ClusterOffsetStore(team, "hr.x").positions() == {}
 
 
-async def test_a_team_is_told_how_its_workers_continue_at_the_positions_of_the_default_group(
-    shared: Shared, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_a_team_is_told_how_its_workers_continue_at_the_positions_of_the_default_group(shared: Shared) -> None:
     await shared.add_user("ops", is_team=True)
     async with shared.client("ops") as team:
         store = ClusterOffsetStore(team, "ops.x")
@@ -107,10 +107,93 @@ async def test_a_team_is_told_how_its_workers_continue_at_the_positions_of_the_d
         async with store.begin() as outputs:
             outputs.store("a", 1)
             await outputs.drain()
-        assert await ClusterOffsetStore(team, "ops.x", "ops.w", "ops.w-offsets").positions() == {}
-        group = group_of(caplog.text.partition("--group ")[2].split()[0])
+        with pytest.raises(ConfigError, match="positions in the worker group connect") as refused:
+            await ClusterOffsetStore(team, "ops.x", "ops.w", "ops.w-offsets").positions()
+        group = group_of(refused.value.hint.split("--group ")[2].split()[0])
         await create_topics(team, group)
         assert list((await ClusterOffsetStore(team, "ops.x", group.name, group.offsets).positions()).values()) == [1]
+
+
+@pytest.mark.parametrize(("user", "first", "second"), [("up", "connect", "up.w"), ("down", "down.w", "connect")])
+async def test_a_source_begins_anew_in_another_group_only_on_purpose(
+    shared: Shared, user: str, first: str, second: str, tmp_path: Path
+) -> None:
+    async def copy(source: Configured, group: str, topic: str, count: int) -> None:
+        async def is_copied() -> bool:
+            return task.done() or len(await shared.values(topic)) == count
+
+        async with in_background(run([source], shared.servers, group=group_of(group))) as task:
+            await until(is_copied)
+            assert not task.done()
+
+    await shared.add_user(user, is_team=True)
+    (file := tmp_path / "a.log").write_text("tea\n")
+    source = lines_source(name := f"{user}.x", file)
+    with shared.login(user):
+        await copy(source, first, name, 1)
+        with pytest.raises(ConfigError, match=f"--group {first}\n") as refused:
+            await run([source], shared.servers, group=group_of(second))
+        assert await shared.values(name) == [b"tea"]
+        assert await shared.command(user, refused.value.hint.rpartition("ottla ")[2] + " --yes") == 0
+        await copy(source, second, name, 2)
+        namesake = check_connector(name, {"use": "files-source", "files": str(file), "topic": f"{user}.other"})
+        await copy(namesake, f"{user}.third", f"{user}.other", 1)
+
+
+async def test_a_connector_outside_the_prefix_keeps_its_name_and_positions(shared: Shared, tmp_path: Path) -> None:
+    await shared.add_user("heir", is_team=True)
+    await append_and_copy(shared, "admin", "logs", file := tmp_path / "a.log", "one")
+    with pytest.raises(NotAuthorized) as refused:
+        await append_and_copy(shared, "heir", "logs", file, "two")
+    await shared.follow_advice(refused.value.hint)
+    await append_and_copy(shared, "heir", "logs", file, "three")
+    assert await shared.values("logs") == [b"one", b"two", b"three"]
+
+
+async def test_a_worker_outlasts_a_missing_grant(shared: Shared, caplog: pytest.LogCaptureFixture) -> None:
+    async def claims() -> int:
+        assert not task.done()
+        return sum(b"59]" in (value or b"") for value in await shared.values("gap.w-status"))
+
+    async def has_new_claim() -> bool:
+        return await claims() > before
+
+    await shared.add_user("gap", is_team=True)
+    with shared.login("gap"):
+        async with in_background(run_worker(shared.servers, group_of("gap.w"), "127.0.0.1:0")) as task:
+            await until(claims)
+            assert await shared.command("admin", "acl revoke gap team gap.*") == 0
+            await until(lambda: task.done() or "state of connectors cannot be written" in caplog.text)
+            assert "runs no tasks until" in caplog.text
+            async with shared.client() as admin, admin.producer() as producer:  # a new claim shows that it works again
+                async with admin.consumer("gap.w-status") as consumer:
+                    claim = [record async for record in consumer.read_to_end()][-1]
+                await producer.send("gap.w-status", None, key=claim.key)
+            before = await claims()
+            assert await shared.command("admin", "acl grant gap team gap.*") == 0
+            await until(has_new_claim)
+
+
+@pytest.mark.parametrize(
+    ("user", "settings", "topic", "template"),
+    [
+        ("lite", {"use": "sqlite-source", "file": "absent.db"}, "t", "{table}"),
+        ("gres", {"use": "postgres-source", "url": "postgresql:///absent"}, "public.t", "{schema}.{table}"),
+    ],
+)
+async def test_a_source_with_default_topics_is_refused_at_its_start(
+    shared: Shared, user: str, settings: dict[str, str], topic: str, template: str
+) -> None:
+    await shared.add_user(user, is_team=True)
+    source = check_connector(f"{user}.x", {**settings, "tables": ["t"]})
+    async with shared.client(user) as team:
+        with pytest.raises(NotAuthorized) as refused:
+            await check_connectors(team, [(source, ClusterOffsetStore(team, source.name))])
+        assert f"ottla acl grant {user} produce {topic}" in refused.value.hint
+        assert f'topic = "{user}.{template}"' in refused.value.hint
+        topics = CaptureTopics(team, source.name, str, has_transforms=False)
+        with pytest.raises(NotAuthorized, match="with the setting"):  # a table that a pattern has selected
+            await topics.declare([CapturedTable(topic, "db", TableHeader("source", "", "t"), ())], (), may_share=False)
 
 
 async def test_a_backup_and_a_mirror_of_the_shared_positions_have_the_moved_ones(
@@ -267,21 +350,21 @@ async def test_commands_warn_of_the_shared_group_and_repeat_the_teams_own(
     shared: Shared, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async def output_of(line: str) -> str:
-        await shared.command("web", f"connect {line}")
+        await shared.command("site", f"connect {line}")
         return "".join(capsys.readouterr())
 
-    await shared.add_user("web", is_team=True)
-    (file := tmp_path / "web.toml").write_text('[web.logs]\nuse = "files-source"\nfiles = "a"\ntopic = "web.logs"')
-    for line in ("ls", f"apply {file} -y", "pause web.logs", "start --http 127.0.0.1:0"):
+    await shared.add_user("site", is_team=True)
+    (file := tmp_path / "site.toml").write_text('[site.logs]\nuse = "files-source"\nfiles = "a"\ntopic = "site.logs"')
+    for line in ("ls", f"apply {file} -y", "pause site.logs", "start --http 127.0.0.1:0"):
         warning, advice, _ = (await output_of(line)).partition("ottla acl grant")
         assert advice
         assert "is shared" in warning
         assert "--group PREFIX.workers" in warning
     assert "is shared" not in await output_of("ls --group other")
     for line, hint in ((f"apply {file} -y", "start"), ("ls", "start"), ("show x", "ls"), ("pause x", "ls")):
-        assert f"ottla connect {hint} --group web.workers" in await output_of(f"{line} --group web.workers")
-    assert "in the worker group connect" in await output_of("offsets web.logs")
-    async with shared.client("web") as team:
+        assert f"ottla connect {hint} --group site.workers" in await output_of(f"{line} --group site.workers")
+    assert "in the worker group connect" in await output_of("offsets site.logs")
+    async with shared.client("site") as team:
         with pytest.raises(RestError) as refused, _refusals():  # as at the port of a shared worker
             await check_permission(team.cluster, "read", "topic", "connect-configs")
     assert "is shared" in refused.value.hint
