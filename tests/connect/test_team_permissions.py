@@ -136,6 +136,8 @@ async def test_a_source_begins_anew_in_another_group_only_on_purpose(
         assert await shared.values(name) == [b"tea"]
         assert await shared.command(user, refused.value.hint.rpartition("ottla ")[2] + " --yes") == 0
         await copy(source, second, name, 2)
+        async with shared.client(user) as team:
+            assert await read_positions(team, name, group_of(first).offsets)  # the reset was that of the second
         namesake = check_connector(name, {"use": "files-source", "files": str(file), "topic": f"{user}.other"})
         await copy(namesake, f"{user}.third", f"{user}.other", 1)
 
