@@ -61,6 +61,7 @@ nav:
       - guides/operations.md
       - guides/security.md
       - guides/teams.md
+      - guides/passwords.md
       - guides/backups.md
       - guides/standby.md
       - guides/tiered-storage.md

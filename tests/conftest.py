@@ -145,6 +145,14 @@ def _log_levels() -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True)
+def _masked_secrets() -> Iterator[None]:
+    """Forget the secrets of a test's connectors. They may be ordinary words, which later tests expect in messages."""
+    yield
+    if (secrets := sys.modules.get("ottla.connect.secrets")) is not None:
+        secrets._known.clear()
+
+
+@pytest.fixture(autouse=True)
 def _sigterm_handler() -> Iterator[None]:
     """Undo the handler that a command sets when it runs in this process. The SDK would take it for the user's."""
     handler = signal.getsignal(signal.SIGTERM)
