@@ -281,6 +281,10 @@ class _UpsertConversion:
         for name in state.key or ():
             column = state.column_of(name)
             reason = f"its key field {name} is missing, null, or of another type than the column"
+            variants = [other.name for other in state.layout.columns if other.field == name and other is not column]
+            if column and (variants := [variant for variant in variants if variant in schema.names]):
+                result.rows = _with_equal_keys(result.rows, column.name, variants)
+                reason += f'. For keys of any type, write a new table with columns = {{{name} = "string"}}'
             result.refuse_nulls(column.name if column else "", reason)
             if name in self._settings.keys and not result.position.offsets:
                 self._check_given_key(name, reason)
@@ -367,6 +371,18 @@ class _UpsertConversion:
         kinds = shape.types if shape.dialect == "postgresql" else {}
         pairs = zip(names, parts, strict=False)
         return msgspec.json.encode({name: key_value(part, kinds.get(name, "text")) for name, part in pairs})
+
+
+def _with_equal_keys(rows: pa.Table, key: str, variants: Sequence[str]) -> pa.Table:
+    """Fill a key column from its variants where text equals an integer: "200" is 200, but "0200" is not."""
+    keys = rows[key]
+    for values in (rows[variant] for variant in variants):
+        if pa.types.is_string(values.type) and pa.types.is_int64(keys.type):
+            is_integer = pc.match_substring_regex(values, r"^(0|-?[1-9][0-9]{0,17})$")
+            keys = pc.coalesce(keys, pc.if_else(is_integer, values, pa.scalar(None, values.type)).cast(keys.type))
+        elif pa.types.is_integer(values.type) and pa.types.is_string(keys.type):
+            keys = pc.coalesce(keys, values.cast(keys.type))
+    return rows.set_column(rows.schema.get_field_index(key), key, keys)
 
 
 def _row_schema(state: ColumnState) -> pa.Schema:

@@ -91,7 +91,8 @@ def migrated(state: ColumnState, header: TableHeader, newest_ms: int, *, is_empt
         if column and not column.is_given and kind.kind != "null" and old.get(field, new[field]) != new[field]:
             if field in (state.key or ()) and not is_empty and not _keeps_column(column.type, _column_type(kind)):
                 problem = f"the key column {field} of {header.table} became {new[field]} without a new generation."
-                raise ConfigError(problem, hint=REFILL)
+                hint = f"The source may begin one a few seconds later, and the sink then continues. If not: {REFILL}"
+                raise ConfigError(problem, hint=hint)
             state = _retyped(state, column, _column_type(kind))
     return replace(state, former=(*state.former, digest(old))[-FORMER_MAX:])
 

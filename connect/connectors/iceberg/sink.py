@@ -105,7 +105,7 @@ class IcebergWriter(TypedSink):
         self._swept_s: dict[str, float] = {}
         self._batches: Counter[str] = Counter()
         self._committing = asyncio.Lock()
-        self._checked: set[UUID] = set()  # the tables whose metadata was found to be the newest
+        self._checked: dict[UUID, int] = {}  # the last sequence number of the tables whose metadata was the newest
         self._copying: set[str] = set()  # the topics whose tables had a branch with a new copy
         self._captured: CopyEnds | None = None
         self._idle_tables: IdleTables | None = None
@@ -169,10 +169,11 @@ class IcebergWriter(TypedSink):
             problem = f"the table {name_of(table)} has format version {table.format_version}."
             raise ConfigError(problem, hint="The sink writes version 2. Give it another table.")
         locations.check_catalog(table, self._settings.moved_from)
-        if table.metadata.table_uuid not in self._checked:
+        uuid, sequence_number = table.metadata.table_uuid, table.metadata.last_sequence_number
+        if uuid not in self._checked or sequence_number < self._checked[uuid]:  # only a restore takes that back
             with destination_errors(f"the table {name_of(table)} cannot be loaded"):
                 locations.check_is_newest(table)
-            self._checked.add(table.metadata.table_uuid)
+        self._checked[uuid] = sequence_number
         table = being_written(table)
         (self._copying.add if isinstance(table, TableCopy) else self._copying.discard)(topic)
         return table
@@ -337,9 +338,8 @@ class IcebergWriter(TypedSink):
                 try:
                     with blaming(topic):
                         self._observe((await self._current(topic))[1], partitions[topic])
-                except (
-                    Exception
-                ):  # the task reads the offsets again, but only those of the partitions that it still has
+                except Exception:
+                    # The task reads the offsets again, but only those of the partitions that it still has.
                     self._seen = {key: end for key, end in self._seen.items() if key[0] != topic}
                     raise
 
@@ -492,7 +492,7 @@ class IcebergWriter(TypedSink):
                     if deleted := maintenance.sweep(table, now_s):
                         log.info("%s deletes %d unused files of %s.", self.connector_name, deleted, name_of(table))
         except (DestinationError, ConfigError) as error:
-            self._checked.discard(table.metadata.table_uuid)  # a sweep may have found newer metadata
+            self._checked.pop(table.metadata.table_uuid, None)  # a sweep may have found newer metadata
             self._warn(position.topic, str(error), subject="maintenance")
 
     # --- reports ------------------------------------------------------------------------------------------------------

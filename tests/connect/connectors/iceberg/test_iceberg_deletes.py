@@ -11,6 +11,7 @@ from ottla.connect import Batch
 from ottla.connect.connectors.iceberg import data_files, maintenance
 from ottla.connect.connectors.iceberg.manifests import live_entries
 from ottla.connect.connectors.iceberg.position_deletes import PositionDeletes
+from ottla.connect.typed_sink import BadRecords
 from tests.connect.lake import lake  # noqa: F401
 
 # ruff: noqa: F811
@@ -119,3 +120,12 @@ async def test_records_without_keys_may_add_rows_from_any_partition_but_change_n
     with pytest.raises(ConfigError, match="not partitioned by id"):
         await sink.write(lake.batch({"id": 100, "v": 0}))
     assert lake.rows("id", "v")[-1] == (100, 1)
+
+
+async def test_a_key_may_come_as_the_text_of_its_number(lake):
+    sink = await filled(lake)
+    await sink.write(lake.batch({"id": "7", "v": 1}, {"id": "400", "v": 2}))
+    assert [row for row in lake.rows("id", "v") if row[1]] == [(7, 1), (400, 2)]
+    with pytest.raises(BadRecords) as raised:
+        await sink.write(lake.batch({"id": "007"}, {"id": "8"}, {"id": "A-1"}))
+    assert ['columns = {id = "string"}' in str(bad) for bad in raised.value.bad] == [True, True]

@@ -212,8 +212,9 @@ async def test_the_advice_for_a_restored_catalog_loses_nothing(lake, versions_ke
     back_up(lake.directory / "catalog.db", lake.directory / "backup.db")
     await write_each(lake, sink, [1, 2, 3])
     back_up(lake.directory / "backup.db", lake.directory / "catalog.db")
-    with pytest.raises((ConfigError, DestinationError)) as raised:
-        await lake.sink().offsets([("t", 0)])
+    for running in (sink, lake.sink()):
+        with pytest.raises((ConfigError, DestinationError), match="register_table") as raised:
+            await running.offsets([("t", 0)])
     exec(re.search(r"catalog\.drop_table.*?json'\)", str(raised.value))[0], {"catalog": lake.catalog})
     await write_each(lake, lake.sink(), [4])
     assert lake.ids() == [0, 1, 2, 3, 4]
