@@ -26,8 +26,8 @@ DURATION = Measure(
 SIZE = Measure(
     "size",
     {"b": 1}
-    | {f"{dead_letter}ib": 1 << 10 * power for power, dead_letter in enumerate("kmgt", 1)}
-    | {f"{dead_letter}b": 1000**power for power, dead_letter in enumerate("kmgt", 1)},
+    | {f"{letter}ib": 1 << 10 * power for power, letter in enumerate("kmgt", 1)}
+    | {f"{letter}b": 1000**power for power, letter in enumerate("kmgt", 1)},
     "B, KiB, MiB, GiB and TiB (of 1024), and KB, MB, GB and TB (of 1000)",
 )
 

@@ -139,8 +139,8 @@ def test_refusals_over_http_have_the_address_of_the_client(servers: LocalCluster
     ]
     with sync.connect(servers, user="admin", password="secret") as admin:
         admin.admin.add_user(user, "secret")
-        for dead_letter in "abcdf":
-            admin.admin.create_topic(f"{topic}-{dead_letter}", partitions=1)
+        for letter in "abcdf":
+            admin.admin.create_topic(f"{topic}-{letter}", partitions=1)
         if names_hosts:
             admin.admin.grant("somebody", "read", "topic:x", host="10.0.0.1")
         token = admin.admin.add_token(user, expires_s=600)
@@ -161,7 +161,7 @@ def test_refusals_over_http_have_the_address_of_the_client(servers: LocalCluster
                     found.append((line["resource"].partition(":")[2], line.get("host")))
                 if line["resource"] == f"topic:{topic}-last":
                     break
-    assert sorted(found) == [(f"{topic}-{dead_letter}", "127.0.0.1") for dead_letter in "abcdef"]
+    assert sorted(found) == [(f"{topic}-{letter}", "127.0.0.1") for letter in "abcdef"]
 
 
 def test_the_command_prints_the_log(servers: LocalCluster, capsys: pytest.CaptureFixture[str], tmp_path: Any) -> None:
