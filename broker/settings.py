@@ -1,11 +1,11 @@
 """All settings of a node, with their types and defaults, and how users write their names."""
 
-import ipaddress
 from pathlib import Path
 from typing import Annotated
 
 import msgspec
 
+from ottla.common.addresses import address_setting, has_port, is_loopback as is_loopback
 from ottla.common.errors import ConfigError
 from ottla.log.directory.directories import parse_paths
 from ottla.protocol.addresses import Address
@@ -18,17 +18,12 @@ OFF = "off"
 """Value of an optional listener's address that disables it."""
 HOST_MAX = 255
 WILDCARDS = frozenset({"0.0.0.0", "::"})
-_NOT_IN_HOST = frozenset(" \t/,;@")
 
 
 def parse_address(text: str, setting: str) -> tuple[str, int]:
     """Parse ``HOST:PORT``, with an IPv6 host in brackets. Raises ConfigError, which names ``setting``."""
-    host, separator, port = text.strip().rpartition(":")
-    is_number = port.isascii() and port.isdigit() and len(port) <= 5
-    if not separator or not host or not is_number or int(port) > 65535 or _NOT_IN_HOST & set(host):
-        example = 9092 if setting.startswith("kafka") else 8081 if setting == "schemas.http" else 7080
-        raise ConfigError(f"{setting} is {text!r}, not HOST:PORT", hint=f"For example 127.0.0.1:{example}.")
-    return host.strip("[]"), int(port)
+    example = 9092 if setting.startswith("kafka") else 8081 if setting == "schemas.http" else 7080
+    return address_setting(setting, text, f"127.0.0.1:{example}")
 
 
 def parse_listening(text: str, setting: str) -> tuple[str, int] | None:
@@ -40,8 +35,7 @@ def parse_advertised(text: str, port: int, setting: str) -> tuple[str, int]:
     """Parse ``HOST`` or ``HOST:PORT``, where ``port`` is the default. Raises ConfigError."""
     if "://" in text:
         raise ConfigError(f"{setting} is {text!r}, not HOST:PORT or HOST.", hint="Leave the scheme out.")
-    host, colon, _ = text.rpartition(":")
-    if not colon or (":" in host and not host.endswith("]")):  # no port, or an IPv6 address alone
+    if not has_port(text):
         host = text.strip("[]")
     else:
         host, port = parse_address(text, setting)
@@ -52,17 +46,6 @@ def parse_advertised(text: str, port: int, setting: str) -> tuple[str, int]:
     if len(host) > HOST_MAX:
         raise ConfigError(f"{setting} has a host of {len(host)} characters.", hint=f"Use at most {HOST_MAX}.")
     return host, port
-
-
-def is_loopback(host: str) -> bool:
-    """Return whether only this machine reaches ``host``.
-
-    That is true of 127.0.0.0/8 (RFC 1122), ::1 and ``localhost``.
-    """
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
 
 
 # --- Settings ---------------------------------------------------------------------------------------------------------

@@ -8,7 +8,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from ottla.client import ConfigError
+from ottla.common.addresses import address_setting, cannot_listen
 
 from .tasks.progress import TaskSample
 
@@ -61,10 +61,8 @@ class _Tasks(Collector):
 
 @asynccontextmanager
 async def serve_metrics(address: str, sample: Callable[[], Samples]) -> AsyncIterator[None]:
-    """Serve /metrics at HOST:PORT. Raises ConfigError."""
-    host, _, port = address.rpartition(":")
-    if not host or not port.isdecimal() or int(port) > 65535:
-        raise ConfigError(f"the address for metrics is {address!r:.100}.", hint="Write it like 127.0.0.1:9404.")
+    """Serve /metrics at HOST:PORT. Raises ConfigError, and OTTLA-CANNOT-LISTEN."""
+    host, port = address_setting("the address for metrics", address, "127.0.0.1:9404")
     registry = CollectorRegistry()
     registry.register(_Tasks(sample))
 
@@ -77,9 +75,9 @@ async def serve_metrics(address: str, sample: Callable[[], Samples]) -> AsyncIte
     await runner.setup()
     try:
         try:
-            await web.TCPSite(runner, host.strip("[]"), int(port)).start()
+            await web.TCPSite(runner, host, port).start()
         except OSError as error:
-            raise ConfigError(f"metrics cannot be served at {address}: {error.strerror}.") from error
+            raise cannot_listen(address, error, "--metrics") from error
         yield
     finally:
         await runner.cleanup()

@@ -3,9 +3,11 @@
 import os
 import ssl
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ottla.common.addresses import has_port, split_address
 from ottla.common.errors import ConfigError
 from ottla.protocol.addresses import Address
 
@@ -82,10 +84,8 @@ def _address(text: str) -> Address:
     if is_url:
         hint = f"Leave {scheme}:// out: {rest.partition('/')[0]}"
         raise ConfigError(f"{text!r} is a URL, not HOST:PORT.", hint=hint)
-    host, colon, port = text.rpartition(":")
-    if not colon or (text.startswith("[") and text.endswith("]")) or (text.count(":") > 1 and not text.startswith("[")):
-        host, port = text, str(DEFAULT_PORT)
-    host = host.removeprefix("[").removesuffix("]")
-    if not host or set(host) & set("/ ;@[]") or not port.isascii() or not port.isdigit() or not 0 < int(port) < 65536:
-        raise ConfigError(f"{text!r} is not HOST:PORT.", hint="For example 127.0.0.1:7080.")
-    return Address(host, int(port))
+    with suppress(ValueError):
+        address = Address(*split_address(text if has_port(text) else f"{text}:{DEFAULT_PORT}"))
+        if address.port:
+            return address
+    raise ConfigError(f"{text!r} is not HOST:PORT.", hint="For example 127.0.0.1:7080.")

@@ -2,7 +2,6 @@
 
 import asyncio
 import hashlib
-import ipaddress
 import ssl
 from collections.abc import Mapping
 from contextlib import suppress
@@ -11,6 +10,7 @@ from weakref import WeakValueDictionary
 
 import aiohttp
 
+from ottla.common.addresses import is_loopback as is_loopback
 from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
 
@@ -165,11 +165,3 @@ def _not_logged_in() -> AuthenticationFailed:
 
 def _is_password(authorization: str | None) -> bool:
     return (authorization or "").lower().startswith("basic ")
-
-
-def is_loopback(host: str) -> bool:
-    """Return whether a name or an IP address leads to this machine only."""
-    try:
-        return host == "localhost" or ipaddress.ip_address(host.strip("[]")).is_loopback
-    except ValueError:
-        return False

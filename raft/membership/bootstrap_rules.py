@@ -16,6 +16,7 @@ from typing import Annotated, Literal, TypeAlias
 
 import msgspec
 
+from ottla.common.addresses import split_address as host_and_port
 from ottla.protocol.features import SECURED_START_LEVEL
 
 from ..peers.feature_levels import FIRST, KNOWN, SupportedLevels
@@ -135,11 +136,10 @@ def normalize_join(join: "tuple[str, ...] | list[str]") -> tuple[str, ...]:
 
 def split_address(address: str) -> tuple[str, int]:
     """Return (host, port) of ``host:port`` or ``[v6]:port``. Raises ValueError."""
-    host, colon, port = address.strip().rpartition(":")
-    host = host.strip("[]").lower()
-    if not colon or not host or not (port.isascii() and port.isdigit()) or not 1 <= int(port) <= 65535:
+    host, port = host_and_port(address)
+    if not port:
         raise ValueError(f"{address!r} is not host:port")
-    return host, int(port)
+    return host.lower(), port
 
 
 def decide_bootstrap(local: LocalState, responses: Mapping[str, BootstrapResponse | str]) -> BootstrapDecision:

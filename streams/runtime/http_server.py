@@ -12,8 +12,9 @@ from aiohttp.typedefs import Handler
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
-from ottla.client import ConfigError, OttlaError
+from ottla.client import OttlaError
 from ottla.client.spi.http import WorkerTls, serving, while_authorized
+from ottla.common.addresses import address_setting, cannot_listen
 
 from ..queries.texts import to_json
 from ..steps.failures import Counts
@@ -144,10 +145,7 @@ LAST_REQUESTS_S = 1.0
 
 def parse_address(text: str) -> tuple[str, int]:
     """Return the host and port of ``HOST:PORT``. Raises ConfigError."""
-    host, _, port = text.rpartition(":")
-    if not host or not port.isascii() or not port.isdigit() or int(port[:6]) > 65_535:
-        raise ConfigError(f"http is {text!r:.100}.", hint="Give HOST:PORT, such as 127.0.0.1:8088.")
-    return host.strip("[]"), int(port)
+    return address_setting("http", text, "127.0.0.1:8088")
 
 
 @asynccontextmanager
@@ -192,10 +190,6 @@ async def http_port(
             await port.open(host, number)
         except OSError as error:
             if not or_any or error.errno != errno.EADDRINUSE:
-                raise OttlaError(
-                    f"cannot listen on {address}: {error.strerror or error}.",
-                    code="OTTLA-CANNOT-LISTEN",
-                    hint="Use another address with --http.",
-                ) from error
+                raise cannot_listen(address, error, "--http") from error
             await port.open(host, 0)
         yield "{}:{}".format(*port.address)

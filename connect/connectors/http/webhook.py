@@ -15,6 +15,7 @@ from aiohttp import web
 
 from ottla.client import Client, ConfigError
 from ottla.client.spi.records import MAX_MESSAGE_BYTES
+from ottla.common.addresses import address_setting, cannot_listen, is_loopback
 
 from ...connector import Source
 from ...model import CaughtUp, Headers, Record
@@ -81,13 +82,11 @@ class HttpSource(Source):
         self._client = client
 
     async def open(self) -> None:
-        host, _, port = self.listen.rpartition(":")
-        if not host or not port.isdecimal():
-            raise ConfigError(f"listen is {self.listen!r}.", hint='Write HOST:PORT, such as "127.0.0.1:8090".')
+        host, port = address_setting("listen", self.listen, "127.0.0.1:8090")
         is_signed = self.signature != "none"
         if is_signed != bool(self.signing_secret.reveal()):
             raise ConfigError("signature and signing_secret need each other.")
-        if host not in ("127.0.0.1", "localhost", "[::1]") and not self.token.reveal() and not is_signed:
+        if not is_loopback(host) and not self.token.reveal() and not is_signed:
             raise ConfigError(f"any client that reaches {self.listen} could write.", hint="Set token or signature.")
         if not self.path.startswith("/"):
             raise ConfigError(f"path is {self.path!r}.", hint="It begins with /.")
@@ -103,7 +102,10 @@ class HttpSource(Source):
         # aiohttp would decompress a truncated body without an error.
         self._runner = web.AppRunner(application, access_log=None, shutdown_timeout=1, auto_decompress=False)
         await self._runner.setup()
-        await web.TCPSite(self._runner, host.strip("[]"), int(port)).start()
+        try:
+            await web.TCPSite(self._runner, host, port).start()
+        except OSError as error:
+            raise cannot_listen(self.listen, error, "the setting listen") from error
 
     async def close(self) -> None:
         if not hasattr(self, "_runner"):

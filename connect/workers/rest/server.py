@@ -12,9 +12,9 @@ from aiohttp import web
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import GaugeMetricFamily, Metric
 
-from ottla.client import ConfigError, OttlaError
 from ottla.client.spi.http import HttpAuthenticator, WorkerTls, serving
 from ottla.client.version import VERSION
+from ottla.common.addresses import address_setting, cannot_listen
 
 from ...metrics import LABELS, task_metrics
 from ...tasks.progress import TaskSample
@@ -118,10 +118,7 @@ LAST_REQUESTS_S = 1.0
 
 def parse_address(text: str) -> tuple[str, int]:
     """Return the host and port of ``HOST:PORT``. Raises ConfigError."""
-    host, _, port = text.rpartition(":")
-    if not host or not port.isascii() or not port.isdigit() or int(port[:6]) > 65_535:
-        raise ConfigError(f"http is {text!r:.100}.", hint=f"Give HOST:PORT, such as {DEFAULT}.")
-    return host.strip("[]"), int(port)
+    return address_setting("http", text, DEFAULT)
 
 
 def listen(address: str | None) -> socket.socket:
@@ -133,11 +130,7 @@ def listen(address: str | None) -> socket.socket:
     except OSError as error:
         if address is None and error.errno == errno.EADDRINUSE:
             return socket.create_server((host, 0), family=family)
-        raise OttlaError(
-            f"cannot listen on {host}:{port}: {error.strerror or error}.",
-            code="OTTLA-CANNOT-LISTEN",
-            hint="Use another address with --http.",
-        ) from error
+        raise cannot_listen(f"{host}:{port}", error, "--http") from error
 
 
 @asynccontextmanager
