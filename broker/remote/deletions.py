@@ -1,8 +1,11 @@
-"""Delayed deletions: all that leaves the remote store for another reason than retention or a trim.
+"""Delayed deletions from the remote store: of deleted topics, leftovers of failed uploads, and the like.
 
-Whoever gives objects up writes a note (log/remote/deletion_notes.py), and deletes nothing. Each node reads all notes
-at its start, daily, and when one that it knows is due. It then carries out those of its own cluster, and objects to
-all that name objects which its cluster uses. Carrying out a note twice, or on two nodes at once, does no harm.
+Only retention and trims delete parts without this module.
+
+A node that no longer needs objects writes a deletion note into the store (log/remote/deletion_notes.py). The note is
+due after a grace period. Each node reads all notes at its start, daily, and when one that it knows is due. It carries
+out the due notes of its own cluster. If any note names objects that its cluster still uses, it writes an objection
+beside the note. Carrying out a note twice, or on two nodes at once, does no harm.
 
 A note that is due is held, and reported, while anything suggests that its objects are not garbage:
 
@@ -59,16 +62,19 @@ DELAY = "file.delete.delay.ms"
 
 
 class _Verdict(NamedTuple):
-    """The objects of a note that exist, with their sizes, and why they must stay."""
+    """What a deletion note would delete now, and the reasons against it."""
 
-    objects: Mapping[str, int]
-    folders: Sequence[str] = ()  # that a deleted topic owns
-    user: str = ""  # a topic of this cluster
-    doubt: str = ""
+    objects: Mapping[str, int]  # the sizes of the objects that still exist, by name
+    folders: Sequence[str] = ()  # the folders that a deleted topic owns, which are emptied
+    user: str = ""  # a topic of this cluster that still uses the objects
+    doubt: str = ""  # any other reason to keep them, which the operator can override
 
 
 class DelayedDeletions:
-    """Writes and carries out notes. ``catch_up`` returns when the image is the newest."""
+    """Writes deletion notes, and deletes their objects when they are due.
+
+    ``catch_up`` returns when this node's metadata image is up to date.
+    """
 
     def __init__(
         self,
@@ -99,10 +105,13 @@ class DelayedDeletions:
     # --- writing notes -----------------------------------------------------------------------------------------------
 
     def _grace_for(self, configs: Mapping[str, str]) -> int:
-        """Return the grace period. A topic's own delay can only extend it: a short one is meant for its segments."""
+        """Return the grace period of a topic with these configs.
+
+        The topic's own ``file.delete.delay.ms`` can only extend it, because a short delay is meant for local segments.
+        """
         delay = default_setting(self._manager.image, self._manager.local, DELAY)
         explicit = None if delay.source == "default" else int(delay.value)
-        grace_ms = next(each for each in (self._grace_ms, explicit, GRACE_MS) if each is not None)
+        grace_ms = next(choice for choice in (self._grace_ms, explicit, GRACE_MS) if choice is not None)
         return max(grace_ms, int(configs.get(DELAY, 0)))
 
     def _due_ms(self, note: DeletionNote) -> int:
@@ -111,7 +120,7 @@ class DelayedDeletions:
     async def give_up(
         self, reason: Reason, topic_id: TopicId, objects: Collection[str], pointers: Mapping[int, RemotePointer]
     ) -> None:
-        """Note objects of a topic for their deletion. Raises StoreError."""
+        """Write a deletion note for objects of a topic. Raises StoreError."""
         await self._write(reason, topic_id, self._manager.image.topic_by_id(topic_id), objects, pointers)
 
     async def _write(
@@ -145,7 +154,11 @@ class DelayedDeletions:
             await self.give_up("taken over", topic_id, (), {})
 
     async def spared(self, topic_id: TopicId, *, spares_taken: bool = True) -> Callable[[str], bool]:
-        """Return a test for the objects that the leaders of a topic leave to its notes. Raises StoreError."""
+        """Return a predicate for the names of objects that a topic's leaders must not delete. Raises StoreError.
+
+        These are the objects in the topic's deletion notes. With ``spares_taken``, they also include all objects in
+        folders that it has taken over from another topic, until the grace period of the take-over ends.
+        """
         own = self._folder(topic_id)
         notes = [each.note for each in await read_notes(self._store, own)]
         noted = {name for note in notes for name in note.objects}
@@ -153,7 +166,10 @@ class DelayedDeletions:
         return lambda name: name in noted or (spares_taken and is_taken and not name.startswith(own))
 
     def first_restored(self, folder: str, *, besides: TopicId) -> int | None:
-        """Return the number of the first part in a partition's folder that a restored topic of this cluster reads."""
+        """Return the lowest part number in a partition's folder that a restored topic of this cluster still reads.
+
+        Returns None if no topic other than ``besides`` reads from the folder.
+        """
         others = (each for topic_id, each in self._manager.image.remote.pointers.items() if topic_id != besides)
         pointers = filter(None, (each.get(_partition(folder)) for each in others))
         return min(
@@ -166,7 +182,10 @@ class DelayedDeletions:
         )
 
     async def is_deleted(self, folder: str) -> bool:
-        """Return whether the topic with this folder is one of this cluster in its grace period. Raises StoreError."""
+        """Return whether a folder belongs to a deleted topic of this cluster that still has its deletion note.
+
+        Raises StoreError.
+        """
         if folder in map(self._folder, self._manager.image.topic_names):
             return False
         await self._note_deleted_topics()
@@ -174,7 +193,10 @@ class DelayedDeletions:
         return any(self._is_own(each.note) and each.note.reason == "deleted" for each in notes)
 
     async def _note_deleted_topics(self) -> None:
-        """Note the folders of deleted topics. A delayed sweep, a day later, finds the writes that completed late."""
+        """Write a deletion note for each deleted topic that has remote data and no note yet.
+
+        Each topic is checked twice, a day apart, because an upload that timed out may complete after the first check.
+        """
         async with self._noting:
             remote = self._manager.image.remote
             for topic_id, looked_ms in remote.deleted_topics.items():
@@ -230,7 +252,10 @@ class DelayedDeletions:
             self._next_read_ms = min(self._next_read_ms, self._now_ms() + int(HELD_S * 1000))
 
     async def _review(self, stored: StoredNote, notes: Sequence[StoredNote]) -> str:
-        """Object to a note, or carry it out. Returns why it is held, if the operator must decide."""
+        """Object to a note whose objects are in use, or carry it out if it is due.
+
+        Returns the reason if the note is held for the operator to decide, and otherwise "".
+        """
         note, verdict = stored.note, await self._judge(stored)
         if verdict.user and self._now_ms() - max(stored.used_ms, default=0) > DAY_MS // 2:
             await object_to(self._store, stored, self._now_ms())
@@ -239,7 +264,7 @@ class DelayedDeletions:
         if verdict.user:
             is_same = self._folder(self._manager.image.topics[verdict.user].topic_id) == note.folder
             return "a copy of this cluster has given up parts that the topic uses" if is_same else ""
-        # The original may delete a topic long after its copy did.
+        # A cluster and a copy of it may delete the same topic at different times. The later note decides.
         same = (each.note for each in notes if (each.note.folder, each.note.reason) == (note.folder, "deleted"))
         due_ms = max(map(self._due_ms, same if note.reason == "deleted" else [note]))
         if self._now_ms() < due_ms:
@@ -268,7 +293,10 @@ class DelayedDeletions:
         log.info("remote.deleted", topic=note.topic, folder=note.folder, reason=note.reason, **totals)
 
     async def _end_take_over(self, stored: StoredNote, verdict: _Verdict) -> None:
-        """Delete the parts that have expired meanwhile. Those that the restore left out stay until they are purged."""
+        """Delete the parts in taken-over folders that expired during the grace period of the take-over.
+
+        Parts that the restore left out stay, and so does the note, until the operator purges them.
+        """
         pointers = self._pointers_of(stored.note)
         # Only a leader that has compared its log with the store, or has noted the parts, raises ``deleted_number``.
         unused = await self._unused_in_taken(stored.note)  # it reads the notes after the pointers
@@ -281,6 +309,7 @@ class DelayedDeletions:
     # --- whether objects are garbage ---------------------------------------------------------------------------------
 
     async def _judge(self, stored: StoredNote) -> _Verdict:
+        """Find the objects that a note would delete now, and any reason to keep them."""
         note, folders, doubt = stored.note, list[str](), ""
         if note.reason == "deleted":
             folders = await self._owned(note, [*await taken_folders(self._store, note.folder), note.folder])
@@ -296,11 +325,12 @@ class DelayedDeletions:
             objects = {name: size for name, size in (await self._parts_in(listed)).items() if name in noted}
         if stored.is_diverged:
             doubt = "the topic has diverged from the store"
-        if any(self._now_ms() < each + OBJECTION_MS for each in stored.used_ms):
+        if any(self._now_ms() < used_ms + OBJECTION_MS for used_ms in stored.used_ms):
             doubt = "a topic of this or another cluster has used these parts in the last three days"
         return _Verdict(objects, folders, await self._user(objects, folders), doubt)
 
     async def _owned(self, note: DeletionNote, folders: Sequence[str]) -> list[str]:
+        """Return those of ``folders`` in which the note's topic may delete."""
         return [folder for folder in folders if await self._store.owner_of(folder) == note.folder]
 
     async def _parts_in(self, folders: Sequence[str]) -> dict[str, int]:
@@ -312,7 +342,11 @@ class DelayedDeletions:
         return self._manager.image.remote.pointers.get(topic_id, {}) if self._is_own(note) else {}
 
     async def _unused_in_taken(self, note: DeletionNote) -> dict[str, int]:
-        """Return the parts in taken folders that have expired, or that the restore has left out, as all leftovers."""
+        """Return the sizes, by name, of the parts in taken-over folders that the note's topic does not use.
+
+        They have expired, were left out by the restore, or are leftovers of failed uploads. Parts that a deletion note
+        names are omitted.
+        """
         if not (pointers := self._pointers_of(note)):
             return {}
         parts = await self._parts_in(await self._owned(note, await taken_folders(self._store, note.folder)))
@@ -351,21 +385,27 @@ class DelayedDeletions:
     # --- requests of the operator ------------------------------------------------------------------------------------
 
     async def pending(self) -> list[PendingDeletion]:
-        """Return the notes of this cluster that have objects. Raises StoreError and LogError."""
+        """Return this cluster's deletion notes that still have data to delete or restore.
+
+        Raises StoreError and LogError.
+        """
         await self._note_deleted_topics()
-        found = []
+        deletions = []
         for stored in await read_notes(self._store, f"{self._manager.image.cluster_id}/"):
             verdict = await self._judge(stored)
             # A restored topic may own none of its parts. It can be brought back nevertheless.
             if verdict.objects or (stored.note.folder in verdict.folders and _has_records(stored.note.pointers)):
                 note = replace(stored.note, objects=(), due_ms=self._due_ms(stored.note))
                 totals = len(verdict.objects), sum(verdict.objects.values())
-                found.append(PendingDeletion(stored.name, note, *totals, verdict.user, verdict.doubt))
+                deletions.append(PendingDeletion(stored.name, note, *totals, verdict.user, verdict.doubt))
         await self._store.verify()
-        return found
+        return deletions
 
     async def purge(self, name: str, *, is_forced: bool) -> str:
-        """Carry out a note now. Returns why not, or "". Raises StoreError and LogError."""
+        """Carry out a note without waiting until it is due. Returns the reason for a refusal, or "".
+
+        ``is_forced`` overrides doubts, but not the use by a topic of this cluster. Raises StoreError and LogError.
+        """
         for stored in await read_notes(self._store, f"{self._manager.image.cluster_id}/"):
             if stored.name == name:
                 verdict = await self._judge(stored)
@@ -377,7 +417,7 @@ class DelayedDeletions:
         return ""
 
     async def resume(self, topic_id: TopicId) -> None:
-        """Withdraw the notes that a copy has written for parts of this topic, and end its divergence."""
+        """Remove the notes that a copy of this cluster wrote for parts that the topic uses, and its diverged mark."""
         own = self._folder(topic_id)
         for stored in await read_notes(self._store, own):
             user = self._manager.image.topics.get((await self._judge(stored)).user)
@@ -390,7 +430,7 @@ class DelayedDeletions:
 
 
 def _within(by_folder: Mapping[str, Sequence[PartName]], own: str, pointer: RemotePointer) -> Iterator[PartName]:
-    """Yield those parts that have the folder and the number of one that the pointer keeps."""
+    """Yield the parts of ``by_folder`` that the pointer may refer to, judging by their folders and numbers alone."""
     for folder in (*(origin.folder for origin in pointer.origins), own):
         for part in by_folder.get(folder, ()):
             is_kept = pointer.kept_number <= part.number and (

@@ -4,7 +4,7 @@ A partition has one deletion and one other job at a time (manager.py), and a job
 updates is known. Each job raises StoreError or LogError, and is then repeated later.
 
 A leader may be a node that was rolled back, or a copy of the cluster. So it does not trust its pointer alone. A sweep
-looks at each object that the index lacks:
+lists the partition's folder, and examines each object that is not in the index of parts:
 
     it continues the pointer, and the log has its batches   the pointer takes it
     the log has its batches, or they have expired           a leftover: it is noted for deletion (deletions.py)
@@ -97,8 +97,8 @@ class LeaderJobs:
         self._known: set[PartName] = set()  # beyond the pointer: being uploaded, or examined by a sweep
         self.has_swept = False
         self.epoch = epoch
-        self.foreign: list[PartName] = []  # with records that the log lacks; with any, the partition has diverged
-        self.is_out_of_date = False  # it has diverged, and another cluster went on from its pointer before it did
+        self.foreign: list[PartName] = []  # parts with records that the log lacks: the partition has diverged
+        self.is_out_of_date = False  # diverged, and another cluster was the first to continue from this pointer
 
     @property
     def pointer(self) -> RemotePointer:
@@ -107,15 +107,19 @@ class LeaderJobs:
 
     @property
     def may_delete(self) -> bool:
-        """Whether a sweep has found nothing that speaks against the pointer."""
+        """Whether expired parts may be deleted: a sweep has run, and the partition has not diverged."""
         return self.has_swept and not self.foreign
 
     def update(self) -> PointerUpdate:
-        """Return an update that changes nothing."""
+        """Return an empty update of this partition's pointer, for the caller to fill in with ``replace``."""
         return PointerUpdate(self._replica.topic_id, self._replica.partition, self.epoch)
 
     def _remote(self, pointer: RemotePointer, *, is_strict: bool = True) -> RemoteLog:
-        """Return the remote records. Only real footers may decide which of the listed objects count."""
+        """Return a reader of the parts that ``pointer`` refers to.
+
+        A strict reader fails on a damaged footer instead of working around it. Jobs that decide which objects are
+        garbage need that.
+        """
         return RemoteLog(self._context.access, self._folder, pointer, is_strict=is_strict)
 
     # --- uploads -----------------------------------------------------------------------------------------------------
@@ -123,7 +127,8 @@ class LeaderJobs:
     async def upload(self, *, swept_max: int | None) -> bool:
         """Upload the next parts, and return whether there were any.
 
-        Failed uploads may have objects from the number ``swept_max`` on, now or later. None: they have none.
+        ``swept_max`` is the lowest part number at which a failed upload may have left an object, or may still leave
+        one. The pointer's ``swept_number`` is not raised above it. None means that no such upload is outstanding.
         """
         if topic_folder_of(self._folder) in self._context.store.lost_folders:
             await self._require_folder()
@@ -138,6 +143,7 @@ class LeaderJobs:
                 self._known.add(PartName.of(previous.part))
                 await self._context.store.create(PartName.of(previous.part).within(self._folder), built.pieces)
                 written.append(previous)
+                # Free this part's bytes before the next one is built.
                 del built
         except StoreError:
             if written:
@@ -148,6 +154,7 @@ class LeaderJobs:
         return bool(written)
 
     async def _build(self, pointer: RemotePointer, previous: Footer | None) -> BuiltPart | None:
+        """Build the part after ``previous``. Returns None if no records are ready, or the log or its leader changed."""
         replica, context = self._replica, self._context
         local, cuts = replica.log, replica.log.cuts
         offset = max(pointer.start_offset, local.log_start_offset) if previous is None else previous.part.end_offset
@@ -196,6 +203,7 @@ class LeaderJobs:
             )
 
     async def _append(self, written: Sequence[Footer], swept_max: int | None) -> None:
+        """Add uploaded parts to the pointer. ``swept_max`` is as in ``upload``."""
         await self._require_folder()  # this also notices objects that have gone into an empty mount point
         first, last = written[0], written[-1]
         appended = AppendedParts(
@@ -224,9 +232,10 @@ class LeaderJobs:
         await self._context.commit(replace(self.update(), start_offset=start, oldest=oldest))
 
     async def delete_below(self, number: int) -> None:
-        """Delete the objects with lower numbers, the oldest first. The pointer must have passed them.
+        """Delete the parts numbered below ``number``, oldest first. Retention must have removed them from the pointer.
 
-        Those that another topic of this cluster was restored from stay, so the job is repeated until it needs none.
+        Parts that a restored topic of this cluster still reads are kept. ``deleted_number`` then stays below them, so
+        the job runs again later.
         """
         assert number <= self.pointer.kept_number
         await self._require_no_later_parts()
@@ -243,7 +252,7 @@ class LeaderJobs:
             await self._context.commit(replace(self.update(), deleted_number=number))
 
     async def give_up_parts(self) -> None:
-        """Note the parts of a partition whose tiering was turned off for their deletion."""
+        """Write a deletion note for the parts of a partition whose tiering was turned off."""
         pointer = self.pointer
         # The grace period of a take-over has begun earlier, so the parts in taken folders need this note, too.
         expired = await self._expired(pointer.kept_number, spares_taken=False)
@@ -256,14 +265,17 @@ class LeaderJobs:
         await self._context.commit(replace(self.update(), deleted_number=pointer.kept_number))
 
     async def _expired(self, number: int, *, spares_taken: bool = True) -> dict[str, list[str]]:
-        """Return the objects with lower numbers by folder, unless a note has them."""
-        is_spared, found = await self._context.deletions.spared(self._replica.topic_id, spares_taken=spares_taken), {}
+        """Return the names of the parts numbered below ``number``, by folder.
+
+        Parts that are left to a delayed deletion are omitted: see ``DelayedDeletions.spared``.
+        """
+        is_spared, expired = await self._context.deletions.spared(self._replica.topic_id, spares_taken=spares_taken), {}
         for folder in (*(origin.folder for origin in self.pointer.origins), self._folder):
             end = next((min(number, each.end_number) for each in self.pointer.origins if each.folder == folder), number)
             names = [name.within(folder) for name in await self._list(folder, 0, end)]
             if names := [name for name in names if not is_spared(name)]:
-                found[folder] = names
-        return found
+                expired[folder] = names
+        return expired
 
     async def _give_up(self, reason: Reason, names: Collection[str], pointer: RemotePointer | None) -> None:
         if names:
@@ -273,7 +285,11 @@ class LeaderJobs:
     # --- sweeps ------------------------------------------------------------------------------------------------------
 
     async def sweep(self, number: int, *, gives_up_foreign: bool = False) -> None:
-        """Examine the objects from this number on. With ``gives_up_foreign``, the operator has chosen this log."""
+        """Compare the objects from part ``number`` on with the pointer and the log, as the module describes.
+
+        With ``gives_up_foreign``, the operator has chosen this log over the store. Parts with other records then get a
+        deletion note, instead of marking the partition as diverged.
+        """
         store, sizes = self._context.store, await self._list(self._folder, number)
         unknown = await self._unindexed(sizes)
         if unknown:
@@ -283,7 +299,8 @@ class LeaderJobs:
             unknown = []
         footers, foreign = await self._examine(unknown, sizes)
         if unknown:
-            await self._context.commit(self.update())  # a deposed leader would misjudge the parts of its successor
+            # The empty update fails if this leader was deposed. It would then misjudge the parts of its successor.
+            await self._context.commit(self.update())
         if foreign and not gives_up_foreign:
             await self._diverge(foreign)
         elif unknown:
@@ -304,7 +321,10 @@ class LeaderJobs:
     async def _examine(
         self, names: Collection[PartName], sizes: Mapping[PartName, int]
     ) -> tuple[list[Footer], list[PartName]]:
-        """Return the footers of the parts whose batches the log has, and the parts from the first other one on."""
+        """Compare parts with the log, in order, up to the first one that differs.
+
+        Returns the footers of the matching parts, and the names of the differing part and all later ones.
+        """
         same: list[Footer] = []
         for name in sorted(names):
             if (footer := await self._listed_footer(name, sizes[name])) is None:
@@ -323,7 +343,7 @@ class LeaderJobs:
         return None
 
     async def _listed_footer(self, name: PartName, size: int) -> Footer | None:
-        """Return the footer of an object, or None if no log can use it."""
+        """Return the footer of a listed object, or None if the object is missing or its footer is damaged."""
         for _ in range(FOOTER_READS):
             with suppress(DamagedPart, ObjectMissing):
                 return await read_footer(partial(self._context.store.read, name.within(self._folder)), size)
@@ -344,7 +364,7 @@ class LeaderJobs:
         return True
 
     async def _read_log(self, offset: Offset, block: Block) -> bytes:
-        """Return the batches of the log in the place of a block. They may be in several segments."""
+        """Return the log's batches from ``offset`` to the end offset of ``block``. They may span segments."""
         local, data = self._replica.log, b""
         while local.log_start_offset <= offset < block.end_offset and len(data) < block.size_bytes:
             try:
@@ -378,20 +398,23 @@ class LeaderJobs:
         await set_diverged(self._context.store, topic_folder_of(self._folder), is_diverged=True)
 
     async def _list(self, folder: str, first: int, end: int | None = None) -> dict[PartName, int]:
-        """Return the objects with numbers in a range, in order, with their sizes."""
-        found = {}
+        """Return the sizes, by name and in order, of the parts numbered from ``first`` up to but excluding ``end``."""
+        sizes = {}
         async with aclosing(list_all(self._context.store, folder, before_number(folder, first))) as objects:
-            async for each in objects:
-                if (name := PartName.parse(each.name)) is not None:
+            async for stored in objects:
+                if (name := PartName.parse(stored.name)) is not None:
                     if end is not None and name.number >= end:
                         break
-                    found[name] = each.size_bytes
-        return found
+                    sizes[name] = stored.size_bytes
+        return sizes
 
     # --- after a recovery of the quorum ------------------------------------------------------------------------------
 
     async def adopt(self) -> None:
-        """Take over the longest chain of parts in the store that continues the pointer, which may be an old one."""
+        """Advance the pointer over the longest chain of parts in the store that continues it.
+
+        A recovery of the quorum may have brought back an old pointer, which lacks the latest uploads.
+        """
         await self._context.store.verify()
         pointer, names, first = self.pointer, dict[PartName, int](), 0
         for origin in pointer.origins:
@@ -421,13 +444,13 @@ class LeaderJobs:
             raise RemoteUnavailable(f"{whole} is damaged: {error}") from error
 
     async def _chain(self, pointer: RemotePointer, last: Footer, names: dict[PartName, int]) -> RemotePointer | None:
-        """Return the pointer to the parts that end with this one, or None if they do not continue ``pointer``."""
+        """Return a pointer whose newest part is ``last``, or None if its chain does not continue ``pointer``."""
         numbers, first_number = {name.number for name in names}, last.part.number
         while first_number - 1 in numbers:  # retention has deleted the others, the oldest first
             first_number -= 1
         start = max(pointer.start_offset, last.log_start_offset)
         times = (last.part, *last.index)
-        found = replace(
+        chained = replace(
             pointer,
             start_offset=start,
             newest=last.part,
@@ -438,7 +461,7 @@ class LeaderJobs:
         )
 
         def first_from(number: int) -> RemotePart | None:
-            return next(self._remote(found).parts(start, lambda part: part.number >= number), None)
+            return next(self._remote(chained).parts(start, lambda part: part.number >= number), None)
 
         known, read = pointer.newest, self._replica.loader.read
         is_kept = known is not None and known.number >= first_number and known.end_offset > start
@@ -447,4 +470,6 @@ class LeaderJobs:
         oldest = await read(first_from, first_number)
         if oldest is not None and PartName.of(oldest) not in names:
             return None
-        return replace(found, oldest=oldest, start_offset=start if oldest is None else max(start, oldest.start_offset))
+        return replace(
+            chained, oldest=oldest, start_offset=start if oldest is None else max(start, oldest.start_offset)
+        )

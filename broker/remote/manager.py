@@ -74,7 +74,7 @@ from .store_client import FIRST_RETRY_S, StoreClient
 log = structlog.get_logger(__name__)
 
 PASS_S, REPLICAS_PER_S = 0.5, 2_000
-"""The pause between passes, which is a second longer for so many replicas."""
+"""The pause between passes is PASS_S, plus one second for every REPLICAS_PER_S replicas."""
 COMMAND_S = 1.0
 DELAYED_SWEEP_S = 24 * 3600.0
 """A sweep is repeated after this time, because a write that has timed out may complete much later."""
@@ -82,11 +82,11 @@ RETRY_S_MAX = 16.0
 JOBS_MAX = {"upload": 2, "rebuild": 8, "epochs": 8, "adopt": 8, "sweep": 8, "expire": 4, "give up": 4, "delete": 2}
 RESUME_S = 20.0
 CACHE_BYTES_MAX, CACHE_FRACTION, FOOTERS_FRACTION = 128 << 20, 4, 8
-"""The cache has at most this size, and this part of the memory budget. Footers get a part of it."""
+"""The cache takes 1/CACHE_FRACTION of the memory budget, up to the maximum. Footers get 1/FOOTERS_FRACTION of that."""
 
 
 _Slot = tuple[Replica, bool]
-"""A replica, and whether the job is its deletion."""
+"""The key of a running job: its replica, and whether it deletes expired parts. So one job of each sort can run."""
 
 
 class _DelayedSweep(NamedTuple):
@@ -123,12 +123,12 @@ class _Leadership:
         # False while the store may have parts that the pointer lacks, as after an election or a failed upload. No
         # upload starts until a sweep has looked for them.
         self.is_swept = False
-        self.is_resumed = False  # the next sweep gives up the parts of another history
+        self.is_resumed = False  # the operator has chosen this log, so the next sweep gives up diverged parts
         self.sweep_from = 0  # uploads that fail from now on have this number or a higher one
         self.delayed_sweeps: list[_DelayedSweep] = []  # at most two, in the order of their times
         self.expired: _ExpiredParts | None = None
         self.retained_s = -float("inf")  # when retention was last checked
-        self.wanted_start = Offset(0)  # that was last sent to the quorum
+        self.wanted_start = Offset(0)  # the log start offset that was last sent to the quorum
         self.waiting_s: float | None = None  # since when records wait for their upload
 
     def is_sweep_due(self, now_s: float) -> bool:
@@ -139,15 +139,18 @@ class _Leadership:
 
 
 def _lacks_epochs(replica: Replica) -> bool:
-    """Return whether a log lacks epochs that the pointer's newest footer has. An old pointer may end too early."""
+    """Return whether a log has lost the leader epochs of its remote records, and can read them from the store.
+
+    It cannot while its pointer is so old that it ends before the local segments begin.
+    """
     return replica.log.lacks_remote_epochs and replica.log.local_start_offset <= replica.pointer.end_offset
 
 
 class RemoteLogManager:
     """Runs tiered storage for all replicas of a node.
 
-    ``execute`` has a command executed, without a time limit, and returns when the image has it. ``delete_local``
-    applies the local retention of a replica.
+    ``execute`` sends a command to the controller, and waits without a timeout until this node's image reflects it.
+    ``delete_local`` applies the local retention of a replica.
     """
 
     def __init__(
@@ -201,10 +204,10 @@ class RemoteLogManager:
         )
         self._tasks = BackgroundTasks(lambda error: manager.on_bug(error))
         self._leaderships: dict[Replica, _Leadership] = {}
-        self._elected: dict[Replica, LeaderEpoch] = {}  # they do not lead yet
+        self._elected: dict[Replica, LeaderEpoch] = {}  # elected leaders that may not lead yet: see ``may_lead``
         self._jobs: dict[_Slot, str] = {}
         self._retries: dict[_Slot, tuple[float, Backoff]] = {}
-        self._offloaded: dict[Replica, None] = {}  # their pointers have changed since the last pass
+        self._offloaded: dict[Replica, None] = {}  # replicas whose pointers have changed since the last pass
         self._updates: list[tuple[PointerUpdate, asyncio.Future[str]]] = []
         self._has_updates, self._wake = asyncio.Event(), asyncio.Event()
 
@@ -242,7 +245,10 @@ class RemoteLogManager:
         return False
 
     def trim(self, replica: Replica, offset: Offset) -> None:
-        """Raise the log start offset of a partition that this node leads. That takes effect with the pointer."""
+        """Ask the quorum to raise the log start offset of a partition that this node leads.
+
+        The log changes only when the new pointer arrives in the metadata image.
+        """
         leadership = self._leadership(replica)
         if offset > max(leadership.wanted_start, replica.log.log_start_offset):
             leadership.wanted_start = offset
@@ -353,7 +359,7 @@ class RemoteLogManager:
             self._start(replica, "delete", partial(self._delete, state, state.expired.below_number))
 
     def _note_backlog(self, replica: Replica, state: _Leadership, pointer: RemotePointer, now_s: float) -> None:
-        """Note since when enough records for a part have been waiting for their upload."""
+        """Start or clear ``state.waiting_s``, the time since which enough records for a part have been waiting."""
         local = replica.log
         offset = max(pointer.uploaded_end, local.log_start_offset)
         uploads = local.config.uploads and has_source(local, offset, self._context.part_bytes)
@@ -415,7 +421,7 @@ class RemoteLogManager:
             backoff = self._retries[slot][1] if slot in self._retries else Backoff(FIRST_RETRY_S, RETRY_S_MAX)
             self._retries[slot] = self._now_s() + backoff.next_s(), backoff
         else:
-            if kind != "sweep":  # it follows each failed upload, whose pauses must grow
+            if kind != "sweep":  # a sweep follows each failed upload, and must not reset the upload's backoff
                 self._retries.pop(slot, None)
         finally:
             del self._jobs[slot]
@@ -491,7 +497,7 @@ class RemoteLogManager:
     # --- the quorum --------------------------------------------------------------------------------------------------
 
     def _queue(self, update: PointerUpdate) -> "asyncio.Future[str]":
-        """Send an update with the next command. The future gets the reason of a refusal, or ""."""
+        """Queue an update for the next command. The future's result is the reason for a refusal, or "" on success."""
         self._updates.append((update, refusal := asyncio.get_running_loop().create_future()))
         self._has_updates.set()
         return refusal
@@ -517,7 +523,7 @@ class RemoteLogManager:
             await asyncio.sleep(max(0.0, started_s + COMMAND_S - self._now_s()))
 
     async def _report_store(self) -> None:
-        """Report the store until tiering begins."""
+        """Report this node's store id to the controller until the cluster has agreed on one, which enables tiering."""
         while not (image := self._manager.image).remote.store_id:
             store_id, reports = self.store.store_id, image.remote.reports
             is_shared = all(
@@ -544,7 +550,9 @@ class RemoteLogManager:
         return state is None or state.jobs.epoch != replica.leader_epoch or not state.jobs.has_swept
 
     async def resume(self, topic_id: TopicId) -> None:
-        """Let the partitions of a topic that this node leads give up the parts of another history.
+        """End a topic's divergence in favour of the logs that this node leads.
+
+        The parts in the store that have other records get a deletion note.
 
         Raises StoreError and LogError.
         """
@@ -568,7 +576,7 @@ class RemoteLogManager:
 
     @property
     def upload_age_s(self) -> float:
-        """For how long the oldest records have been waiting for their upload."""
+        """The longest time that any partition led by this node has been waiting for an upload, or 0."""
         since = [state.waiting_s for replica, state in self._leaderships.items() if replica.leader and state.waiting_s]
         return self._now_s() - min(since) if since else 0.0
 

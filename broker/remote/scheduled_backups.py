@@ -33,9 +33,10 @@ PROBLEM_MAX = 1_000
 
 
 class BackupFailed(Exception):
-    """No backup was created, or only the removal of old ones has failed after the backup ``created``.
+    """A scheduled backup has failed.
 
-    ``code`` is that of the store's error, if there was one.
+    If the backup was written and only the removal of old ones failed, ``created`` is its name. ``code`` is the store's
+    error code, if there was one.
     """
 
     def __init__(self, problem: str, code: str = "", created: str = "") -> None:
@@ -45,7 +46,10 @@ class BackupFailed(Exception):
 
 
 class BackupScheduler:
-    """Calls ``run_backup`` when a backup is due. That returns the backup's name, and raises BackupFailed."""
+    """Calls ``run_backup`` whenever a backup is due.
+
+    ``run_backup`` returns the backup's name, or raises BackupFailed.
+    """
 
     def __init__(
         self,
@@ -119,9 +123,9 @@ class BackupScheduler:
     async def _read_newest(self) -> float | None:
         """Return when the newest backup began, as a monotonic time, or None if there is none."""
         folder, times = f"{self._manager.image.cluster_id}/backups/", []
-        async for each in list_all(self._store, folder):
+        async for stored in list_all(self._store, folder):
             with suppress(ValueError):
-                made = datetime.strptime(each.name.removeprefix(folder)[:19], "%Y%m%d-%H%M%S-%f")
+                made = datetime.strptime(stored.name.removeprefix(folder)[:19], "%Y%m%d-%H%M%S-%f")
                 times.append(made.replace(tzinfo=UTC).timestamp())
         await self._store.verify()
         return self._now_s() - max(0.0, self._manager.clock.now_ms() / 1000 - max(times)) if times else None

@@ -80,6 +80,7 @@ class StoreApi:
             return StoreRead(is_missing=True), []
 
     async def _take_over(self, request: TakeOverRequest) -> TakenOver:
+        """Make a restored topic the owner of the folders that it reads from, and return each folder's owner."""
         image = self._manager.image
         if request.topic_id not in image.topic_names:
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, f"there is no topic with id {request.topic_id}")
@@ -110,7 +111,10 @@ class StoreApi:
 
 
 def _check(request: StoreRequest) -> None:
-    """Refuse invalid names, and reads of backups: those of other clusters have the keys of their passwords."""
+    """Refuse invalid names, and reads of anything but parts, owner files and deletion notes.
+
+    Backups must not be readable here, because those of other clusters contain their users' credentials.
+    """
     try:
         if isinstance(request, ListStoreRequest):
             check_folder(request.folder)

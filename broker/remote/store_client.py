@@ -54,7 +54,7 @@ T = TypeVar("T")
 REQUEST_S, WRITE_S = 20.0, 120.0
 FIRST_RETRY_S, RETRY_S_MAX = 0.5, 8.0
 FORGET_S = 900.0
-"""A failed write or deletion is reported for so long if none follows, as when its partition has another leader."""
+"""How long a failed write or deletion is reported if it is never retried, as after a change of the leader."""
 ACTIVITIES = {"read": "read", "list": "list", "create": "write", "delete": "delete"}
 RATE_CHECK_S, WAIT_S_MIN = 1.0, 0.001
 NO_STORE = "this node has no remote store: start it with --remote URL"
@@ -95,7 +95,10 @@ def open_store(stack: ExitStack, settings: Settings, storage: Storage, clock: Cl
 
 
 class _RateLimit:
-    """One of a node's rates. A transfer may exceed it; the next one then waits until the average is back below it."""
+    """Limits a node's uploads or downloads to the bytes per second that ``setting`` gives.
+
+    One transfer may exceed the limit. The next one then waits until the average is back below it.
+    """
 
     def __init__(self, manager: ReplicaManager, setting: str) -> None:
         self._bucket = TokenBucket(lambda: rate_of(manager.image, manager.local, setting), manager.clock)
@@ -111,7 +114,10 @@ class _RateLimit:
 
 
 class StoreClient:
-    """The store of one node, as a RemoteStore whose requests end in time. ``store`` is None if the node has none."""
+    """Wraps a node's RemoteStore with timeouts, rate limits and the tracking of failures.
+
+    ``store`` is None if the node has none; every request then raises StoreError.
+    """
 
     def __init__(self, store: RemoteStore | None, manager: ReplicaManager, rng: RandomSource) -> None:
         self.store_id = ""  # as last read
@@ -119,9 +125,9 @@ class StoreClient:
         self.last_error = "" if store is not None else NO_STORE
         self.requests = dict.fromkeys(("read", "create", "list", "delete"), 0)
         self.errors = self.damaged = self.uploaded_bytes = self.downloaded_bytes = 0
-        self.lost_folders: set[str] = set()  # of this cluster's topics, which a restore has taken over
+        self.lost_folders: set[str] = set()  # folders of this cluster's topics that a restored topic has taken over
         self.failures = StoreFailures(manager.clock.monotonic)
-        self._failed_names: dict[str, str] = {}  # by kind of request, while it fails
+        self._failed_names: dict[str, str] = {}  # for each kind of request that fails, the object or folder
         self._unavailable_code: str | None = None  # as last logged
         self._store = store
         self._keys: StoreWithKeys | None = store if isinstance(store, StoreWithKeys) else None
@@ -177,7 +183,10 @@ class StoreClient:
         return True
 
     async def verify(self) -> None:
-        """Raise StoreError unless the store has the cluster's id. Before tiering begins, a store gets a new one."""
+        """Raise StoreError unless the store has the id that the cluster uses.
+
+        Until the cluster has agreed on an id, any id is accepted, and a store without one is given a new one.
+        """
         expected = self._manager.image.remote.store_id
         try:
             found = await self.read(STORE_ID, 0, 100)
@@ -212,7 +221,7 @@ class StoreClient:
         return owner.folder
 
     def recheck(self) -> None:
-        """Read the store's id again, because the cluster has chosen one."""
+        """Make ``run`` verify the store again, because the cluster has agreed on a store id."""
         self._failed.set()
 
     def note_damage(self, name: str, problem: str) -> None:
@@ -230,11 +239,11 @@ class StoreClient:
         return data
 
     async def pace_download(self, size: int) -> None:
-        """Wait until the node's rate allows so many bytes."""
+        """Wait until the node's download rate limit allows ``size`` more bytes."""
         await self._fetch.acquire(size)
 
     async def read_for_reader(self, name: str, position: int, size: int) -> bytes:
-        """Return bytes of an object, within the node's rate. Raises RemoteUnavailable."""
+        """Read a range of an object for a RemoteLog, within the download rate limit. Raises RemoteUnavailable."""
         await self.pace_download(size)
         try:
             try:
@@ -305,12 +314,15 @@ class StoreClient:
             self.failures.clear("keys")
 
     def _note_failure(self, kind: str, name: str, error: StoreError) -> None:
-        if name != STORE_ID or kind not in self._failed_names:  # the part that failed may outlast an outage
+        if name != STORE_ID or kind not in self._failed_names:  # keep a failed part's name: it may still fail later
             self._failed_names[kind] = name
         self.failures.note(ACTIVITIES[kind], error.code, f"{kind} of {name}: {error}")
 
     def _note_success(self, kind: str, name: str) -> None:
-        """End the failure of a kind of request. A store may refuse to read some objects and return others."""
+        """Clear the failure of this kind of request.
+
+        A failed read is cleared only by a read of the same object, because a store may refuse just some objects.
+        """
         if kind in self._failed_names and (kind != "read" or name == self._failed_names[kind]):
             del self._failed_names[kind]
             self.failures.clear(ACTIVITIES[kind])

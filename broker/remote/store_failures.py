@@ -28,7 +28,7 @@ class _Activity:
 
 
 class StoreFailures:
-    """The activities are those of RemoteFailure."""
+    """Tracks the current failure of each activity, such as "read" or "backup". RemoteFailure lists them."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
@@ -44,7 +44,7 @@ class StoreFailures:
             state.logged_s, state.logged_code, state.unlogged, state.is_logged_as_failing = now_s, code, 0, True
 
     def clear(self, activity: str, *, older_than_s: float = 0.0) -> bool:
-        """Note that an activity works again or is no longer needed. Returns False if its failure is too recent."""
+        """Clear an activity's failure, unless it happened less than ``older_than_s`` ago: then return False."""
         state = self._activities.get(activity)
         if state is not None and self._now_s() - state.failed_s < older_than_s:
             return False
