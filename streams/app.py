@@ -1,4 +1,4 @@
-"""An application: its topology and settings, as a StreamsBuilder with its configuration. Defining it starts nothing."""
+"""App: the topology and settings of an application, like Kafka Streams' StreamsBuilder. Defining it starts nothing."""
 
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -38,7 +38,7 @@ MEMORY_BYTES_MIN = 1024 * 1024
 STANDBYS_MAX = 10
 
 is_loading: ContextVar[bool] = ContextVar("is_loading", default=False)
-"""Whether a command loads the program, to run the application itself."""
+"""True while `ottla streams` imports the user's file. The command runs the application, so the file must not."""
 
 
 class _Default(float):
@@ -61,10 +61,10 @@ class App(Queries):
     ``on_error`` determines what happens to a record for which a function raises an error: "stop" the worker, "skip" it,
     or send it to the topic ``dlq.streams-NAME`` ("dead_letter"). A function may choose one of these.
 
-    Windows end when the watermark has passed them. That of a live input partition that is silent for ten seconds
-    follows the wall clock; that of historical data stands still. With ``idle``, every partition that is silent for so
-    long follows the clock. With ``wall_clock=False`` none does, and ``idle`` lets it follow the newest record of the
-    others.
+    A window closes when the watermark passes its end. If an input partition with live data is silent for ten seconds,
+    its watermark follows the wall clock. That of a partition with historical data stands still. With ``idle``, any
+    partition that is silent for that long follows the wall clock. With ``wall_clock=False`` none does; after ``idle``,
+    a silent partition then follows the newest event time of the others.
 
     After a crash, the last records may be handled again if the application has no stores. The ``guarantee``
     "exactly_once" prevents that: outputs and read positions are then committed in transactions, as with stores.
@@ -131,7 +131,7 @@ class App(Queries):
 
     @property
     def old_records(self) -> TopicLimits:
-        """The released name of ``limits``."""
+        """An alias of ``limits``, kept for compatibility."""
         return self.limits
 
     @property
@@ -212,7 +212,7 @@ class App(Queries):
     def store(
         self, name: str, *, key: type[K] | Codec[K], value: type[V] | Codec[V], ttl: Duration | None = None
     ) -> "StoreOf[K, V]":
-        """Describe a store for ``process``: a dictionary that survives its worker. Raises ConfigError.
+        """Declare a state store for ``process``: a dictionary that survives its worker. Raises ConfigError.
 
         With ``ttl``, such as "1d", an entry expires so long after its last write, in event time: later records do not
         see it, and it is deleted once the watermark has passed.
@@ -231,7 +231,10 @@ class App(Queries):
         return resource
 
     def every(self, period: Duration, *, once: bool = False) -> Callable[[Scheduled], Scheduled]:
-        """Decorate a function without arguments that each worker calls regularly, or with ``once`` one of them."""
+        """Decorate a function without arguments, which every worker then calls once per ``period``.
+
+        With ``once``, only one of the application's workers calls it.
+        """
         every_ms = duration_ms("period", period)
 
         def add(function: Scheduled) -> Scheduled:
@@ -282,7 +285,7 @@ class App(Queries):
         start: QueryTime | None = None,
         topics: Mapping[str, Mapping[str, object]] | None = None,
     ) -> "World":
-        """Create a world in which the application runs without a cluster, on virtual time. See ``testing.World``.
+        """Return a test driver that runs the application without a cluster, on virtual time. See ``testing.World``.
 
         Example:
 

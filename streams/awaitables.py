@@ -1,4 +1,4 @@
-"""Results of a program's functions that must be awaited. A lambda does not show before its call that it returns one."""
+"""Detects awaitables among the results of user functions. A lambda may return one without being ``async``."""
 
 import inspect
 from collections.abc import Awaitable, Callable, Iterable
@@ -52,7 +52,10 @@ def refuse_awaitables(*results: object) -> None:
 
 
 def synchronous(function: Callable[..., Any], what: str) -> Callable[..., Any]:
-    """Wrap a function of a step that cannot wait, so that no awaitable is taken for a value. Raises ConfigError."""
+    """Wrap a user function for a step that cannot await, so that returning an awaitable raises ProgramError.
+
+    Raises ConfigError at once for an ``async`` function. ``what`` names the step in that message.
+    """
     if is_async(function):
         raise ConfigError(f"{what} needs a plain function.", hint=REMEDY)
 

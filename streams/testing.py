@@ -171,13 +171,13 @@ class World:
         types or codecs, as those of a consumer. The default is the type that the application has written.
         """
         self._run_until_idle()
-        found = []
+        pairs = []
         for number in range(self._topics.partitions):
             partition_name = f"{topic}-{number}"
             records = self._topics.records(topic, number, self._read.get(partition_name, 0))
-            found += [self._plain(record, key, value) for record in records]
+            pairs += [self._plain(record, key, value) for record in records]
             self._read[partition_name] = len(self._topics.logs[topic, number])
-        return found
+        return pairs
 
     def records(self, topic: str, *, key: Any = None, value: Any = None) -> list[Record[Any, Any]]:
         """Return all records of a topic so far, with their times, headers, partitions and offsets. See ``read``."""

@@ -43,7 +43,7 @@ class Aggregate(ABC):
         self._field = synchronous(field, type(self).__name__) if callable(field) else field
 
     def of(self, value: Any) -> Any:
-        """Return the input of the aggregate for a value."""
+        """Return what is aggregated of a record's value: the chosen field, the function's result, or the value."""
         field = self._field
         if field is None:
             return value
@@ -57,10 +57,10 @@ class Aggregate(ABC):
 
     @abstractmethod
     def merge(self, state: Any, other: Any) -> Any:
-        """Return the state for the values of both. ``other`` is the later one."""
+        """Combine two states into one. ``other`` covers the later values."""
 
     def result(self, state: Any) -> Any:
-        """Return the aggregate."""
+        """Return the aggregate's result for a state."""
         return state
 
     def packed(self, state: Any) -> Any:
@@ -72,12 +72,15 @@ class Aggregate(ABC):
         return packed
 
     def bound(self, state: Any) -> int | None:
-        """Return the most bytes that a state needs if it is immutable and can be stored, or else None."""
+        """Return an upper bound for the stored size of a state, or None if the store must encode it at once.
+
+        A bound promises that the state is immutable and can be encoded, so the store may wait until the commit.
+        """
         return _size(state) if is_immutable(state) and type(self).packed is Aggregate.packed else None
 
 
 def _size(value: Any) -> int | None:
-    """Return the most bytes that a value and a comma need in a store, or None if it cannot be stored."""
+    """Return an upper bound for a value's stored size, with a separator, or None if it cannot be stored."""
     kind = type(value)
     if kind is float:
         return NUMBER_BYTES
@@ -90,7 +93,7 @@ def _size(value: Any) -> int | None:
 
 
 def _plus(total: Any, value: Any) -> Any:
-    """Add two sums or values. The empty sum is 0, also among timedeltas."""
+    """Add two sums or values. The initial sum is the int 0, which Python cannot add to a timedelta."""
     if type(value) is timedelta and type(total) is int and not total:
         return value
     return total if type(total) is timedelta and type(value) is int and not value else total + value
@@ -135,10 +138,10 @@ class Sum(Aggregate):
     initial = 0
 
     def add(self, state: Any, value: Any) -> Any:
-        found = self.of(value)
-        if type(found) is type(state):  # the fast path
-            return state + found
-        return state if found is None else _plus(state, found)
+        term = self.of(value)
+        if type(term) is type(state):  # the fast path
+            return state + term
+        return state if term is None else _plus(state, term)
 
     def merge(self, state: Any, other: Any) -> Any:
         return _plus(state, other)
@@ -189,7 +192,10 @@ class _Chosen(Aggregate):
 
 
 def _comparable(one: Any, other: Any) -> tuple[Any, Any]:
-    """Return two values, with the type restored that an earlier release lost when it stored one of them as JSON."""
+    """Return two values in types that can be compared.
+
+    An earlier release stored plain JSON, so one may have come back as a str or list. It gets the other's type.
+    """
     if type(one) is type(other):
         return one, other
     return _restored(one, other), _restored(other, one)
@@ -235,10 +241,10 @@ class Last(_Chosen):
 
 
 class _Prefix:
-    """The first ``count`` values of a collection that only grows: an immutable state to which adding is cheap.
+    """An immutable view of the first ``count`` values of an append-only collection.
 
-    Later states share ``values``, a list, or a dictionary with the position of each value. ``size`` is the most bytes
-    that the values need, or None if one cannot be stored.
+    Successive states share ``values``, so adding a value copies nothing. It is a list, or a dictionary from each value
+    to its position. ``size`` bounds their stored size, and is None if one cannot be stored.
     """
 
     __slots__ = ("count", "size", "values")
@@ -253,7 +259,7 @@ class _Prefix:
 
     @property
     def is_newest(self) -> bool:
-        """Whether a value can be added to ``values`` itself. The empty state belongs to all keys."""
+        """Whether ``values`` may be appended to in place: no later state has, and it is not the shared initial one."""
         return 0 < self.count == len(self.values)
 
 
@@ -350,11 +356,11 @@ class Top(Aggregate):
 
     def largest(self, ranked: Sequence[tuple[Any, Any]]) -> tuple[tuple[Any, Any], ...]:
         """Return those pairs of rank and value that the aggregate keeps. A rank of None is left out."""
-        found = [pair for pair in ranked if pair[0] is not None]
-        found.sort(key=lambda pair: _rank(pair[0]), reverse=True)  # keeps the order of equal ones
-        rest = found[self._n :] if self._ties else []
-        tied = [pair for pair in rest if _rank(pair[0]) == _rank(found[self._n - 1][0])]
-        return (*found[: self._n], *tied)
+        pairs = [pair for pair in ranked if pair[0] is not None]
+        pairs.sort(key=lambda pair: _rank(pair[0]), reverse=True)  # keeps the order of equal ones
+        rest = pairs[self._n :] if self._ties else []
+        tied = [pair for pair in rest if _rank(pair[0]) == _rank(pairs[self._n - 1][0])]
+        return (*pairs[: self._n], *tied)
 
     def add(self, state: tuple[Any, ...], value: Any) -> tuple[Any, ...]:
         found = self.of(value)

@@ -1,4 +1,4 @@
-"""The options of DSL methods, the step factories that follow from them, and the types of a stream."""
+"""Validates the options of DSL methods, builds step factories from them, and tracks a stream's key and value types."""
 
 import inspect
 from collections.abc import Callable
@@ -94,7 +94,10 @@ def _check(what: str, function: Any, options: StepOptions, known: set[str]) -> N
 
 
 def _may_wait(function: Any) -> bool:
-    """Return whether this is a lambda, a partial or a callable object, which often only wrap a function that waits."""
+    """Return whether a function that is not ``async`` may still return an awaitable.
+
+    Lambdas, partials, callable objects and decorated ``async`` functions often just wrap one that does.
+    """
     is_named = inspect.isroutine(function) or inspect.isclass(function)
     return not is_named or function.__name__ == "<lambda>" or is_async(inspect.unwrap(function))
 
@@ -108,8 +111,8 @@ UNKNOWN: Any = object()
 class StreamTypes(NamedTuple):
     """The known types of a stream's keys and values.
 
-    ``topic`` is the topic whose partitions still follow from the keys, or None after a step that may change keys. A
-    codec of None is for bytes.
+    ``topic`` is the topic that the records were read from, as long as they are still partitioned by their keys. It is
+    None after a step that may change keys, so a store needs a repartition topic. A codec of None is for bytes.
     """
 
     topic: str | None = None
@@ -125,6 +128,6 @@ class Inferred(NamedTuple):
 
 
 def inferred(fold: Fold) -> Codec[Any]:
-    """Return the codec of a fold's results, so that stores behind it need no type."""
+    """Return the codec of a fold's results, so that the program need not declare their type for later stores."""
     codec = fold.result_codec or fold.codec or BYTES
     return Inferred(codec.encode, codec.decode)

@@ -447,7 +447,7 @@ class Stream(Generic[K, V]):
         return Stream(self._graph, node, types)
 
     def _behind(self, node: TopologyNode, types: StreamTypes) -> "Stream[Any, Any]":
-        """Return the stream of another node's output."""
+        """Return the stream of the records that ``node`` emits."""
         return Stream(self._graph, node, types)
 
     def _key_codec(self, store: str) -> Codec[Any] | None:
@@ -581,7 +581,9 @@ class Table(Generic[K, V]):
     def filter(
         self, function: Callable[[V], Any], *, store: str | None = None, **options: Unpack[StepOptions]
     ) -> "Table[K, V]":
-        """Keep the values for which the function returns something true. A key whose new value fails is removed.
+        """Keep the values for which the function returns something true.
+
+        A key whose new value is rejected is removed.
 
         With ``store``, the result is kept under this name, for queries. Otherwise each lookup calls the function.
         """
@@ -622,7 +624,7 @@ class Table(Generic[K, V]):
         return Table(self.graph, name, types, view, node, self.specs, self.global_topic)
 
     def _newest(self) -> "Stream[K, Any]":
-        """Return the changes of the current values, without those of older versions."""
+        """Return the stream of each key's new current value. Out-of-order updates of older versions are left out."""
         make = partial(
             PlainStep, operation=FLAT_MAP, function=lambda change: [change.after] if change.is_newest else []
         )
@@ -783,7 +785,9 @@ def check_partner(graph: Topology, other: object, on: object) -> None:
 
 
 class GroupedTable(Generic[K, V]):
-    """The values of a table by group. Each method returns a table by group, which queries find in ``store``.
+    """A table grouped by ``group_by``, as a KGroupedTable.
+
+    Each method returns a table with one aggregate for each group, which queries find in ``store``.
 
     When a value changes, its old one is subtracted from its group, and the new one is added. An empty group is removed.
     """
@@ -910,9 +914,9 @@ def join(
     keeps: tuple[bool, bool],
     given: JoinOptions,
 ) -> "Stream[Any, Any]":
-    """Join a stream with a table or another stream. ``keeps`` has for each side whether its unmatched records are kept.
+    """Join a stream with a table or another stream. Raises ConfigError.
 
-    Raises ConfigError.
+    ``keeps`` says for the left and the right side whether records without a match are emitted too.
     """
     if not callable(function):
         raise ConfigError(f"join got {function!r:.100}, which is not a function of two values.")
@@ -1034,7 +1038,7 @@ STEPS: dict[type, tuple[Callable[..., Step], int]] = {
     Sliding: (SlidingWindows, 0),
     CountedKind: (CountedWindows, 3),
 }
-"""For each kind, its step, and how many numbers its store has before each state."""
+"""For each kind of window: its step, and how many integers, such as times, precede the state in a stored value."""
 PERIODIC_MAX = 64
 ALL = "all"
 """The key of windows over all keys."""
@@ -1060,7 +1064,9 @@ class Results(Generic[K, V, W]):
         return self._port("final", FinalOutput)
 
     def changes(self, *, every: Duration = 0) -> "Stream[K, W]":
-        """Return a result for each record and window, or with ``every`` the newest ones regularly by the wall clock.
+        """Emit the updated result of a window for each of its records.
+
+        With ``every``, emit only the newest results of changed windows, at that interval of wall-clock time.
 
         The timestamp of a result is that of the newest record in its window.
         """
@@ -1105,7 +1111,10 @@ class Results(Generic[K, V, W]):
         return Windowed(with_one_key(pairs, pair), kind._replace(grace_ms=0))._folded(store, fold, options, make=make)
 
     def late(self) -> "Stream[K, V]":
-        """Return the records that came after the end of their windows, with their delay in ``ottla.streams.late``."""
+        """Return the records that arrived after all their windows had closed.
+
+        The header ``ottla.streams.late`` says how many milliseconds each was behind the watermark.
+        """
         return self._port("late", LateOutput)
 
     def _port(self, what: str, make: Callable[[str, TaskContext], WindowOutput]) -> "Stream[Any, Any]":

@@ -22,7 +22,10 @@ TopicKind = TypeExpression[T] | Codec[T] | NeedsCluster[T]
 
 
 class TopicCodec:
-    """The codec of the keys or values of one topic. ``plain`` is that for stores."""
+    """The schema codec for the keys or values of one topic.
+
+    ``plain`` encodes the same objects without the schema registry, for stores and tests.
+    """
 
     def __init__(self, kind: NeedsCluster[Any], topic: str, what: str) -> None:
         self.plain = kind.plain
@@ -41,9 +44,11 @@ class TopicCodec:
             await self._bound.learn(contents, self.topic)
 
     async def learn_newest(self) -> None:
-        """Fetch the schema by which dictionaries are written, so that one that does not fit is an error of its step.
+        """Fetch the topic's newest schema, with which dictionaries are encoded.
 
-        If that fails, the producer tries again for the first record, and reports the error.
+        A dictionary that does not fit it then fails in its step, where ``on_error`` applies, and not in the producer.
+
+        If the fetch fails, the producer tries again for the first record, and reports the error.
         """
         if isinstance(self._bound, BoundCodec):
             with suppress(OttlaError):
@@ -69,7 +74,10 @@ def without_schema(codec: Codec[Any] | None) -> Codec[Any] | None:
 
 
 def encoded_for_test(codecs: Iterable[Codec[Any] | None], topic: str, what: str, given: Any) -> Any:
-    """Encode an object for a topic whose schema is a union, which may need its class. Return anything else as it is."""
+    """Encode a test's key or value if the topic's type is a union of classes. Return anything else unchanged.
+
+    The union's codec may have to record which class the object has.
+    """
     for codec in codecs:
         if isinstance(codec, TopicCodec) and (codec.topic, codec.what) == (topic, what):
             classes = union_classes(codec.plain.kind) if isinstance(codec.plain, JsonCodec) else []
@@ -79,7 +87,7 @@ def encoded_for_test(codecs: Iterable[Codec[Any] | None], topic: str, what: str,
 
 
 def for_stores(codec: Codec[Any] | None, what: str) -> Codec[Any] | None:
-    """Return the codec of the same keys or values for stores."""
+    """Return the codec with which stores keep the keys or values of a topic that has this codec."""
     return exact(without_schema(codec), what)
 
 

@@ -132,7 +132,10 @@ class Topology:
             self.connect_store(spec.write_times, topic)
 
     def expire_behind(self, node: TopologyNode, specs: Iterable[StoreSpec]) -> None:
-        """Note that a step uses these stores. An entry with a ttl is deleted once all such steps have passed it."""
+        """Attach the expiry steps of these stores as outputs of a step that uses them.
+
+        An entry with a ttl is then deleted only once the watermarks of all such steps have passed its expiry.
+        """
         node.outputs += [self._expiries[name] for name in sorted({spec.name for spec in specs if spec.ttl_ms})]
 
     @property
@@ -143,14 +146,17 @@ class Topology:
     # --- event time --------------------------------------------------------------------------------------------------
 
     def order(self, topic: str) -> None:
-        """Note that the order of a topic's records matters, if it is a repartition topic."""
+        """Have a repartition topic's records merged in event-time order, and add the store that buffers them.
+
+        Does nothing for other topics.
+        """
         if topic in self.repartition_topics and topic not in self.ordered:
             name = topic.removeprefix(f"{self.app}-").removesuffix(REPARTITION_SUFFIX) + PENDING
             self.ordered[topic] = self.add_store(name, None, None, keeps_times=True, meaning="records that wait")
             self.connect_store(self.ordered[topic], topic)
 
     def order_before(self, node: TopologyNode) -> None:
-        """Note that it matters in which order records reach a step."""
+        """Call ``order`` for each repartition topic that feeds a step whose results depend on the order of records."""
         for source in list(self.sources):
             if source.topic in self.repartition_topics and node in _behind(source):
                 self.order(source.topic)
@@ -162,7 +168,7 @@ class Topology:
 
     @property
     def cyclic(self) -> frozenset[str]:
-        """The repartition topics that get results of the tasks which read them."""
+        """The repartition topics that are fed, directly or indirectly, by the subtopology that reads them."""
         return frozenset(
             topic
             for topic in self.repartition_topics
@@ -170,12 +176,12 @@ class Topology:
         )
 
     def _subtopologies_upstream(self, repartition_topic: str) -> set[str]:
-        found, waiting, subtopologies = set[str](), [repartition_topic], self.subtopologies
+        upstream, waiting, subtopologies = set[str](), [repartition_topic], self.subtopologies
         while waiting:
-            for subtopology in self.subtopologies_before(waiting.pop()) - found:
-                found.add(subtopology)
+            for subtopology in self.subtopologies_before(waiting.pop()) - upstream:
+                upstream.add(subtopology)
                 waiting += [topic for topic in subtopologies[subtopology] if topic in self.repartition_topics]
-        return found
+        return upstream
 
     @property
     def partners(self) -> dict[str, frozenset[str]]:
@@ -189,7 +195,7 @@ class Topology:
             for subtopology, topics in subtopologies.items()
             if len(set(topics) - self.tables or topics) > 1
         ]
-        found: dict[str, frozenset[str]] = {}
+        partners: dict[str, frozenset[str]] = {}
         for group in groups:
             inputs = {
                 topic
@@ -197,14 +203,14 @@ class Topology:
                 for topic in subtopologies[subtopology]
                 if topic not in self.repartition_topics
             }
-            found.update({topic: found.get(topic, frozenset()) | inputs for topic in inputs})
+            partners.update({topic: partners.get(topic, frozenset()) | inputs for topic in inputs})
         for spec in self.stores.values():  # a table keeps its versions until the watermarks of its readers pass them
             if spec.meaning == VERSIONS:
                 for topic in set(subtopologies[self.subtopology_of(self.changelogs[spec.changelog])]) - set(
                     self.repartition_topics
                 ):
-                    found.setdefault(topic, frozenset({topic}))
-        return found
+                    partners.setdefault(topic, frozenset({topic}))
+        return partners
 
     # --- subtopologies ------------------------------------------------------------------------------------------------
 
@@ -217,7 +223,7 @@ class Topology:
             self.order(other)
 
     def is_joined_with_input(self, topic: str) -> bool:
-        """Return whether a topic's subtopology has one whose keys another program has placed."""
+        """Return whether a topic's subtopology also reads an input topic, which other producers have partitioned."""
         return not set(self.subtopologies[self.subtopology_of(topic)]).issubset(self.repartition_topics)
 
     def subtopology_of(self, topic: str) -> str:

@@ -38,7 +38,10 @@ class GlobalTable:
         self.number = 0
 
     def index_of(self, key: Any) -> Any:
-        """Return what identifies a key: itself for str, int and bytes, and else its encoding. Raises StateRefused."""
+        """Return the dictionary key for a table key: a str, int or bytes itself, and otherwise its encoding.
+
+        Raises StateRefused if the key does not fit the table's codec.
+        """
         if key is None or type(key) is self._plain:
             return key
         try:
@@ -50,7 +53,7 @@ class GlobalTable:
             raise StateRefused(f"the table {self._spec.topic} cannot have the key {key!r:.100}: {error}") from error
 
     def get(self, key: Any, time_ms: int = 0) -> Any:
-        """See View.get. The time does not matter."""
+        """See TableView.get. A global table has no history, so the time is ignored."""
         return copied(self._data.get(self.index_of(key)))
 
     def put(self, batches: Iterable[InputBatch]) -> None:
@@ -77,5 +80,5 @@ class GlobalTable:
         self._changed[key] = self.number
 
     def changed_since(self, number: int) -> list[Any]:
-        """Return ``index_of`` the keys that have changed since ``number``."""
+        """Return the keys, in the form of ``index_of``, that have changed since ``self.number`` was ``number``."""
         return list(takewhile(lambda key: self._changed[key] > number, reversed(self._changed)))

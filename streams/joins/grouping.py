@@ -78,7 +78,7 @@ def _type_of(kinds: dict[str, int]) -> str:
 
 
 def _quotient(state: Total, divisor: int | None) -> Any:
-    """Return a sum, or that divided by a number, in the type of its values."""
+    """Return an exact sum, divided by ``divisor`` if there is one, in the type that its values have."""
     total, kinds = state
     name = _type_of(kinds)
     details = {kind.partition(" ")[2] for kind in kinds} - {""}
@@ -111,7 +111,7 @@ class ReversibleCount(Count):
 
 
 class ReversibleSum(Aggregate):
-    """The exact form of a Sum or Mean."""
+    """A Sum or Mean that is kept as an exact fraction, so that subtracting a value leaves no rounding error."""
 
     initial: Total = 0, {}
 
@@ -225,8 +225,8 @@ class GroupStep(PlainStep):
         old = self._members.get(member_key)
         if old == new:
             return None
-        found = self._states.get(group)
-        count, state = found or (0, None)
+        stored = self._states.get(group)
+        count, state = stored or (0, None)
         if old is not None:
             count -= 1
             state = grouping.subtract(state, self._decoded(old)) if count else None
@@ -235,7 +235,7 @@ class GroupStep(PlainStep):
         after = grouping.fold.result(state) if count else None
         LatestView(self._states).put(group, (count, state) if count else None, 0)
         LatestView(self._members).put(member_key, new, 0)
-        return TableChange(None if found is None else UNKNOWN_VALUE, after)
+        return TableChange(None if stored is None else UNKNOWN_VALUE, after)
 
     def _decoded(self, data: bytes) -> Any:
         return None if self._grouping.value is None else self._grouping.value.decode(data)

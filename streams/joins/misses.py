@@ -29,7 +29,10 @@ def misses_of(context: TaskContext, spec: StoreSpec) -> "list[Misses]":
 
 
 class Misses:
-    """The records of one join and task that have found no row. ``specs`` are the stores behind the table."""
+    """Counts and samples the records that found no table row in one task's join.
+
+    ``specs`` are the table's stores; a global table has none.
+    """
 
     def __init__(self, step: str, context: TaskContext, specs: Sequence[StoreSpec]) -> None:
         self._step = step

@@ -54,7 +54,10 @@ class TableChange(NamedTuple):
 
 
 def _join_change(joined: TableChange, *, may_have_had_value: bool, stays_unmatched: bool) -> TableChange | None:
-    """Return what a join forwards, or None. ``joined.before`` comes from this release's functions, so it may be wrong.
+    """Return the change that a table-table join forwards, or None if downstream steps need none.
+
+    ``joined.before`` is recomputed with the current functions. It may differ from what an earlier release of the
+    application emitted, so a removal is forwarded whenever the key may have had a value.
 
     ``may_have_had_value`` is True if any function could have given the key a value. ``stays_unmatched`` is True for an
     update in an inner join that has no match before and after it.
@@ -140,7 +143,10 @@ class VersionedTableStep(TableStep):
 
 
 class ExpiringTableStep(TableStep):
-    """A table with a ttl. It forwards the removal of a key once it and its readers have passed the expiry."""
+    """Keeps a table with a ttl.
+
+    A key's removal is forwarded once the watermarks of the table and of all joins that read it pass the expiry.
+    """
 
     def __init__(self, name: str, context: TaskContext, spec: StoreSpec) -> None:
         super().__init__(name, context, spec)
@@ -170,7 +176,7 @@ class ExpiringTableStep(TableStep):
         return self._expiry.next_due_ms(time_ms)
 
     def on_time(self) -> None:
-        """See Step.on_time. The removals come before the watermark, unless a reader is behind."""
+        """Remove the expired keys. Their removals precede the watermark downstream, unless a join lags behind."""
         self._expiry.expire(self._horizon.time_ms)
 
     def _removed(self, key: Any, value: Any, time_ms: int) -> None:
@@ -252,7 +258,7 @@ class LookupJoinStep(PlainStep):
 
     @property
     def follows_watermark(self) -> bool:
-        """See Step.follows_watermark. It decides whether a record is older than the history."""
+        """True if the table has history or a ttl: the watermark then decides which values are still there."""
         return self._has_history
 
     def feed(self, rows: Rows) -> None:
@@ -321,7 +327,10 @@ class TableJoinStep(PlainStep):
     def _changed(
         self, key: Any, change: TableChange, table: TableView, combined: Callable[[Any, Any], Any]
     ) -> tuple[TableChange, bool]:
-        """Return the change of the join, and whether the next steps may have a result with a value of ``table``."""
+        """Join one side's change with the key's value in ``table``, the other side.
+
+        Also returns whether ``table`` has, or may have had, a value for the key that downstream steps have seen.
+        """
         partner = table.get(key, END_OF_TIME)
         joined = change.through(lambda value: combined(value, partner))
         if partner is not None:
@@ -392,7 +401,10 @@ class ForeignKeyStep(PlainStep):
         self._join(rows, is_record=True)
 
     def _join(self, rows: Rows, *, is_record: bool) -> None:
-        """Handle changes of the first table, or without ``is_record`` its values whose matches may have changed."""
+        """Join changes of the first table, and forward the results.
+
+        ``is_record`` is False if the rows are unchanged values whose matches in the global table may have changed.
+        """
         self._counts.records += len(rows.values)
         rows = newest_changes(rows)
         given = [(key, change, is_record) for key, change in zip(rows.keys, rows.values, strict=True)]
@@ -405,10 +417,10 @@ class ForeignKeyStep(PlainStep):
             return
         changed = None if self._seen < 0 else set(self._global_table.changed_since(self._seen))
         self._seen = self._global_table.number
-        found = [(key, value) for key in list(self._first) if (value := self._if_affected(key, changed)) is not None]
-        if found:
-            keys = [key for key, _ in found]  # a store iterates in the order of its encoded keys
-            changes = [TableChange(value, value) for _, value in found]
+        affected = [(key, value) for key in list(self._first) if (value := self._if_affected(key, changed)) is not None]
+        if affected:
+            keys = [key for key, _ in affected]  # a store iterates in the order of its encoded keys
+            changes = [TableChange(value, value) for _, value in affected]
             rows = synthetic_rows(self.name, keys, changes, [self._context.now_ms()] * len(keys), [()] * len(keys))
             self._join(rows, is_record=False)
 

@@ -25,7 +25,9 @@ from .views import END_OF_TIME
 
 
 class JoinSpec(NamedTuple):
-    """The description of a join. ``keeps`` has for each side whether its unmatched records are emitted, too.
+    """The description of a stream-stream join.
+
+    ``keeps`` says for the left and the right side whether records without a match are emitted too.
 
     ``reach`` is the largest distance of two matching records in milliseconds, or the windows that they must share, or
     None if any two records of a key match. ``key`` is the codec of the keys.
@@ -154,7 +156,7 @@ class StreamJoinStep(PlainStep):
         self.pass_on(self._operation.combine(results, rows))
 
     def _joined(self, record: Record[Any, Any]) -> list[Any]:
-        """Return the results of a record with all matches that are here."""
+        """Join a record with its matches in the other side's buffer, buffer it, and return the results."""
         key, value, time_ms = record[:3]
         if key is None:
             raise MissingKey("a record without a key has no partner")
@@ -165,7 +167,7 @@ class StreamJoinStep(PlainStep):
         if self._has_windows:
             record = record._replace(headers=_in_window(record.headers, begin_ms, end_ms))
         near = other.between(key, begin_ms, end_ms)
-        found = [
+        results = [
             record._replace(
                 value=self._combined(side, copied(value), waiting.value), timestamp_ms=max(time_ms, timestamp)
             )
@@ -175,11 +177,11 @@ class StreamJoinStep(PlainStep):
         ]
         if is_kept:
             is_new = (time_ms, key) not in own.store
-            own.add(time_ms, key, value, is_matched=bool(found))
+            own.add(time_ms, key, value, is_matched=bool(results))
             if is_new:
                 self._wait_for(time_ms, copied(key), side)
-        elif not found and spec.keeps[side] and not self._has_windows:
-            found.append(record._replace(value=self._combined(side, value, None)))
+        elif not results and spec.keeps[side] and not self._has_windows:
+            results.append(record._replace(value=self._combined(side, value, None)))
         for timestamp in near:
             other.match(timestamp, key)
         if self._end_of(begin_ms) <= self.time_ms:
@@ -187,7 +189,7 @@ class StreamJoinStep(PlainStep):
                 record.topic, record.partition, record.offset, time_ms, key, value, record.headers
             )
             self.dropped("late", 1, origin, "some of its partners may be forgotten")
-        return found
+        return results
 
     def _combined(self, side: int, value: Any, other: Any) -> Any:
         return self._spec.function(value, other) if side == 0 else self._spec.function(other, value)
@@ -214,7 +216,11 @@ class StreamJoinStep(PlainStep):
             self.pass_on(rows._replace(values=results))
 
     def pass_time(self, time_ms: int) -> None:
-        """See Step.pass_time. Pairs may be as old as the grace allows, and other results as the oldest record here."""
+        """Forward the watermark, held back so that this join's future results are not late downstream.
+
+        A matched pair can be up to the grace period behind the watermark. An unmatched record of a left or outer join
+        is emitted with its own timestamp, which can be a whole join window earlier still.
+        """
         time_ms -= self._spec.grace_ms
         super().pass_time(max(-1, self._spec.span(time_ms)[0] if any(self._spec.keeps) and time_ms >= 0 else time_ms))
 
@@ -224,7 +230,7 @@ def _in_window(headers: Headers, start_ms: int, end_ms: int) -> Headers:
 
 
 def waiting_codec(codec: Codec[Any] | None) -> Codec[Any]:
-    """Return the codec of the records of one timestamp."""
+    """Return the codec of a JoinBuffer entry: the buffered records of one key and timestamp."""
 
     def write(value: Any) -> Any:
         return value if codec is None or value is None else codec.encode(value)

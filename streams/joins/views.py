@@ -14,19 +14,19 @@ from ..steps.step import Step, TaskContext
 from ..values import copied
 
 VERSIONS = "versions"
-"""The meaning of a store with the history of a table."""
+"""The ``StoreSpec.meaning`` of a store that keeps the history of a table."""
 END_OF_TIME = 1 << 62
-"""A time behind all records. A table has its newest values then."""
+"""A time later than any record. A lookup at this time returns a table's newest value."""
 
 
 class VersionExpired(Exception):
-    """A table may have had a value at a time that is older than its history."""
+    """A lookup asked for a time before the table's retained history, so the value at that time is unknown."""
 
 
 class Horizon:
     """The time from which on a table keeps all versions of one partition.
 
-    That is ``history_ms`` before the watermark of the table, but never behind the watermark of a step that looks up
+    That is ``history_ms`` before the watermark of the table, but never later than the watermark of a step that looks up
     values in it. So a stream that is behind, for example after a window, still finds the versions of its time.
     """
 
@@ -155,7 +155,7 @@ class MappedView(NamedTuple):
 
 
 def has_source(view: TableView, key: Any) -> bool:
-    """Return whether a key has a current value in the stored table from which a view takes its keys."""
+    """Return whether a key has a current value in the stored table underneath a mapped or joined view."""
     while isinstance(view, MappedView | JoinedView):
         view = view.source if isinstance(view, MappedView) else view.first
     return view.get(key, END_OF_TIME) is not None

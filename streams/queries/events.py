@@ -17,7 +17,7 @@ from .texts import shown, to_json
 
 EVENTS = "text/event-stream"
 HEADERS = {"content-type": EVENTS, "cache-control": "no-store", "x-accel-buffering": "no"}
-"""Without the last one, nginx holds events back until its buffer is full."""
+"""Without ``x-accel-buffering``, nginx holds events back until its buffer is full."""
 STREAMS_MAX = 200
 KEEP_ALIVE_S = 15.0
 """How often an idle stream gets a comment, which shows proxies and the client that it is alive."""
@@ -32,7 +32,10 @@ def wants_events(request: web.Request) -> bool:
 
 
 class _Reader:
-    """One stream of events. Of each key it gets the newest value, and perhaps not those before."""
+    """The pending changes of one client's event stream.
+
+    A key that changes again is sent once, with its newest value.
+    """
 
     def __init__(self, spans: Sequence[Span]) -> None:
         self._spans = spans
@@ -41,7 +44,7 @@ class _Reader:
         self.error: OttlaError | None = None
 
     def take(self, changes: Iterable[EntryChange]) -> None:
-        """Note changes. Those of other keys do not matter."""
+        """Queue the changes whose keys are in this reader's spans."""
         for key, value in changes:
             if key is not None and any(begin <= key and (end is None or key < end) for begin, end in self._spans):
                 self._changed.pop(key, None)  # the newest change comes last

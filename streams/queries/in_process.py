@@ -1,4 +1,4 @@
-"""The queries of a program that has a worker in its process."""
+"""Interactive queries from code that runs in the same process as a worker: ``app.get`` and the like."""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -50,7 +50,7 @@ class Queries:
         begin: QueryTime | None = None,
         end: QueryTime | None = None,
     ) -> "Sequence[WindowResult]":
-        """Return the windows of a key in order: those around the time ``at``, or that touch a span of time, or all.
+        """Return the windows of a key in order: those that contain ``at``, or overlap ``begin`` to ``end``, or all.
 
         Each has a value, ``start_ms`` and ``end_ms``.
         """

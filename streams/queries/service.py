@@ -81,7 +81,7 @@ Copies = Callable[[str, int, str, Sequence[Span], int], tuple[list[StoreEntry], 
 
 
 class LocalTasks(Protocol):
-    """The source of the tasks whose stores are in this process."""
+    """Provides the tasks whose stores are in this process. The engine implements it."""
 
     @property
     def tasks(self) -> Mapping[TopicPartitionKey, StatefulTask]:
@@ -142,7 +142,7 @@ class QueryService:
         return spec
 
     def _kind(self, spec: StoreSpec) -> str | None:
-        """Return what a store has for queries, or None if it is not used or only for joins."""
+        """Return a store's route, "stores", "windows" or "timers", or None if it is unused or internal."""
         if spec.changelog not in self._graph.changelogs or (spec.keeps_times and spec.grouped is None):
             return None
         return "stores" if spec.grouped is None else spec.grouped.what
@@ -158,15 +158,16 @@ class QueryService:
 
     async def entry(self, spec: StoreSpec, key: bytes) -> QueryResult:
         """Return the entry of an encoded key, or nothing. Raises OttlaError."""
-        found = await self.entries_of(spec, key, span_of(key), 1)
-        if not found.entries and isinstance(spec.key, ExactCodec):
-            plain = plain_key(spec.key, key)  # a URL has only this, and so had earlier releases
+        result = await self.entries_of(spec, key, span_of(key), 1)
+        if not result.entries and isinstance(spec.key, ExactCodec):
+            # Try the key's other form: a URL gives only its plain JSON, and earlier releases stored only that.
+            plain = plain_key(spec.key, key)
             span = (key + MARK, key + b"\1") if plain == key else span_of(plain)
-            found = await self.entries_of(spec, key, span, 1)
-        return found
+            result = await self.entries_of(spec, key, span, 1)
+        return result
 
     async def grouped(self, spec: StoreSpec, key: bytes, span_ms: tuple[int, int]) -> tuple[Sequence[Any], int]:
-        """Return the windows or timers of an encoded key between two times, and their age. Raises OttlaError."""
+        """Return the windows or timers of an encoded key between two times, and their staleness. Raises OttlaError."""
         assert spec.grouped is not None
         result = await self.entries_of(spec, key, spec.grouped.span(key, *span_ms))
         entries = [

@@ -62,7 +62,7 @@ def _bytes(number: int) -> bytes:
 
 
 def shown(value: Any) -> Any:
-    """Return a key or value for ``to_json``. Bytes are shown as text, or in base64 if they are none."""
+    """Return a key or value for ``to_json``. Bytes become text if they are valid UTF-8, and base64 otherwise."""
     if not isinstance(value, bytes):
         return value
     try:

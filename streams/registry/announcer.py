@@ -159,7 +159,10 @@ class Description:
 def task_lags(
     graph: Topology, consumer: GroupConsumer[bytes, bytes], engine: Engine | TransactionalEngine
 ) -> Counter[tuple[str, int]]:
-    """Return the lag of each task. The newest round of watermark records is no lag: an idle worker has one, too."""
+    """Return the lag of each task.
+
+    A lag no larger than one round of watermark records counts as 0, because even an idle worker has that much.
+    """
     lags: Counter[tuple[str, int]] = Counter()
     known = consumer.lag()
     for partition in consumer.assignment:

@@ -72,7 +72,7 @@ class WorkerEntry(msgspec.Struct, frozen=True):
 
 
 def this_network() -> str:
-    """Return a name for the loopback addresses here. Containers of one machine have different ones."""
+    """Return an id of this process's loopback network. Containers on one machine have different ids."""
     return loopback_id()
 
 

@@ -21,7 +21,7 @@ WRITE_S = 5.0
 
 
 class FormatTaken(OttlaError):
-    """Another worker has chosen another format first. No record was sent in that of this one."""
+    """Another worker has registered a different output format first. This worker has sent nothing in its own."""
 
     code = StepFailed.code
 
@@ -41,7 +41,7 @@ class FormatRecorder:
         return bool(self.formats.unrecorded)
 
     async def record(self) -> None:
-        """Record the new formats. Raises FormatTaken, then at each call.
+        """Write newly chosen formats to the worker registry. Raises FormatTaken on a conflict, also in later calls.
 
         Other errors are only logged, since an application may run without the worker registry.
         """
@@ -63,7 +63,7 @@ class FormatRecorder:
                         formats.unrecorded.discard(name)
 
     async def _agreed(self, chosen: dict[str, str]) -> dict[str, str]:
-        """Propose formats, and return those that count."""
+        """Propose formats, and return the ones that won: the first that the registry has for each name."""
         await self._write(chosen)
         recorded = (await read_snapshot(self._client, self._app)).output_formats
         agreed = {name: recorded.get(name, own) for name, own in chosen.items()}

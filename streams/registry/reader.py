@@ -19,7 +19,7 @@ PAUSE_S = 1.0
 
 
 class WorkerRegistry:
-    """The entries of all workers of an application, the newest last, what each store means, and the newest topology."""
+    """The contents of an application's worker registry: its workers, stores, topology and input progress."""
 
     def __init__(self) -> None:
         self.entries: dict[bytes, WorkerEntry] = {}

@@ -79,7 +79,7 @@ async def running_programs(client: Client, app: str, registry: WorkerRegistry) -
 
 
 async def until_no_older_format(client: Client, graph: Topology) -> None:
-    """Wait while workers run that could not read this one's repartition topics. Raises OttlaError."""
+    """Wait until no running worker is too old to read this one's repartition records. Raises OttlaError."""
     has_logged = False
     while graph.repartition_topics:
         entries = (await read_snapshot(client, graph.app)).entries.values()

@@ -113,7 +113,10 @@ class TaskAssignor:
 
 
 def _subtopologies(subtopologies: Iterable[SubtopologyEntry]) -> dict[str, str]:
-    """Return the subtopology of each topic: the first of the topics that are joined with it in any release."""
+    """Map each topic to its subtopology's name, merging the subtopologies of all releases that share a topic.
+
+    The name is the alphabetically first topic.
+    """
     found: dict[str, str] = {}
     for subtopology in frozenset(subtopologies):
         together = {found.get(topic, topic) for topic in subtopology.topics}
@@ -156,18 +159,18 @@ def _eligible_workers(
 
 def _owners(members: Mapping[str, AssignorMember]) -> dict[TopicPartition, str]:
     """Return the owner of each partition. If two members claim one, the later generation is right."""
-    found: dict[TopicPartition, tuple[int, str]] = {}
+    claims: dict[TopicPartition, tuple[int, str]] = {}
     for name in sorted(members):
         generation = members[name].generation
         for partition in members[name].owned:
             claim = (-1 if generation is None else generation), name
-            if partition not in found or claim[0] > found[partition][0]:
-                found[partition] = claim
-    return {partition: name for partition, (_, name) in found.items()}
+            if partition not in claims or claim[0] > claims[partition][0]:
+                claims[partition] = claim
+    return {partition: name for partition, (_, name) in claims.items()}
 
 
 def _holders(owners: Mapping[TopicPartition, str], tasks: Mapping[TaskKey, list[TopicPartition]]) -> dict[TaskKey, str]:
-    """Return the member that has most of each task."""
+    """Return for each task the member that owns most of its partitions."""
     found = {}
     for task, assigned in tasks.items():
         held = Counter(owners[partition] for partition in assigned if partition in owners)
@@ -192,7 +195,7 @@ def _copies(subscriptions: Mapping[str, WorkerSubscription]) -> dict[TaskKey, li
 
 
 def evened(subscriptions: Mapping[str, WorkerSubscription], holders: Mapping[TaskKey, str]) -> dict[TaskKey, str]:
-    """Return an even assignment of tasks that all have a holder."""
+    """Return the balanced assignment that a rebalance would aim at, given each task's current holder."""
     subtopology_of = _subtopologies(subtopology for one in subscriptions.values() for subtopology in one.program)
     return _balanced(subscriptions, holders, holders, _eligible_workers(subscriptions, subtopology_of, holders))
 

@@ -118,7 +118,7 @@ class ProducerOutputs:
 
 
 class PromptOutputs(ProducerOutputs):
-    """Sends records outside of transactions. Those after a pause do not linger, since they probably come alone."""
+    """Sends records outside of transactions. The first records after a pause are flushed without a linger."""
 
     def __init__(self, producer: Producer[bytes, bytes], recorder: FormatRecorder) -> None:
         super().__init__(producer, recorder)

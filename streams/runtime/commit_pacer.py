@@ -15,7 +15,7 @@ its credits are spent, each transaction lingers.
 from math import inf
 
 CREDITS_MAX = 32
-"""At most so many commits are too early when a load begins."""
+"""Limits how many transactions skip their linger when steady traffic begins after an idle time."""
 BURST_SHARE = 0.2
 """Records that arrive within this share of a linger were sent with the first one, so they do not justify it."""
 
@@ -44,7 +44,7 @@ class CommitPacer:
         self._credits -= 1
 
     def lingered(self, busy_s: float) -> None:
-        """Note that results have waited for a whole linger. The last record came ``busy_s`` after its beginning."""
+        """Note that a transaction lingered in full. Its last record arrived ``busy_s`` after it began."""
         if busy_s > BURST_SHARE * self._linger_s:
             self._reward = 0
         else:

@@ -60,7 +60,7 @@ class _Placement:
 
     def contradicts(self, other: "_Placement") -> bool:
         """Return whether two topics have different partitioners."""
-        bits = sum(each.bits for each in (self, other) if each.fitting)
+        bits = sum(placement.bits for placement in (self, other) if placement.fitting)
         return not self.fitting & other.fitting and bits >= EVIDENCE_BITS
 
 
@@ -93,8 +93,8 @@ class CopartitionCheck:
                 own.note(key, number, count)
         suspects = [each for each in group if each.unreported]
         if suspects and (subtopology in self._split or any(a.contradicts(b) for a, b in combinations(group, 2))):
-            for each in suspects:
-                self._report(each, group)
+            for suspect in suspects:
+                self._report(suspect, group)
 
     def _report(self, placement: _Placement, group: list[_Placement]) -> None:
         counts, topic = self._counts.setdefault(placement.step, Counts()), placement.topic

@@ -39,9 +39,11 @@ class Inputs(Protocol):
         """Return the next records, with one batch for each partition. Waits for at least one."""
 
     def uncommitted(self) -> Mapping[TopicPartitionKey, int]:
-        """Return the uncommitted positions, without the result of the last ``read`` until the next one begins.
+        """Return the consumer's positions that are not committed yet.
 
-        They also pass transaction markers and aborted records.
+        The batch of the last ``read`` counts only once the next ``read`` begins.
+
+        The positions also advance over transaction markers and aborted records.
         """
 
     def pause(self, topic_partition: TopicPartitionKey) -> None:
@@ -163,7 +165,7 @@ class Engine:
             await self.commit({*self.tasks, *self._inputs.uncommitted()})
 
     def _changed_positions(self, topic_partitions: Collection[TopicPartitionKey]) -> dict[TopicPartitionKey, int]:
-        """Return the offsets before which everything is handled, unless they are committed."""
+        """Return the offset to commit for each of these partitions whose processing has advanced since its commit."""
         read, changed = self._inputs.uncommitted(), {}
         for topic_partition in topic_partitions:
             offset = read.get(topic_partition)
@@ -188,7 +190,7 @@ class Engine:
                 topic_partition: position
                 for topic_partition, position in changed.items()
                 if topic_partition in self.tasks or read.get(topic_partition) == position
-            }  # not lost since
+            }  # without partitions that were lost during the wait
             try:
                 await self._inputs.commit(changed)
             except OttlaError as error:

@@ -84,7 +84,9 @@ by_key, by_offset = attrgetter("merge_key"), attrgetter("offset")
 
 
 class Chunk:
-    """Consecutive records of a channel, of which those from ``at`` on are left. ``rows`` is empty until it is loaded.
+    """Consecutive records of a channel. Those from index ``at`` on are not handled yet.
+
+    ``rows`` is empty while the chunk is only in the store.
 
     They were sent by ``sent_ms``, by the wall clock. ``parts`` is the number of entries that the store has of them.
     """
@@ -192,7 +194,10 @@ class Channels:
     # --- reading -----------------------------------------------------------------------------------------------------
 
     def without_marks(self, batch: InputBatch) -> InputBatch:
-        """Note the watermark records of a topic whose order does not matter, and return its records."""
+        """Apply the watermark records in a batch, and return its other records without their order headers.
+
+        This is for topics whose order does not matter.
+        """
         batch = with_event_times(batch)
         if not any(batch.headers):
             return batch
@@ -370,7 +375,7 @@ class Inbox:
         return first.batch if first.at - begin == size else first.batch.part(begin, first.at)
 
     def unhandled(self, number: int) -> dict[TopicPartitionKey, int]:
-        """Return the first offset here of each partition. ``number`` is that of the task."""
+        """Return the offset of the first queued record by partition. ``number`` is the task's partition number."""
         return {(topic, number): queue[0].batch.offsets[queue[0].at] for topic, queue in self.queues.items() if queue}
 
     def clear(self, topic: str | None = None) -> None:
@@ -389,7 +394,7 @@ LAST: MergePosition = 1 << 63, 0, 0
 
 
 class _Head(NamedTuple):
-    """The first record of an input, which had reached the task's topic by ``arrived_ms``."""
+    """The first waiting record of one input. It had reached the task's topic by ``arrived_ms``, in wall-clock time."""
 
     position: MergePosition
     written_ms: int
@@ -398,7 +403,7 @@ class _Head(NamedTuple):
 
 
 class _Turn(NamedTuple):
-    """The records to handle next: those of a topic before ``bound`` that were written before ``written_ms``."""
+    """The records to handle next: those of ``topic`` before ``bound`` that were written before ``written_ms``."""
 
     topic: str
     bound: MergePosition = LAST
@@ -433,7 +438,8 @@ class InputMerger:
         self._is_single = len(self._ranks) == 1 and not self._ranks.keys() & task.graph.ordered
         self._cyclic = task.graph.cyclic.intersection(channels)
         self._tables = {topic for topic in self._plain if topic in task.graph.tables and not task.has_own_times(topic)}
-        # Records wait for the open windows of other tasks only among equals. A stream would otherwise wait for a grace.
+        # Records wait for the open windows of upstream tasks only if all input comes from one subtopology. Otherwise
+        # the records of another stream would be delayed by the windows' grace period.
         only = next(iter(channels.values())) if channels and len(self._ranks) == 1 and not self._is_single else None
         self._sorted = only if only is not None and only.has_one_subtopology else None
         self._last_topic = ""
@@ -459,9 +465,7 @@ class InputMerger:
         return all(channel.chunks or channel.complete_ms >= arrived_ms for channel in self._sorted.active)
 
     def progress(self, now_ms: int) -> tuple[int, int]:
-        """Return ``complete_ms`` and ``pending_ms`` for the task's watermark records, as far as they follow from its
-        input.
-        """
+        """Return ``complete_ms`` and ``pending_ms`` of a WatermarkRecord, judging by the task's input alone."""
         is_held = isinstance(self._next(), str) and self._waits_for_results()
         times, pending = [now_ms], [NONE_PENDING]
         for topic in self._plain:
@@ -478,7 +482,7 @@ class InputMerger:
         return self._complete_ms, min(pending)
 
     def handle(self, records_max: int) -> int:
-        """Feed the task up to this many records. Returns how many it has read or got."""
+        """Feed the task about this many records. Returns how many were fed, or moved into channels."""
         task, count = self._task, 0
         while count < records_max and task.failures.stopped is None and isinstance(turn := self._next(), _Turn):
             if not turn.reads:
@@ -502,7 +506,10 @@ class InputMerger:
     # --- choosing the next input --------------------------------------------------------------------------------------
 
     def _next(self) -> _Turn | str | None:
-        """Return the next turn, or else the repartition topic whose watermark records the records here wait for."""
+        """Return the next turn, or the name of the repartition topic whose watermarks the merge waits for.
+
+        Returns None if no record is buffered, or a partition must first be read to its end.
+        """
         queues = self._inbox.queues
         if self._is_single:
             return next((_Turn(topic) for topic, queue in queues.items() if queue), None)
@@ -542,7 +549,7 @@ class InputMerger:
         return unread
 
     def _limit(self, heads: Sequence[_Head]) -> tuple[MergePosition, str]:
-        """Return the first position at which a channel without records may still send one, and its topic."""
+        """Return the earliest merge position at which an empty channel may still deliver a record, and its topic."""
         limit, arrived_ms = (LAST, ""), max([head.arrived_ms for head in heads], default=NEVER)
         for topic, channels in self._channels.items():
             if topic in self._cyclic:
@@ -595,10 +602,12 @@ class InputMerger:
         return len(batch.offsets)
 
     def _before_due(self, turn: _Turn) -> _Turn:
-        """Do what the other topics make due before the first record of a turn, and end it before the next such time.
+        """Advance the other topics' watermarks to a turn's first record, and end the turn at the next due time.
 
-        Their next records show how far their watermarks will come. So the result of a window finds a table as it was at
-        the window's end, even if the record that closes the window is much later.
+        So windows and timers fire at their place in the merge order.
+
+        The next records of those topics show how far their watermarks will advance. A window's result thus finds a
+        table as it was at the window's end, even if the record that closes the window is much later.
         """
         task = self._task
         if task.due_time_ms is None:
@@ -621,14 +630,14 @@ class InputMerger:
                 self._task.advance(topic, channels.watermark_ms)
 
     def _plain_count(self, turn: _Turn) -> int:
-        """Return how many records of a partition's first batch have their turn."""
+        """Return how many records of the first batch in a partition's inbox belong to this turn."""
         first = self._inbox.queues[turn.topic][0]
         search = bisect_right if (self._ranks[turn.topic], 0) < turn.bound[1:] else bisect_left
         end = search(first.keys, turn.bound[0], first.at)
         return bisect_left(first.written, turn.written_ms, first.at, end) - first.at
 
     def _merged(self, channels: Channels, turn: _Turn, records_max: int) -> InputBatch:
-        """Remove and return the records of a repartition topic that have their turn, in order."""
+        """Remove the records of this turn from a repartition topic's channels, and return them in merge order."""
         rank = self._ranks[turn.topic]
         waiting = [channel for channel in channels.all if channel.chunks]
         # The next chunk of a channel is not compared, so no record may pass the end of its first one.

@@ -74,7 +74,7 @@ def _conflict(graph: Topology, known: Mapping[str, int]) -> tuple[str, ConfigErr
     """Return the topic at fault and the error for a subtopology whose topics have these numbers of partitions."""
     inputs = {topic: count for topic, count in known.items() if topic not in internal_configs(graph)}
     stores = {spec.name: known[spec.changelog] for spec in graph.stores.values() if spec.changelog in known}
-    each = ", ".join(f"{topic} {count}" for topic, count in known.items())
+    listed = ", ".join(f"{topic} {count}" for topic, count in known.items())
     if len(set(stores.values())) == 1:
         store, store_count = next(iter(stores.items()))
         for topic, count in inputs.items():
@@ -87,11 +87,11 @@ def _conflict(graph: Topology, known: Mapping[str, int]) -> tuple[str, ConfigErr
                 )
     if len(set(inputs.values())) > 1:
         return next(iter(inputs)), ConfigError(
-            f"the records of some topics meet in a store, but their numbers of partitions differ: {each}.",
+            f"the records of some topics meet in a store, but their numbers of partitions differ: {listed}.",
             hint="Give these topics equally many partitions, or add .repartition() to bring them together.",
         )
     return next(topic for topic in known if topic not in inputs), ConfigError(
-        f"the topics of one task have different numbers of partitions: {each}.",
+        f"the topics of one task have different numbers of partitions: {listed}.",
         hint=f"Give a store or join a new name, so that it is rebuilt. {START_OVER}",
     )
 
@@ -147,7 +147,10 @@ class PartitionWatch:
         return self.counts
 
     def usable(self, topic_partitions: Collection[TopicPartitionKey]) -> list[TopicPartitionKey]:
-        """Return those of the assigned partitions that a task can handle. For the others ``run`` soon raises."""
+        """Return the assigned partitions, without new ones for which the stores have no partition.
+
+        Such a partition wakes ``run``, which then raises ConfigError.
+        """
         if any(number >= self.counts[topic] for topic, number in topic_partitions):
             self._is_due.set()
         return [

@@ -27,16 +27,14 @@ MARK_STATE = struct.Struct(">qqq?")
 ORDER_TIMES = struct.Struct(">qqq")
 NONE_PENDING = 1 << 62
 IDLE = 1 << 62
-"""The watermark with which older releases let the next task follow its own clock. It has no information about the
-input.
-"""
+"""The watermark that older releases wrote for an idle task. It says nothing about event time, so it reads as NEVER."""
 
 
 class WatermarkRecord(NamedTuple):
     """A watermark record: the progress of one channel at ``now_ms`` by the wall clock.
 
-    It has sent the results of all input that was written to the cluster before ``complete_ms``, also by that clock. The
-    exception are those of open windows, timers and expiries, which have no time before ``pending_ms``.
+    The upstream task has sent the results of all input that was written to the cluster before ``complete_ms``, also by
+    that clock. Only results of open windows, timers and expiries may follow, with event times from ``pending_ms`` on.
     """
 
     channel: str
@@ -61,7 +59,7 @@ def read_mark(headers: Headers) -> WatermarkRecord:
 
 
 def known_watermark(time_ms: int) -> int:
-    """Return a watermark that any release has written."""
+    """Return a stored or received watermark, with the IDLE of older releases replaced by NEVER."""
     return NEVER if time_ms == IDLE else time_ms
 
 

@@ -103,7 +103,7 @@ class StatefulTask:
 
     @property
     def is_heavy(self) -> bool:
-        """Whether another worker should warm up a standby before it gets the task.
+        """Whether the stores are so large that another worker should warm up a standby before it takes the task.
 
         While the stores are being restored, the task may move as long as less than half is done.
         """
@@ -182,7 +182,7 @@ class StatefulTask:
 
     @property
     def feeds_ordered(self) -> bool:
-        """Whether other tasks may wait for the watermark records of this one."""
+        """Whether the task writes to an ordered repartition topic, whose readers wait for its watermark records."""
         return any(topic in self._context.ordered for topic in self._context.marks)
 
     @property

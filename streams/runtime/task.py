@@ -11,8 +11,9 @@ from ..steps.step import Step, TaskContext
 
 
 class Task:
-    """Feeds the records of a subtopology's topics through its own copy of the steps, or of those on the way to
-    ``only``.
+    """Feeds the records of a subtopology's topics through its own instances of the steps.
+
+    With ``only``, records reach just the step of that name and those after it, for retries of dead letters.
 
     A step handles a whole batch before the next one gets it. Where two branches of a topic meet again, that would make
     the order depend on the size of the batch, so such a topic is fed one record at a time.
@@ -53,7 +54,7 @@ class Task:
                 return
 
     def skip_to(self, offset: int) -> None:
-        """Note that all records before ``offset`` were fed. Transaction markers or aborted records follow the last."""
+        """Advance the position to ``offset``, over transaction markers and aborted records after the last one fed."""
         self._next = max(offset, self._next or 0)
 
     # --- event time --------------------------------------------------------------------------------------------------
@@ -141,7 +142,7 @@ class Task:
 
 
 def _timed_steps(step: Step, *, is_direct: bool) -> Iterator[Step]:
-    """Yield the steps from this one on that follow the watermark, and note which have that of their source."""
+    """Yield the steps from this one on that follow the watermark, and set ``is_direct`` of each step on the way."""
     step.is_direct = is_direct and step.ways == 1
     if step.follows_watermark:
         yield step
@@ -159,7 +160,7 @@ def _edges_before(steps: Sequence[Step], topic: str) -> Iterator[tuple[Step, Ste
 
 
 def _meet_again(sources: Sequence[Step]) -> bool:
-    """Return whether the rows of one record may reach a step, an output topic or a changing store on two ways."""
+    """Return whether one record can reach the same step, output topic or written store by two different paths."""
     seen: set[Step | str] = set()
     accesses: defaultdict[str, list[str]] = defaultdict(list)
     waiting: list[Step] = list(sources)
@@ -183,7 +184,10 @@ RECORDS_MAX = 5_000
 
 
 class BatchSizer:
-    """Measures a task, and finds the number of records for its next turn. ``clock`` returns seconds."""
+    """Chooses how many records a task gets per turn, so that a turn takes about TURN_S.
+
+    ``clock`` returns seconds.
+    """
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self.records = 1

@@ -87,9 +87,7 @@ class TransactionOutputs(Outputs, Protocol):
         """Wait until the send buffer has capacity."""
 
     def consumed_up_to(self, positions: Mapping[TopicPartitionKey, int]) -> None:
-        """Limit the committed offsets: the records from these offsets on were fetched, but belong to a later
-        transaction.
-        """
+        """Commit no further than these offsets. Later records were fetched, but belong to a later transaction."""
 
 
 class TransactionalIO(Protocol):
@@ -105,7 +103,7 @@ class TransactionalIO(Protocol):
         """Whether a partition is known to have no records, neither read nor unread ones."""
 
     def uncommitted(self) -> Mapping[TopicPartitionKey, int]:
-        """Return the positions that are not committed. They also pass transaction markers and aborted records."""
+        """Return the uncommitted positions, which also advance over transaction markers and aborted records."""
 
     def pause(self, topic_partition: TopicPartitionKey) -> None:
         """Return no more records of a partition until ``resume``."""
@@ -272,7 +270,10 @@ class TransactionalEngine:
                 self._wakeup.set()
 
     def _drop_read(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
-        """Forget what was just read of these partitions. If they come back, it comes again."""
+        """Discard the fetched batches of these partitions that are not in an inbox yet.
+
+        They are fetched again if the partitions are assigned again.
+        """
         reading = self._reading
         if reading is not None and reading.done() and not reading.cancelled() and reading.exception() is None:
             self._read += reading.result()
@@ -330,7 +331,7 @@ class TransactionalEngine:
         return self._current.is_over.is_set() and not is_busy
 
     def refresh(self) -> None:
-        """Check the clock soon."""
+        """Make the next iteration of the loop tick the steps and check for idle inputs. Tests call this."""
         self._ticked_s = -inf
         self._wakeup.set()
 
@@ -421,7 +422,7 @@ class TransactionalEngine:
         return has_changes or bool(self._current.waiting) or self._has_records()
 
     def _has_skipped(self) -> bool:
-        """Whether a position has passed markers or aborted records, and no transaction has begun for a while."""
+        """Whether an idle commit is due: a position has advanced only over markers or aborted records."""
         if asyncio.get_running_loop().time() - self._transacted_s < IDLE_COMMIT_S:
             return False
         return any(
@@ -434,7 +435,10 @@ class TransactionalEngine:
         return any(task.merge.has_next for task in self._loaded())
 
     def _awaits_end(self) -> bool:
-        """Whether records may wait for another partition to reach its end, which it can without returning a record."""
+        """Whether buffered records may be waiting for another partition of their task to be read to its end.
+
+        That can happen without a fetched record to wake the engine, so the engine must poll.
+        """
         waiting = (
             (topic_partition[1], inbox.counts)
             for topic_partition, inbox in self._inboxes.items()
@@ -444,7 +448,10 @@ class TransactionalEngine:
         return not all(map(self._transactional_io.is_at_end, empty))
 
     def _end_poll_s(self) -> float:
-        """Return a pause that doubles from the last read on. Mostly, only a marker of the same commit is missing."""
+        """Return the pause before the next ``_awaits_end`` check: the time since the last read, within bounds.
+
+        So the pauses double. The first are short, because usually only a transaction marker is missing.
+        """
         return min(END_POLL_S_MAX, max(END_POLL_S_MIN, asyncio.get_running_loop().time() - self._read_s))
 
     def _begin_read(self) -> None:
@@ -479,7 +486,7 @@ class TransactionalEngine:
         return sum(len(batch.offsets) for batch in read)
 
     async def _read_prefetched(self) -> None:
-        """Put further batches into the inboxes, so that not every small one is followed by a turn of all tasks."""
+        """Move already fetched batches into the inboxes, so that many tasks do not all take a turn per batch."""
         records = 0
         for _ in range(len(self.tasks) if len(self.tasks) > FEW_TASKS else 0):
             if records >= INBOX_MAX or not await self._has_prefetched():
@@ -587,7 +594,7 @@ class TransactionalEngine:
         await self._until_calls_end()
 
     def _has_results(self) -> bool:
-        """Whether a commit would show outputs or changed stores, and need not wait for calls.
+        """Whether there are outputs or store changes to commit, and no asynchronous call is running.
 
         Watermarks alone are no reason to hurry: tasks that wait for another worker would exchange them without a pause.
         """
@@ -623,7 +630,7 @@ class TransactionalEngine:
         )
 
     async def _handle(self, outputs: TransactionOutputs | None, until_s: float) -> None:
-        """Let all tasks handle what they can handle now, in turns, until this time of the loop."""
+        """Let the tasks process their ready records in turns, until none has any or the loop's time is ``until_s``."""
         loop, idle = asyncio.get_running_loop(), 0
         changed_bytes = sum(task.changed_bytes for task in self.tasks.values())
         while idle < len(self.tasks) and loop.time() < until_s:

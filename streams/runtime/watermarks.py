@@ -43,7 +43,7 @@ AHEAD_MS = 3_600_000
 MARGIN_MS = 10_000
 """The time that a live record may take to arrive, beside the disorder."""
 FAILOVER_MS = 60_000
-"""A partition stays live if a worker that takes it over finds records that are this much older."""
+"""After a task moves, its partition stays live if the unread records are at most this much older than live ones."""
 STALL_MS = 5_000
 """A partition that could not be watched for so long may have records that the worker does not know of yet."""
 JITTER_MS = 30_000
@@ -76,7 +76,9 @@ class MaxEventTime(NamedTuple):
 
 
 class FeedPace:
-    """Tells a feed that lags from a backfill, which may still load the partitions that are empty now.
+    """Distinguishes a feed that runs at a steady delay from a backfill of historical data.
+
+    Only for a feed may empty partitions follow the topic's event time: a backfill may still fill them.
 
     The lag of a feed is steady, and that of a backfill is not: it shrinks while records come, and grows in pauses. The
     smallest lags of two consecutive periods are compared, so that jitter and uploads in batches do not matter.
@@ -90,7 +92,7 @@ class FeedPace:
         self._is_steady = False
 
     def keeps_pace(self, time_ms: int, now_ms: int) -> bool:
-        """Note a record that arrives now. Returns whether it is the newest one of a feed, and has its usual lag."""
+        """Note a record's event time. Returns whether it is the newest so far, and the topic's lag is steady."""
         if time_ms <= self._newest_ms:
             return False
         self._newest_ms, lag_ms = time_ms, now_ms - time_ms
@@ -122,7 +124,7 @@ class InputProgress:
         self.newest[topic] = max(self.newest.get(topic, newest), newest)
 
     def is_live(self, topic: str, partners: Collection[str]) -> bool:
-        """Return whether a topic is live. One without records is if one of its partners is."""
+        """Return whether a topic is live. A topic without any records counts as live if one of its partners is."""
         return any(self.newest[name].is_live for name in self._deciding(topic, partners))
 
     def note_feed(self, topic: str, time_ms: int) -> None:

@@ -251,7 +251,7 @@ class ApplicationWorker:
             check = partial(authenticator.check, operation="read", resource=f"group:{app.name}", is_strict=False)
 
             async def check_metrics(*caller: Any, has_tls: bool) -> None:
-                """Admit the user who scrapes the nodes, who must not need the permission that shows the stores."""
+                """Admit users who may describe the cluster, so that a scraper needs no permission to read stores."""
                 with contextlib.suppress(NotAuthorized):
                     await check(*caller, has_tls=has_tls, operation="describe", resource="cluster")
                     return
@@ -333,7 +333,10 @@ class ApplicationWorker:
         return self._standbys is not None and self._standbys.wants_rebalance()
 
     def _leaves(self) -> bool:
-        """Whether others can take over all tasks at once. Otherwise these wait a session for this worker's return."""
+        """Whether a stopping worker should leave the group: true if each of its large tasks has a standby.
+
+        Otherwise its tasks stay assigned for a session timeout, since a restart is faster than restoring elsewhere.
+        """
         large = self.engine.large if isinstance(self.engine, TransactionalEngine) else set[TopicPartitionKey]()
         return large <= self._registry.copied
 

@@ -38,7 +38,7 @@ CRASH_STEPS_MAX = 20
 
 
 class SimulatedWorker:
-    """One worker. ``units`` has its tasks, by subtopology and partition number."""
+    """One worker of a test. ``subtopologies`` has its tasks, as pairs of subtopology and partition number."""
 
     def __init__(self, app: AppDefinition, topics: MemoryTopics, storages: Storages, progress: InputProgress) -> None:
         self._app = app
@@ -253,9 +253,9 @@ class SimulatedGroup:
         engines = (member.engine for member in self.members)
         return {
             task_key: task
-            for each in engines
-            if isinstance(each, TransactionalEngine)
-            for task_key, task in each.tasks.items()
+            for engine in engines
+            if isinstance(engine, TransactionalEngine)
+            for task_key, task in engine.tasks.items()
         }
 
     async def query(self, store: str, subtopology: str, query: StoreQuery) -> list[QueryResult]:
@@ -272,7 +272,7 @@ THREAD_POLL_S = 0.001
 
 
 class VirtualSelector(selectors.DefaultSelector):
-    """Never waits for time. It waits only for threads, which have no part in virtual time."""
+    """A selector that advances virtual time instead of sleeping. It really waits only for calls in threads."""
 
     def __init__(self) -> None:
         super().__init__()

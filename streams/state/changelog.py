@@ -27,7 +27,10 @@ class Changelogs(Protocol):
     def read(
         self, topic: str, partition: int, begin: int, end: int
     ) -> AsyncIterator[tuple[int, Sequence[EntryChange]]]:
-        """Yield the records between two offsets in parts, each with the offset up to which it goes. Ends at ``end``."""
+        """Yield the records from ``begin`` to ``end`` in chunks, each with the next offset to read.
+
+        The last chunk comes with ``end``.
+        """
 
 
 class ClusterChangelogs:
@@ -39,7 +42,7 @@ class ClusterChangelogs:
         self._lookup = asyncio.Lock()  # all tasks start at once
 
     async def _history(self, topic: str) -> tuple[str, TopicOrigin | None]:
-        """Return the id that stores note for a changelog, and its origin.
+        """Return the id under which state files record their position in a changelog, and the topic's origin.
 
         After a failback, a topic has its old id but other records. So the id of a copy includes its generation.
         """

@@ -77,7 +77,10 @@ def bound_of(codec: Codec[Any] | None) -> Callable[[Any], int | None]:
 
 
 class ExactCodec:
-    """The codec for a type that topics have as JSON. ``plain`` is the codec of such topics, if there is one."""
+    """A store's codec for types that topics encode as JSON. Values read back with their exact types.
+
+    ``plain`` is the topics' codec for the type, if there is one.
+    """
 
     def __init__(self, declared: Any, plain: JsonCodec[Any] | None = None, *, is_key: bool = False) -> None:
         self._declared = declared
@@ -121,7 +124,10 @@ class ExactCodec:
         return self._without_unset(value) or written
 
     def encode_as_in_topics(self, key: Any, /) -> bytes:
-        """Encode a key with the JSON that a topic has for it in front, also where ``encode`` leaves that out."""
+        """Encode a key so that it begins with the JSON that an input topic has for it, even if ``encode`` omits that.
+
+        That JSON decides the partition, so the key is co-partitioned with the input.
+        """
         data = self.encode(key)
         if self._plain is not None and data.startswith(MARK):
             with suppress(Exception):  # then no topic has this key; pydantic has errors of its own
@@ -129,7 +135,7 @@ class ExactCodec:
         return data
 
     def _without_unset(self, model: Any) -> bytes | None:
-        """Return the JSON of the fields that were set, if that restores a model with types that only pydantic knows."""
+        """Return a pydantic model's JSON without its unset fields, or None if that does not read back the same."""
         with suppress(Exception):  # it may only contain models, and pydantic has errors of its own
             data: bytes = model.model_dump_json(exclude_unset=True).encode()
             if is_same(self._read_back(data), model):

@@ -64,7 +64,7 @@ def _claimed(path: Path) -> IO[str] | None:
 
 @contextmanager
 def usable(directory: Path) -> Iterator[None]:
-    """Explain errors of the file system. Raises OTTLA-DATA-UNUSABLE."""
+    """Convert an OSError in the block to OTTLA-DATA-UNUSABLE."""
     try:
         yield
     except OSError as error:
@@ -116,7 +116,7 @@ def store_files(directory: Path, memory: StoreCache, now_ms: Callable[[], int]) 
 
 
 def copies(directory: Path) -> dict[tuple[str, int], float]:
-    """Return the tasks whose stores the directory has, given as for Storages, with the time of the last change."""
+    """Return when each task's files in the directory last changed, by subtopology and partition number."""
     found: dict[tuple[str, int], float] = {}
     for file in directory.glob("*/*.sqlite*"):
         task = unquote(file.parent.name), int(file.name.partition(".")[0])

@@ -154,7 +154,7 @@ class Standbys:
 
     @property
     def ready(self) -> Collection[TaskKey]:
-        """The tasks that could begin here at once."""
+        """The tasks whose standbys here have caught up, so that this worker could take them over at once."""
         return {task for task, copy in self._copies.items() if copy.complete_ms is not None}
 
     def wants_rebalance(self) -> bool:
@@ -241,7 +241,7 @@ def standbys_of(task: TaskKey, owner: str, workers: Iterable[str], copies: int) 
 
 
 def coming_to(worker: str, alive: Iterable[WorkerEntry]) -> set[TaskKey]:
-    """Return the tasks of others that a worker should get, so that all have as many."""
+    """Return the tasks of other workers that a balanced assignment would move to ``worker``."""
     entries = {entry.worker: entry for entry in alive}
     if worker not in entries:
         return set()

@@ -37,7 +37,10 @@ class TaskStorage(Protocol):
         """Return the layer with the committed entries of a store."""
 
     def begin(self, topic: str, bounds: ChangelogBounds) -> int:
-        """Return from which offset on a changelog must be read. What is not in the changelog is deleted here."""
+        """Return the offset from which a changelog must be restored.
+
+        If the stored state cannot be continued with this changelog, it is deleted first.
+        """
 
     def note(self, topic: str, position: int, times: bytes | None) -> None:
         """Note up to which offset a changelog has been applied, with the newest event times in it."""
@@ -46,13 +49,13 @@ class TaskStorage(Protocol):
         """Return the event times that were noted."""
 
     def save(self) -> None:
-        """Note that everything is complete up to the positions, so that it may be written to a file."""
+        """Signal that the stores match the noted positions, so the storage may write them to its file now."""
 
     def write(self) -> None:
         """Write everything to the file now. If that is not possible, ``failure`` has the reason."""
 
     def close(self) -> None:
-        """End the use. Idempotent."""
+        """Close the storage. Idempotent."""
 
 
 Storages = Callable[[str, int], TaskStorage]

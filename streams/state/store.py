@@ -127,7 +127,7 @@ ALWAYS = 0, 1 << 62
 
 
 class Grouped(Protocol):
-    """The view of a key's entries in such a store. ``what`` is "windows" or "timers".
+    """How queries read a store that has several entries for each record key. ``what`` is "windows" or "timers".
 
     ``key`` is the codec of the keys alone. ``has_events`` is set if each change of an entry can be shown by itself.
     """
@@ -142,7 +142,7 @@ class Grouped(Protocol):
     def has_events(self) -> bool: ...
 
     def span(self, key: bytes, begin_ms: int, end_ms: int) -> tuple[bytes, bytes]:
-        """Return the first encoded key of the entries that matter between two times, and the first one behind them."""
+        """Return the range of encoded store keys to read for a record key between two times. Its end is exclusive."""
 
     def shown(self, entries: Sequence[tuple[Any, Any]], begin_ms: int, end_ms: int) -> Sequence[Any]:
         """Return what queries show between two times, as named tuples. The entries are decoded, and in order."""
@@ -169,12 +169,14 @@ def _itself(value: Any) -> Any:
 class StoreSpec(NamedTuple):
     """The description of a store. ``changelog`` is its topic. A codec of None is for bytes.
 
-    With ``keeps_times``, the changelog also has the task's event times. The keys are never that short then. ``result``
-    returns what queries show of a value. ``meaning`` describes the values; a release that changes it needs a new store.
-    ``grouped`` is set if a key has several entries. ``tracks_mutations`` is set if a program's functions get the store:
-    what they change in place is then stored. With ``ttl_ms``, the store ``write_times`` has the event time of each
-    key's last write. ``framing`` is for values that are lists of records: steps use this codec in place of ``value``.
-    It leaves the records encoded, so that a step decodes only those that it needs.
+    * ``keeps_times``: the changelog also has the task's event times, under a key that none of its entries can have.
+    * ``result``: returns what queries show of a value.
+    * ``meaning``: describes the values. A release of the application that changes it needs a new store.
+    * ``grouped``: set if a record key has several entries, such as windows.
+    * ``tracks_mutations``: set if user functions get the store. What they change in place is then written back.
+    * ``ttl_ms``, ``write_times``: the ttl, and the store with the event time of each key's last write.
+    * ``framing``: for values that are lists of records, the codec that steps use in place of ``value``. It leaves the
+      records encoded, so that a step decodes only those that it needs.
     """
 
     name: str
@@ -406,14 +408,17 @@ class Store(MutableMapping[K, V]):
     # --- for steps ---------------------------------------------------------------------------------------------------
 
     def fold(self, key: K, add: Callable[[Any, Any], V], value: Any) -> V:
-        """Replace the state of a key, or None, by ``add(state, value)``, and return that."""
+        """Store and return ``add(state, value)``, where ``state`` is the key's current value or None."""
         raw_key = self._encode_key(key)
         state = add(self._read(raw_key), value)
         self._write(raw_key, state)
         return state
 
     def framed(self, key: K, records: Any) -> Any:
-        """Return records of a key as ``spec.framing`` has them. Raises what a write raises."""
+        """Convert a list of records to the form of ``spec.framing``, in which their values are encoded.
+
+        Raises StateRefused and StateTooLarge.
+        """
         return self._value.decode(self._encoded(self._encode_key(key), records, self.spec.codecs[1]))
 
     def unframed(self, key: K, records: Any) -> Any:
@@ -448,7 +453,7 @@ class Store(MutableMapping[K, V]):
     # --- for the engine ----------------------------------------------------------------------------------------------
 
     def prefetch(self, keys: Sequence[K]) -> None:
-        """Prepare for ``get`` with these keys, which is faster than one after the other."""
+        """Load the committed values of these keys from the file at once, which makes later reads faster."""
         if self._committed.entry_bytes:
             try:
                 distinct = set(keys) if are_plain_keys(self.spec.key, keys) else keys
@@ -544,7 +549,7 @@ class Expiry:
         self.on_removed: Callable[[Any, Any, int], None] | None = None  # gets the key, the value and the expiry time
 
     def hides(self, raw_key: bytes) -> bool:
-        """Return whether an entry has expired for the current record."""
+        """Return whether an entry has expired as of the event time of the record that is being processed."""
         written_ms = self._times.get(PREFIX + raw_key)
         return written_ms is not None and written_ms + self._ttl_ms <= self._journal.time_ms
 

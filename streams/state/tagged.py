@@ -241,8 +241,8 @@ def _build_object(kind: Any, *parts: Any) -> Any:
         instance = object.__new__(kind)
         if hasattr(kind, "_attrs_cached_hash"):  # the slot of cache_hash=True
             put(instance, "_attrs_cached_hash", None)
-    for name, each in fields.items():
-        put(instance, name, each)
+    for name, value in fields.items():
+        put(instance, name, value)
     if others:
         vars(instance).update(others)
     return instance
@@ -285,13 +285,14 @@ def _default(kind: Any, name: str) -> Any:
 
 def _find_class(module: str, name: str, known: list[type]) -> type:
     """Return a loaded class by its name. The module may have another name now, such as __main__."""
-    found = known or [kind for kind in _loaded_classes() if kind.__qualname__ == name and _is_record(kind)]
-    found = [kind for kind in found if kind.__module__ == module] or found
-    found = [kind for kind in found if kind in _declared] or found
-    if len({kind.__module__ for kind in found}) != 1:
-        raise ValueError(f"the program has {'several classes' if found else 'no class'} with the name {name}")
-    current = getattr(sys.modules.get(found[0].__module__), "__dict__", {}).get(name)
-    kind: Any = current if any(current is each for each in found) else found[-1]  # of a class that was defined again
+    candidates = known or [kind for kind in _loaded_classes() if kind.__qualname__ == name and _is_record(kind)]
+    candidates = [kind for kind in candidates if kind.__module__ == module] or candidates
+    candidates = [kind for kind in candidates if kind in _declared] or candidates
+    if len({kind.__module__ for kind in candidates}) != 1:
+        raise ValueError(f"the program has {'several classes' if candidates else 'no class'} with the name {name}")
+    current = getattr(sys.modules.get(candidates[0].__module__), "__dict__", {}).get(name)
+    # If the class was defined more than once, prefer the definition that its module has now.
+    kind: Any = current if any(current is candidate for candidate in candidates) else candidates[-1]
     _check_safe(kind)
     return typing.cast("type", kind)
 

@@ -36,10 +36,10 @@ _UNKNOWN: Any = object()
 
 
 class StoreCache:
-    """The memory for the stores of a worker. Each quarter has a purpose of its own.
+    """The memory budget for all stores of a worker, divided into four equal quarters.
 
-    They are for changes since the last commit, for committed changes that no file has yet, and for two generations of
-    values that were used recently.
+    One is for changes since the last commit, one for committed changes that no file has yet, and two for the young and
+    the old generation of cached values.
     """
 
     def __init__(self, limit_bytes: int) -> None:
@@ -50,7 +50,7 @@ class StoreCache:
         self.files: set[TaskFile] = set()
 
     def use(self, used_bytes: float) -> None:
-        """Note that a layer keeps more values in memory. If these are too many, all layers drop their oldest ones."""
+        """Account for newly cached values. When the young generation is full, all stores drop their old one."""
         self._used_bytes += used_bytes
         if self._used_bytes > self._quarter_bytes:
             self._used_bytes = 0.0
@@ -59,7 +59,7 @@ class StoreCache:
                     layer.age()
 
     def fall_behind(self, changes: int, more_bytes: float) -> None:
-        """Note committed changes, and how much more memory they take until the files have them."""
+        """Account for committed changes that are not written to the files yet."""
         self._behind += changes
         self._behind_bytes += more_bytes
 
@@ -210,7 +210,7 @@ PRAGMAS = (
     "journal_mode = WAL",
     "journal_size_limit = 1048576",
     "synchronous = OFF",
-    "cache_size = -1000",  # the kernel's cache is enough:
+    "cache_size = -1000",  # small, because reads use the kernel's page cache through mmap
     "mmap_size = 1073741824",
 )
 SCHEMA = """
@@ -300,9 +300,11 @@ class TaskFile:
 
     @contextmanager
     def at_rest(self) -> Iterator[Callable[[], bool]]:
-        """Let the file stay as it is, so that it can be copied. Its journal takes new commits meanwhile.
+        """Keep the database file unchanged so that it can be copied.
 
-        Yields a function that returns whether this was so until now. Closing the file ends it.
+        New commits go to its write-ahead log meanwhile.
+
+        Yields a function that returns whether the copy is still valid. It is not once the file is closed or has failed.
         """
         if not self._readers:
             self.write()

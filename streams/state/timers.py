@@ -29,7 +29,7 @@ EVENT, WALL = 0, 1
 TimerKey = tuple[int, Any]
 """The clock, and the record's key and the timer's name."""
 STALE_MIN = 1_000
-"""The indexes of timers are rebuilt when they may have this many entries of former timers, and mostly such."""
+"""Replaced timers stay in the heaps. These are rebuilt after this many entries, plus four for each live timer."""
 
 
 class _Due(NamedTuple):
@@ -155,8 +155,8 @@ class TimedProcess(PlainStep):
         heap = self._due[clock]
         while heap and heap[0].due_ms <= now_ms and self._context.failures.stopped is None:
             due = heappop(heap)
-            found = self._timers.get(due.key)
-            if found is not None and found[0] == due.due_ms:
+            stored = self._timers.get(due.key)
+            if stored is not None and stored[0] == due.due_ms:
                 self._fire(due.key)
 
     def _fire_of_key(self, plain: Any, until_ms: int) -> None:

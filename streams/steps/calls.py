@@ -36,7 +36,7 @@ class _Call:
 
 
 class _Deferred(NamedTuple):
-    """A RowConsumer that consists of a function."""
+    """Adapts a function to RowConsumer, so that the journal can defer its call."""
 
     feed: Callable[[Rows], None]
 
@@ -212,9 +212,9 @@ def _finishing(function: UserFunction, finish: UserFunction) -> UserFunction:
 
 
 async def _awaited(result: Any) -> Any:
-    """Await a result if it needs that, and a coroutine or future that it gives in turn.
+    """Await a result if it is awaitable, and then again as long as that returns a coroutine or future.
 
-    Other awaitables are awaited only once, because clients and connection pools give themselves.
+    Other awaitables are awaited only once, because awaiting a client or connection pool often returns itself.
     """
     if is_awaitable(result):
         result = await result
@@ -224,7 +224,11 @@ async def _awaited(result: Any) -> Any:
 
 
 def _as_failure(error: BaseException) -> Exception:
-    """Return the error of a call. Raises it if the call's own task is cancelled, and not only one that it awaited."""
+    """Return the exception to record for a failed call.
+
+    A CancelledError is raised again if this task is being cancelled. If the function only awaited something that was
+    cancelled, it becomes a RuntimeError.
+    """
     if isinstance(error, Exception):
         return error
     if (task := asyncio.current_task()) is None or task.cancelling():

@@ -116,7 +116,7 @@ INCOMPLETE = "ottla.streams.incomplete"
 
 
 class RecordFailed(Exception):
-    """Ends the savepoint of an earlier step. See ``savepoints``."""
+    """Raised when a record fails in a later step, to roll back an earlier step's savepoint. See ``savepoints``."""
 
 
 class Undoing(Enum):
@@ -224,9 +224,9 @@ def _fitted(
     message = str(about["__streams.errors.message"])[:SHORT_CHARS_MAX]
     short = about | {"__streams.errors.message": message, "__streams.errors.stacktrace": ""}
     if key is not None or not limits.is_compacted:
-        for each in (about, short):
+        for details in (about, short):
             with suppress(RecordTooLarge, TypeError, ValueError):  # a function may have set headers of other types
-                headers = (*record.headers, *_as_headers(each))
+                headers = (*record.headers, *_as_headers(details))
                 limits.check_size(key, value, headers)
                 return key, value, headers
     location = f"{record.topic}:{record.partition}:{record.offset}"
@@ -238,7 +238,7 @@ def _as_headers(about: dict[str, object]) -> Headers:
 
 
 def _as_bytes(given: object) -> bytes | None:
-    """Return a key or value of a dead letter. Those of records that no topic had are not bytes yet."""
+    """Return a dead letter's key or value as bytes. Results of windows and timers are still Python objects."""
     if given is None or isinstance(given, bytes):
         return given
     try:

@@ -14,7 +14,7 @@ _FORMATS = {bytes: BYTES, str: TEXT, UUID: TEXT, int: INT, float: FLOAT}
 
 
 def combined(known: str | None, other: str) -> str | None:
-    """Return the format of a topic that gets both, or None if there is none.
+    """Return the format of a topic that receives both formats, or None if no reader could decode both.
 
     Bytes go with text and JSON, because the program may have encoded some of these itself.
     """
@@ -36,7 +36,10 @@ class OutputFormats:
         self.unrecorded: set[str] = set()
 
     def fitted(self, step: str, topic: str, what: str, given: Any) -> Any:
-        """Return an object for the "key" or "value" that is written in the step's format. Raises ProgramError."""
+        """Check a key or value against the step's format, and return it, with an int converted if that is float.
+
+        The first object chooses the format. ``what`` is "key" or "value". Raises ProgramError on a mismatch.
+        """
         name, own = f"{what}s of {step}", _FORMATS.get(type(given), JSON)
         known = self.known.get(name)
         if known == FLOAT and own == INT and float(given) == given:

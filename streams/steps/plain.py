@@ -78,7 +78,9 @@ def _processed(results: Sequence[list[Any]], rows: Rows) -> Rows:
 
 
 def _listed(results: Iterable[Any] | None) -> list[Any]:
-    """Return all results of one call. A single value by mistake would be taken apart, so that is an error.
+    """Return the results of one call as a list. A lone str, bytes, dict, Record or Timer raises TypeError.
+
+    Iterating over one of these would silently split it.
 
     The results are copies: they may share parts, and a generator may change what it has yielded.
     """
@@ -186,13 +188,13 @@ class PlainStep(Step):
     @cached_property
     def _later_steps(self) -> list[Step]:
         """The steps that a savepoint of this one includes. Empty if each of them stops the worker at an error."""
-        found: list[Step] = []
+        later: list[Step] = []
         waiting = list(self.outputs)
         while waiting:
-            if (step := waiting.pop()).is_undoable and step not in found:
-                found.append(step)
+            if (step := waiting.pop()).is_undoable and step not in later:
+                later.append(step)
                 waiting += step.outputs
-        return found if any(step.survives_errors for step in found) else []
+        return later if any(step.survives_errors for step in later) else []
 
     def _atomically(self, handle: Callable[[Rows], None], rows: Rows) -> None:
         """Call ``handle``, which changes stores and forwards results. A row that fails in a later step is undone."""

@@ -149,7 +149,7 @@ class RepartitionSendStep(SendStep):
         super().feed(rows)
 
     def _with_order(self, rows: Rows) -> list[Headers]:
-        """Return the headers of the rows behind the one that orders them. See ``repartition``."""
+        """Return each row's headers, with the ORDER header put in front. See ``repartition``."""
         batch, count = rows.batch, len(rows.values)
         watermarks, own = [self.time_ms] * count, self._context.own_watermarks(rows)
         written = [self._context.times.get(WRITTEN, NEVER)] * count
@@ -165,7 +165,7 @@ class RepartitionSendStep(SendStep):
 
     @property
     def follows_watermark(self) -> bool:
-        """See Step.follows_watermark. A direct step finds the watermarks in the batch."""
+        """True if rows must be stamped with this step's watermark. A direct step takes it from the batch instead."""
         return self._is_ordered and not self.is_direct
 
     def pass_time(self, time_ms: int) -> None:

@@ -111,7 +111,7 @@ class SourceStep(PlainStep):
         self.advance(self, watermarks[-1])
 
     def event_times(self, batch: InputBatch) -> Sequence[int]:
-        """Return the event times of records that are not fed yet. ``feed`` reports those that have none."""
+        """Return the event times of records that are not fed yet. A failure gives NEVER; ``feed`` reports it later."""
         codec, time = self.given.value, self.given.time
         assert time is not None
 
@@ -131,13 +131,13 @@ class SourceStep(PlainStep):
 
 
 def _decoder(codec: Codec[Any]) -> UserFunction:
-    """Return the function that decodes. Only that of a codec which is not built in may return an awaitable."""
+    """Return a codec's decode function. That of a user's codec is wrapped to refuse awaitable results."""
     is_built_in = isinstance(codec, JsonCodec) or format_of(codec)
     return codec.decode if is_built_in else synchronous(codec.decode, "a codec")
 
 
 def unless_none(function: UserFunction, column: Sequence[Any]) -> UserFunction:
-    """Return a function for this column that leaves None as it is. Without a None that is the faster ``function``."""
+    """Wrap ``function`` so that it passes None through. If the column has no None, return it unwrapped, for speed."""
     if type(None) not in set(map(type, column)):
         return function
     return lambda given: None if given is None else function(given)

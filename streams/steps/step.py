@@ -65,7 +65,10 @@ class TaskContext:
         return store
 
     def own_watermarks(self, rows: Rows) -> list[int]:
-        """Return for each row the watermark that it shows by itself, whatever other partitions do. See TimedBatch."""
+        """Return for each row the watermark of its own input partition, which others do not hold back.
+
+        See TimedBatch.
+        """
         if isinstance(rows.batch, TimedBatch):
             return [rows.batch.own[index] for index in rows.indices]
         disorder_ms = 0 if self.time is None else self.time.disorder_ms  # they are results of windows, or the like
@@ -85,7 +88,7 @@ class Step(ABC):
     """
 
     store_access: Literal["write", "read", "change"] = "write"
-    """With "change" a step gets the changes of its stores as rows, so it does not matter how far ahead these are."""
+    """How the step uses its stores. With "change" it gets their changes as rows, so the stores may be ahead of it."""
     changes_values = True
     """Whether the step, or one behind it, may change its keys and values in place."""
     is_undoable = False
@@ -178,7 +181,7 @@ class Step(ABC):
         return None
 
     def next_result_ms(self, output: "Step") -> int | None:
-        """Return at most the time of the first row that ``on_time`` will give to an output, or None."""
+        """Return a lower bound for the timestamp of the next row that ``on_time`` gives to ``output``, or None."""
         return None
 
     @property
@@ -187,7 +190,10 @@ class Step(ABC):
         return type(self).on_time is not Step.on_time
 
     def next_due_ms(self, time_ms: int) -> int:
-        """Return the first watermark after this one at which something may be due, whichever rows come before."""
+        """Return the earliest watermark after ``time_ms`` at which something can be due, whatever rows arrive.
+
+        The source step passes rows on as one batch up to that watermark.
+        """
         return time_ms + 1
 
     def tick(self) -> None:  # noqa: B027 - most steps do not depend on the wall clock

@@ -198,7 +198,7 @@ async def read_limits(client: Client, topics: Iterable[str]) -> dict[str, Record
     """
     own = {topic.name: topic.configs for topic in await client.admin.list_topics()}
     defaults: dict[str, str] | None = None
-    found = {}
+    by_topic = {}
     for topic in topics:
         config = await _effective_config(client, topic, own)
         if config is None:
@@ -208,8 +208,8 @@ async def read_limits(client: Client, topics: Iterable[str]) -> dict[str, Record
         limits = RecordLimits.of(config)
         if "max.message.bytes" not in own.get(topic, ()):  # the producer knows no larger default of the cluster
             limits = limits._replace(max_message_bytes=min(limits.max_message_bytes, MAX_MESSAGE_BYTES))
-        found[topic] = limits
-    return found
+        by_topic[topic] = limits
+    return by_topic
 
 
 async def follow_limits(client: Client, limits: TopicLimits) -> None:

@@ -119,7 +119,7 @@ async def check_start(client: Client, app: AppDefinition, transactional_id: str)
 
 
 async def explain_refusal(client: Client, app: AppDefinition, transactional_id: str, denial: NotAuthorized) -> None:
-    """Give the refusal that ends a running worker the commands that grant all that the application lacks."""
+    """Set the hint of an authorization error to the commands that grant all missing permissions."""
     checks = StartChecks(client, app, transactional_id, START_VALUES_MAX)
     with contextlib.suppress(OttlaError, TimeoutError):  # the refusal is what the user must see
         async with asyncio.timeout(START_READ_S):
@@ -210,7 +210,7 @@ class StartChecks:
         self._configs = {name: topic.configs for name, topic in topics.items()}
 
     def _needs(self) -> Iterator[Need]:
-        """Yield the permissions without which a worker does not start, and then those that only the advice has."""
+        """Yield the permissions without which a worker does not start."""
         app = self._app
         yield Need("read", "group", app.name)
         if app.is_transactional:  # each worker has another id
@@ -219,7 +219,7 @@ class StartChecks:
         yield from (Need("write", "topic", topic) for topic in (*self._graph.outputs, *self._internal))
 
     def _further_needs(self) -> Iterator[Need]:
-        """Yield the permissions that a worker uses too, or whose lack other checks report."""
+        """Yield the other permissions that a worker uses. They are only included in the advice."""
         app, registry = self._app, self._app.name + SUFFIX
         # Any step, and any function that is an on_error, may choose dead letters. The topic is the application's own.
         for topic in (*self._graph.outputs, *self._internal, app.dead_letters):
@@ -235,7 +235,7 @@ class StartChecks:
         )
 
     async def advise(self, denial: NotAuthorized) -> None:
-        """Give a refusal the commands that grant all that the application lacks."""
+        """Set the hint of ``denial`` to the commands that grant all permissions that the application lacks."""
         try:
             await require_all(self._client.cluster, self._app.name, [*self._needs(), *self._further_needs()])
         except NotAuthorized as error:
@@ -354,7 +354,10 @@ class StartChecks:
                 await self._check_values(spec)
 
     async def _check_positions(self) -> None:
-        """Refuse positions before the start of their partition. The starts are read first, since both only rise."""
+        """Refuse committed offsets below their partition's log start offset.
+
+        The log start offsets are read first. Both only rise, so a concurrent trim causes no false refusal.
+        """
         admin, starts = self._client.admin, {}
         for topic in self._graph.topics:
             if topic in self.present:
@@ -368,12 +371,14 @@ class StartChecks:
             if error.code != "OTTLA-GROUP-ID-NOT-FOUND":
                 raise
             return
-        for each in group.partitions:
-            start, subject = starts.get((each.topic, each.partition), 0), self._subject(each.topic)
-            if each.member is not None:  # a running worker may have read further than it has committed
+        for state in group.partitions:
+            start, subject = starts.get((state.topic, state.partition), 0), self._subject(state.topic)
+            if state.member is not None:  # a running worker may have read further than it has committed
                 continue
-            if each.committed is not None and each.committed < start and not self._is_refused(subject):
-                text = f"{each.topic}-{each.partition} begins at offset {start}, but the group is at {each.committed}."
+            if state.committed is not None and state.committed < start and not self._is_refused(subject):
+                text = (
+                    f"{state.topic}-{state.partition} begins at offset {start}, but the group is at {state.committed}."
+                )
                 self._refuse(*subject, OttlaError(text, code="OTTLA-OFFSET-OUT-OF-RANGE", hint=trimmed_hint(self._app)))
 
     async def _check_values(self, spec: StoreSpec) -> None:

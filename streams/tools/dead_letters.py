@@ -77,14 +77,14 @@ async def _completed(client: Client, dead_letter: StepDeadLetter) -> StepDeadLet
         return dead_letter
     try:
         async with client.consumer(topic, partitions=[partition], start=offset) as consumer:
-            found = [record async for record in consumer.read_to_end({partition: offset + 1})]
+            records = [record async for record in consumer.read_to_end({partition: offset + 1})]
     except OttlaError as error:
         if error.code not in (TopicNotFound.code, "OTTLA-OFFSET-OUT-OF-RANGE"):
             raise
         return dead_letter
-    if not found or found[0].offset != offset:
+    if not records or records[0].offset != offset:
         return dead_letter
-    record = with_event_times(batches_of(found)[0]).record(0)
+    record = with_event_times(batches_of(records)[0]).record(0)
     headers = tuple(header for header in record.headers if header[0] != ORDER)
     return dead_letter._replace(record=record._replace(headers=headers), is_whole=True)
 

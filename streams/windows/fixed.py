@@ -15,7 +15,7 @@ from .step import ADDED, NO_VALUE, PARTLY_LATE, TOO_LATE, WindowKey, WindowResul
 
 
 class _KnownEnds(WindowStep):
-    """Windows whose end follows from the time in their store key. A later time means a later end."""
+    """The base of windows whose end can be computed from the time in their store key, and rises with that time."""
 
     def __init__(self, name: str, context: TaskContext, spec: WindowSpec, kind: FixedKind | Calendar | Until) -> None:
         super().__init__(name, context, spec, kind)
@@ -138,7 +138,10 @@ def _plus(count: int | None, more: int) -> int:
 
 
 class DeadlineWindows(_KnownEnds):
-    """Keeps windows whose end is in the values. The store has the first and last time and the state by end and key."""
+    """Keeps windows whose end is computed from each value.
+
+    The store maps (end, key) to the first time, the last time and the state.
+    """
 
     def __init__(self, name: str, context: TaskContext, spec: WindowSpec, kind: Until) -> None:
         self._end = kind.end
@@ -174,7 +177,9 @@ class DeadlineWindows(_KnownEnds):
 
 
 class CountedWindows(WindowStep):
-    """Collects so many records of each key. The store has the first and last time, the number and the state by key.
+    """Keeps windows of a fixed number of records.
+
+    The store maps each key to the first time, the last time, the count and the state.
 
     A window closes with its last record, whatever the time.
     """

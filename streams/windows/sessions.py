@@ -109,7 +109,7 @@ class SessionWindows(WindowStep):
         return has_closed
 
     def _remove(self, window: WindowKey) -> None:
-        """See WindowStep._remove. A late record may have given a newer session the same start."""
+        """Remove an expired session, unless a late record has since begun a newer one with the same start."""
         found = self._store.get(window)
         if found is not None and found[0] + self._grace_ms + self._keep_ms <= self.time_ms:
             del self._store[window]

@@ -195,7 +195,7 @@ def key_order(codec: Codec[Any] | None, store: str = "a store") -> Callable[[Any
 
 
 def after_numbers(codec: Codec[Any] | None, count: int = 1) -> Codec[Any]:
-    """Return a codec for tuples of ``count`` numbers, which are not negative, and what ``codec`` is for."""
+    """Return a codec for tuples of ``count`` non-negative integers followed by one value of ``codec``."""
 
     def encode(given: tuple[Any, ...]) -> bytes:
         data: bytes = given[-1] if codec is None else codec.encode(given[-1])
@@ -240,9 +240,9 @@ def window_keys(codec: Codec[Any] | None) -> Codec[Any]:
 # --- step -------------------------------------------------------------------------------------------------------------
 
 KEPT_GROUPS = 50
-"""Closed windows are removed in so many groups, and so a little late."""
+"""Removal times of closed windows are rounded up to 1/KEPT_GROUPS of ``keep``, so that few must be tracked."""
 ADDED, PARTLY_LATE, TOO_LATE, NO_VALUE = range(4)
-"""What becomes of a record. With NO_VALUE, it has no value and would begin a ``reduce``."""
+"""The outcomes of adding a record. NO_VALUE: its value is None, which cannot start a ``reduce`` or give a deadline."""
 
 
 class WindowSpec(NamedTuple):
@@ -377,7 +377,10 @@ class WindowStep(PlainStep):
         """Return the open windows, each with the time of its newest record, or an earlier one if that is unknown."""
 
     def pending(self, bit: int) -> list[tuple[WindowKey, int]]:
-        """Return the windows whose results a port has not forwarded, with timestamps. Also those of older releases."""
+        """Return the open windows whose current results the port with this bit has not forwarded, with timestamps.
+
+        A window without an entry in the second store was written by an older release, and counts as pending.
+        """
         assert self._changes is not None
         found = ((window, self._changes.get(window, (time_ms, bit))) for window, time_ms in self._open_windows())
         return [(window, time_ms) for window, (time_ms, bits) in found if bits & bit]
@@ -432,7 +435,7 @@ class WindowStep(PlainStep):
         return None
 
     def pass_time(self, time_ms: int) -> None:
-        """See Step.pass_time. Results of windows may be as old as the grace allows."""
+        """Forward the watermark minus the grace period, so that results of open windows are not late downstream."""
         super().pass_time(max(-1, time_ms - self._grace_ms))
 
 
@@ -495,15 +498,15 @@ class WindowView:
     def _sliding(
         self, entries: Sequence[tuple[Any, Any]], size_ms: int, begin_ms: int, end_ms: int
     ) -> list[WindowResult]:
-        """Return the windows that end with a record, or if there is none, the window as of the last timestamp."""
+        """Return the windows that end with a record in the time range, or else the one that ends with the range."""
         ends = [timestamp for (timestamp, _), _ in entries if begin_ms <= timestamp < end_ms] or [end_ms - 1]
-        found = []
+        results = []
         for end in ends:
             inside = [(key, state) for (timestamp, key), state in entries if end - size_ms < timestamp <= end]
             if inside:
                 state = merged(self._fold, [state for _, state in inside])
-                found.append(WindowResult(inside[0][0], self._fold.result(state), end + 1 - size_ms, end + 1))
-        return found
+                results.append(WindowResult(inside[0][0], self._fold.result(state), end + 1 - size_ms, end + 1))
+        return results
 
     def changed(self, key: Any, value: Any) -> dict[str, Any]:
         if value is None:  # it is over, or part of another one
