@@ -118,9 +118,9 @@ class TopicDescription:
 class NodeDescription:
     """A node of the cluster. If it did not respond, ``details`` is None and ``problem`` has the reason.
 
-    This is also so if another node responds at its address. If that belongs to another cluster, ``other_cluster`` has
-    the id of this cluster. ``refused`` is true if the node responded, but the client lacks the permission.
-    ``unreachable`` is true if no connection to its address could be opened.
+    The same holds if a different node responds at its address. If that one belongs to another cluster,
+    ``other_cluster`` has that cluster's id. ``refused`` is true if the node responded, but the client lacks the
+    permission. ``unreachable`` is true if no connection to its address could be opened.
     """
 
     endpoint: BrokerEndpoint
@@ -132,7 +132,7 @@ class NodeDescription:
 
     @property
     def is_settled(self) -> bool:
-        """Whether the node responds and is settled, so that another one may be stopped."""
+        """Whether the node responds, is ready and has caught up, so that another one may be stopped."""
         details = self.details
         return details is not None and details.state == "ready" and not self.endpoint.fenced and not details.unsettled
 
@@ -150,13 +150,13 @@ class ClusterDescription:
 
     @property
     def balance(self) -> BalanceDescription | None:
-        """The state of automatic moves, from the quorum's leader if it responds. None below level 3."""
+        """The state of automatic partition moves, preferably from the quorum's leader. None below feature level 3."""
         nodes = sorted(self.nodes, key=lambda node: node.endpoint.broker_id != self.quorum_leader)
         return next((node.details.balance for node in nodes if node.details is not None), None)
 
     @property
     def unsettled(self) -> dict[int, Unsettled]:
-        """The reasons of the responding nodes that are not settled, by node id."""
+        """For each responding node that has not caught up yet, by id, what it is waiting for."""
         responses = (node.details for node in self.nodes if node.details is not None)
         return {each.node_id: each.unsettled for each in responses if each.unsettled is not None}
 
@@ -488,7 +488,7 @@ class Admin(GroupAdmin, SecurityAdmin):
     # --- queues ------------------------------------------------------------------------------------------------------
 
     async def describe_queue(self, topic: str, group: str) -> QueueDescription:
-        """Return the jobs of a topic for a group: waiting, held, delayed; and its workers. Raises TopicNotFound."""
+        """Return a queue's workers, and how many of its jobs are waiting, held or delayed. Raises TopicNotFound."""
         return await describe_queue(self._cluster, topic, group)
 
     async def set_queue(
@@ -561,7 +561,7 @@ class Admin(GroupAdmin, SecurityAdmin):
         return await jobs.retry(await jobs.read(bytes_max=0))
 
     async def group_config(self, group: str) -> tuple[ConfigEntry, ...]:
-        """Return all configs of a group. It need not exist."""
+        """Return all effective configs of a group, which need not exist yet."""
         return await describe_configs(self._cluster, group=group)
 
     async def replica_states(self, topics: Iterable[TopicMetadata]) -> dict[tuple[str, int], list[ReplicaState]]:

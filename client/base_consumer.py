@@ -1,4 +1,4 @@
-"""The ways to read that consumers with and without a group share. consume/unfinished_records.py has their rules."""
+"""The reading methods that all consumers share. consume/unfinished_records.py tracks the state of their records."""
 
 import asyncio
 import logging
@@ -101,7 +101,7 @@ class BaseConsumer(ABC, Generic[K, V]):
         that is no coroutine function runs in a thread. ``around`` is a hook, as for ``Queue.run``.
 
         A record is finished only when the handler returns. If it or reading fails, ``run`` logs that, waits for the
-        handlers of other partitions, and raises it. The record is then the next to be read. So it is after a
+        handlers of other partitions, and raises it. The record is then the next to be read. The same holds after a
         cancellation, such as that of Ctrl-C, which cancels all handlers.
 
         SIGTERM calls ``stop``, and a second one raises SystemExit. By default that applies unless the program, or its
@@ -137,7 +137,10 @@ class BaseConsumer(ABC, Generic[K, V]):
     # --- single records -----------------------------------------------------------------------------------------------
 
     async def _ready(self) -> None:
-        """Prepare a read, which ends the previous one."""
+        """Prepare for a read.
+
+        The records of the previous one are finished, or rewound if their loop was interrupted.
+        """
         if self._guard.needs_check:
             await self.start()
             self._guard.check()
@@ -213,7 +216,10 @@ class BaseConsumer(ABC, Generic[K, V]):
         return self._items(partial(self._next_columns, max_records))
 
     def _items(self, read: Callable[[], Awaitable[T | None]]) -> AsyncIterator[T]:
-        """Iterate over the results of ``read``. One is empty if all its records were withdrawn while it waited."""
+        """Iterate over the results of ``read``, skipping empty ones.
+
+        A result is empty if a pause or a rebalance withdrew all its records while it was being collected.
+        """
 
         async def items(loop: Loop) -> AsyncGenerator[T, None]:
             await self._ready()
@@ -242,7 +248,7 @@ class BaseConsumer(ABC, Generic[K, V]):
         return delivery.records.copy()  # the application may change its list
 
     async def _next_delivery(self, max_records: int, max_wait: float | None, timeout_s: float | None) -> Delivery:
-        """Return pending records, or none if the first does not come within ``timeout_s``."""
+        """Collect the next records as a pending Delivery. It is empty if none arrives within ``timeout_s``."""
         await self._ready()
         with self._collecting(delivery := Delivery([])):
             if (first := self._reader.take() or await self._reader.poll(timeout_s)) is not None:

@@ -21,7 +21,7 @@ TABLES_CONFIG = {"cleanup.policy": "compact"}
 
 
 class CopyEnd(msgspec.Struct, frozen=True, array_like=True):
-    """The end of the copy with which a generation began: all its rows are below these offsets of the partitions."""
+    """The end of the table snapshot that began a generation: all its rows are below these offsets, by partition."""
 
     generation: int
     ends: tuple[int, ...]
@@ -63,16 +63,16 @@ def captured_key(table: CapturedTable) -> bytes:
 
 
 def parse_captured(values: Iterable[bytes | None]) -> Iterator[CapturedTable]:
-    """Decode values of ``connect-tables``. Those of other programs describe no table."""
+    """Decode values of ``connect-tables``, skipping any that are not table descriptions."""
     for value in values:
         with suppress(msgspec.MsgspecError, UnicodeError):
             yield msgspec.json.decode(value or b"", type=CapturedTable)
 
 
 async def inherited_id(cluster: Cluster, tables: Iterable[CapturedTable], topic_id: str) -> str:
-    """Return the id of a topic's origin if some of these descriptions may have it, or nothing. Raises OttlaError.
+    """Return the id of the topic that this one was restored or promoted from, or "". Raises OttlaError.
 
-    The tables of the origin are those of a restored or promoted topic, too.
+    Descriptions with that id apply to this topic too. It is looked up only if one of ``tables`` has a foreign id.
     """
     if not topic_id or all(table.topic_id in ("", topic_id) for table in tables):
         return ""
@@ -81,7 +81,7 @@ async def inherited_id(cluster: Cluster, tables: Iterable[CapturedTable], topic_
 
 
 async def current_topic_id(cluster: Cluster, topic: str) -> str:
-    """Return the id of a topic, or nothing if it does not exist. Raises OttlaError."""
+    """Return the id of a topic, or "" if it does not exist. Raises OttlaError."""
     await cluster.refresh([topic])
     try:
         return (await cluster.topic(topic, timeout_s=0)).topic_id or ""

@@ -503,7 +503,7 @@ class Client:
         return _codec_in(self.cluster, what, flag)
 
     def _keep(self, consumer: Consumer[Any, Any] | GroupConsumer[Any, Any]) -> None:
-        """Keep a consumer until it is closed. A program may drop one that still reads, and is in its group."""
+        """Hold a reference to a consumer until it is closed, so that ``close`` can make it leave its group."""
         self._consumers = {open_one for open_one in self._consumers if not open_one.closed}
         self._consumers.add(consumer)
 

@@ -130,7 +130,7 @@ class Consumer(BaseConsumer[K, V]):
     async def _next_delivery_of(
         self, records: AsyncIterator[ConsumerRecord[K, V]]
     ) -> tuple[Delivery, Exception | None]:
-        """Return the next records of ``read_to_end`` for another thread, and the exception that follows them."""
+        """Collect records of ``read_to_end`` for another thread. Also returns the exception that ended them, if any."""
         self._unfinished.finish()
         with self._unfinished.collecting(delivery := Delivery([])):
             try:
@@ -163,7 +163,7 @@ class Consumer(BaseConsumer[K, V]):
     async def stretches_to_end(
         self, ends: Mapping[int, int] | None = None
     ) -> AsyncGenerator[Iterator[ConsumerRecord[K, V]], None]:
-        """Do the same with an iterator for each batch, for tools that take many records at once."""
+        """Read as ``read_to_end`` does, but yield one iterator of records for each batch, which is faster."""
         check_ends(ends)
         ends = {number: min(end, (ends or {}).get(number, end)) for number, end in (await self.end_offsets()).items()}
         await self._fetcher.wait_for_positions(self._options.request_timeout_s)

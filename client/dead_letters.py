@@ -49,7 +49,7 @@ RECORDS_PER_TURN = 500
 
 
 async def retried_offsets(cluster: Cluster, topic: str, group: str) -> dict[int, int]:
-    """Return by partition the offset before which a retry group's dead letters were retried. Raises OttlaError."""
+    """Return a retry group's committed offsets by partition. Earlier dead letters were retried. Raises OttlaError."""
     try:
         partitions = (await GroupAdmin(cluster).describe_group(group)).partitions
     except OttlaError as error:
@@ -78,7 +78,7 @@ async def _read_from(cluster: Cluster, topic: str, retried: Mapping[int, int]) -
 
 
 async def waiting_records(cluster: Cluster, topic: str, group: str) -> list[StoredDeadLetter]:
-    """Return the dead letters that a retry group has not passed, each partition in order. Raises OttlaError."""
+    """Return the dead letters that were not retried yet, each partition in order. Raises OttlaError."""
     return [record async for record in _read_from(cluster, topic, await retried_offsets(cluster, topic, group))]
 
 
@@ -97,7 +97,7 @@ def _number(text: str | None) -> int | None:
 
 
 def describe_dead_letter(record: StoredDeadLetter) -> DeadLetterDescription:
-    """Return a dead letter of an application or a connector."""
+    """Parse the headers of a Streams application's or a connector's dead letter."""
     if record.topic.startswith(connector_topic("")):
         about = error_headers(record, CONNECT_HEADER)
         reason = about.get("exception.message", "")
@@ -167,7 +167,7 @@ JobResults = Mapping[tuple[int | None, int | None], ErrorCode]
 
 
 class NoDeadLetterTopic(ConfigError):
-    """A group drops its failed jobs."""
+    """The group has no dead-letter topic, so its failed jobs are dropped."""
 
 
 class QueueDeadJobs:
@@ -284,12 +284,15 @@ def newest_of_each_job(letters: Iterable[DeadLetterDescription]) -> list[DeadLet
 
 
 def offsets_after_retry(letters: Iterable[DeadLetterDescription], results: JobResults) -> dict[TopicPartitionKey, int]:
-    """Return the offsets after the retried dead letters. They pass none whose retry can still succeed."""
+    """Return the offsets that the retry group should commit after a retry.
+
+    In each partition they stop before the first dead letter whose retry failed and may succeed later.
+    """
     offsets, blocked = {}, set()
-    for each in letters:
-        result, stored_in = results[each.partition, each.offset], (each.record.topic, each.record.partition)
+    for letter in letters:
+        result, stored_in = results[letter.partition, letter.offset], (letter.record.topic, letter.record.partition)
         if result in RETRIED and stored_in not in blocked:
-            offsets[stored_in] = each.record.offset + 1
+            offsets[stored_in] = letter.record.offset + 1
         elif result is not ErrorCode.OFFSET_OUT_OF_RANGE:
             blocked.add(stored_in)
     return offsets

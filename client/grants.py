@@ -52,7 +52,9 @@ def refused_need(error: NotAuthorized) -> Need:
 
 
 def advise_grants(error: E, needs: Iterable[Need]) -> E:
-    """Return the error. If it is a refusal, its hint names these permissions, and the refused one.
+    """Return the error. If it is NotAuthorized, first set its hint to the commands that grant ``needs``.
+
+    The permission that was refused is included.
 
     A node names only the first permission that a request lacks, and that is often ``describe``, which never suffices.
     """
@@ -74,7 +76,7 @@ def advising_grants(needs: Iterable[Need]) -> Iterator[None]:
 
 
 def grants_hint(refusal: str, needs: Iterable[Need], purpose: str = "") -> str:
-    """Return the advice for the user whom the text of a node's refusal names."""
+    """Return a hint with the commands that grant ``needs`` to the user named in a node's ``refusal`` message."""
     user = found[1] if (found := _USER.search(refusal)) else "USER"
     if DENIED in refusal or OTHER_HOSTS in refusal:
         return f"A super user can list the entries: ottla acl ls --for {shlex.quote(user)}"

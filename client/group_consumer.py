@@ -244,7 +244,7 @@ class GroupConsumer(BaseConsumer[K, V]):
     # --- commits -----------------------------------------------------------------------------------------------------
 
     def take_part(self, fail: Callable[[Exception], object]) -> Consumed:
-        """Take part in a transaction, which then commits or takes back what is returned. See ``Consumed``."""
+        """Enlist in a transaction, which commits the consumer's positions, or rewinds them if it aborts."""
         self._check_open()
         return self._assigned.take_part(fail)
 
@@ -403,7 +403,7 @@ def topic_id_of(consumer: GroupConsumer[Any, Any], topic: str, partition: int) -
 async def fetch_commits(
     consumer: GroupConsumer[Any, Any], keys: Iterable[tuple[str, int]]
 ) -> dict[tuple[str, int], tuple[int, str]]:
-    """Return the committed offset and metadata of assigned partitions, unless they name another topic id."""
+    """Return the committed offset and metadata of assigned partitions, without commits for a deleted topic."""
     found = await consumer._assigned.commits.fetch(map(pair, keys))
     return {
         key: (commit.offset, commit.metadata)
@@ -442,7 +442,7 @@ def finished_offsets(consumer: GroupConsumer[Any, Any], keys: Iterable[tuple[str
 
 
 def uncommitted_offsets(consumer: GroupConsumer[Any, Any]) -> dict[tuple[str, int], int]:
-    """Return the ``finished_offsets`` of the partitions in which the consumer has read something, if only a marker."""
+    """Return ``finished_offsets`` for the partitions in which the consumer has advanced, if only over a marker."""
     return finished_offsets(consumer, [key for key, found in consumer._fetcher.partitions.items() if found.has_read])
 
 
@@ -460,7 +460,7 @@ def has_unfinished(consumer: GroupConsumer[Any, Any]) -> bool:
 def is_at_end(consumer: GroupConsumer[Any, Any], topic: str, partition: int) -> bool:
     """Return whether a group consumer has returned all records of a partition.
 
-    That is not so if its last fetch has failed, or an open transaction hides records.
+    It returns False if its last fetch has failed, or an open transaction hides records.
     """
     found = consumer._fetcher.partitions.get(TopicPartition(topic, partition))
     if found is None or found.failures or found.is_unstable:

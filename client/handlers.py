@@ -29,14 +29,17 @@ def check_handler(handler: object) -> None:
 
 
 def needs_await(result: object) -> bool:
-    """Return whether the result of a handler still has the work to do. Raises TypeError if nothing would do it."""
+    """Return whether a handler's result is awaitable. Raises TypeError for a generator, which nothing would run."""
     if inspect.isgenerator(result) or inspect.isasyncgen(result):
         raise TypeError("the handler has returned a generator, whose body has not run")
     return inspect.isawaitable(result)
 
 
 def end_if_forked(pid: int, error: BaseException | None) -> None:
-    """End a process that a handler has forked, and that has left the handler. It must not settle or take jobs."""
+    """Exit at once if this is a child that a handler forked, and that has returned from the handler.
+
+    ``pid`` is the worker's process id. The child must not go on to settle or take jobs.
+    """
     if os.getpid() != pid:
         code = error.code or 0 if isinstance(error, SystemExit) else int(error is not None)
         os._exit(code if isinstance(code, int) else 1)
@@ -48,7 +51,7 @@ def is_async(handler: object) -> bool:
 
 
 def describe(error: BaseException, *, named: bool = True) -> str:
-    """Return the message of any exception, with ``named`` behind the name of its type."""
+    """Return an exception's message, even if its ``__str__`` fails. With ``named``, its type's name comes first."""
     try:
         text = str(error)
     except Exception:
@@ -114,7 +117,7 @@ Outcome = tuple[Any, BaseException | None]
 
 
 class HandlerThreads:
-    """Calls functions in as many threads as there are calls.
+    """A thread pool without a size limit: it starts a thread whenever all others are busy.
 
     They are daemon threads, unlike those of an executor, so a handler that hangs does not keep the process from ending.
     """
@@ -133,12 +136,12 @@ class HandlerThreads:
             pid = os.getpid()
             try:
                 result = context.run(function, item)
-                found: Outcome = result if needs_await(result) else None, None
+                returned: Outcome = result if needs_await(result) else None, None
             except BaseException as error:
-                found = None, error
-            end_if_forked(pid, found[1])
+                returned = None, error
+            end_if_forked(pid, returned[1])
             with suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(self._returned, outcome, found)
+                self._loop.call_soon_threadsafe(self._returned, outcome, returned)
 
         if self._busy == self._count:
             start_thread(self._serve, "ottla-job")

@@ -71,7 +71,7 @@ class Holder(ABC):
 
     @abstractmethod
     def is_caller(self) -> bool:
-        """Return whether the current task acts for this task or thread."""
+        """Return whether the current call comes from this holder, or from a task that it has started."""
 
     @abstractmethod
     def _ending(self) -> BaseException | None:
@@ -94,7 +94,10 @@ class Holder(ABC):
         return shown if (shown := _last_shown_error()) is not self._shown and self.is_caller() else None
 
     def has_finished(self) -> bool:
-        """Return whether the work is finished, now that the caller closes, or requests more."""
+        """Return whether the holder's record counts as finished when the caller closes or requests more.
+
+        It does if the holder was not interrupted, and either is the caller or has ended.
+        """
         return self.interruption is None and (self.is_caller() or self.has_ended)
 
 
@@ -110,7 +113,7 @@ def blocking_reader() -> object:
 
 
 def current_holder() -> Holder:
-    """Return the holder for what the caller receives now."""
+    """Return a Holder for the calling task, or for the calling thread in the blocking SDK."""
     thread = calling_thread.get()
     return _TaskHolder() if thread is None else _ThreadHolder(thread)
 

@@ -50,7 +50,7 @@ from .serializers import UndecodableRecord, Unframed
 RESPONSE_TIMEOUT_S = 15.0
 """A leader responds within a few seconds, unless a quota delays it by up to ten."""
 POLL_S, POLLS_MAX, POLL_PAUSE_S = 20.0, 500, 0.5
-"""A lookup waits at the leader for this long at a time. Further ones ask again after a pause, to leave streams free."""
+"""Up to POLLS_MAX lookups long-poll for POLL_S at a time. Others poll after a pause, to leave room on connections."""
 REQUEST_BYTES_MAX = 256 << 10
 _MAY_BE_STORED = frozenset(
     code.stable_code
@@ -110,7 +110,7 @@ async def conditional_batch(
 
 
 class _Destination(NamedTuple):
-    """What the calls in one request have in common. ``wait_ms`` is None for appends."""
+    """The broker, topic and wait time that all calls of one request share. ``wait_ms`` is None for appends."""
 
     broker: BrokerId
     topic_id: TopicId
@@ -147,7 +147,10 @@ class _Session:
 
 @dataclass(slots=True)
 class _Write:
-    """A conditional append. ``sent_to`` is set while an attempt may be stored in that topic."""
+    """The state of a conditional append across its attempts.
+
+    ``sent_to`` is the topic's id while an attempt with an unknown outcome may have been stored there.
+    """
 
     batch: ConditionalBatch
     session: _Session | None = None
@@ -243,9 +246,9 @@ class KeyCalls:
             ], result.offset
 
     async def _checked_topic(self, name: str) -> tuple[TopicMetadata, TopicId]:
-        """Return a topic once all its partitions have said that they have no key of another one.
+        """Return a topic's metadata, once each partition has confirmed that it holds no keys of other partitions.
 
-        Such a record would be missed. Leaders refuse new ones, so this is asked once for each topic.
+        A lookup would miss such a key. Leaders refuse new ones, so this is asked once for each topic.
         """
         topic = self._cluster.known_topic(name) or await self._cluster.topic(name)
         assert topic.topic_id is not None
@@ -267,7 +270,10 @@ class KeyCalls:
     # --- conditional appends -----------------------------------------------------------------------------------------
 
     async def append(self, batch: ConditionalBatch, timeout_s: float) -> Appended:
-        """Append the records of one key under a condition. Raises Conflict, and DeliveryTimeout if it is unknown."""
+        """Append one key's records if the condition holds.
+
+        Raises Conflict if it does not, and DeliveryTimeout if the outcome is unknown.
+        """
         retries, write = _Retries(self._cluster, batch.topic, timeout_s), _Write(batch)
         try:
             while True:
@@ -335,7 +341,7 @@ class KeyCalls:
     async def _call(
         self, destination: _Destination, item: KeyLookup | ConditionalAppend, batch: bytes = b""
     ) -> KeyResult:
-        """Make one attempt, in the request that the other calls of this turn use."""
+        """Make one attempt. Calls to the same destination in one iteration of the event loop share a request."""
         size = len(item.key or b"") if isinstance(item, KeyLookup) else item.size
         request = None if destination.wait_ms else self._collecting.get(destination)
         if request is None or len(request.items) >= PIECE or request.size + size > REQUEST_BYTES_MAX:

@@ -70,8 +70,9 @@ class TopicReport(NamedTuple):
 class MirrorReport(NamedTuple):
     """A mirror at one moment.
 
-    ``state`` is running, stopped, promoting or promoted. ``lag_s`` is the age of the last cut that lacked nothing, and
-    ``cut_age_s`` that of the cut to which a forced promotion goes back.
+    ``state`` is running, stopped, promoting or promoted. A cut is a consistent set of the source's offsets that the
+    mirror has copied. ``lag_s`` is the age of the last cut that covered everything, and ``cut_age_s`` that of the cut
+    to which a forced promotion goes back.
     """
 
     name: str
@@ -172,7 +173,7 @@ class _CutOutline(msgspec.Struct):
 
 
 class _Outline(MirrorState, frozen=True):
-    """A state in which everything that grows with the source is still encoded."""
+    """A MirrorState whose large fields are left encoded, so that they can be decoded a few at a time."""
 
     topics: dict[str, msgspec.Raw] = msgspec.field(default_factory=dict)  # type: ignore[assignment]
     cut: _CutOutline | None = None  # type: ignore[assignment]

@@ -32,7 +32,7 @@ calling_thread: ContextVar[threading.Thread | None] = ContextVar("calling_thread
 
 
 def _original(name: str) -> Any:
-    """Return the function of ``_thread`` that gevent has replaced, or None if it has not."""
+    """Return the original of a ``_thread`` function if gevent has patched threading, and otherwise None."""
     monkey = sys.modules.get("gevent.monkey")
     is_patched = monkey is not None and monkey.is_module_patched("threading")
     return monkey.get_original("_thread", name) if monkey is not None and is_patched else None
@@ -63,7 +63,9 @@ def start_thread(function: Callable[[], object], name: str) -> Callable[[float],
 
 
 def in_callers_thread(finish: Callable[[T], object]) -> Callable[[T], object]:
-    """Return a function that another thread calls once, to ``finish`` something for which the caller waits.
+    """Wrap ``finish`` so that another thread can call it once to wake the current caller.
+
+    Without gevent, that is ``finish`` itself.
 
     Under gevent the waiter is a greenlet, which only its own thread can wake. The timer tells that thread's hub that
     it has something to wait for; it would raise LoopExit otherwise.

@@ -39,7 +39,10 @@ async def origin_of(cluster: Cluster, topic_id: str) -> TopicOrigin | None:
 
 
 async def final_origin(cluster: Cluster, topic: str, topic_id: str) -> TopicOrigin | None:
-    """Return what ``origin_of`` does. Raises ConfigError while the topic is being copied, since that may change."""
+    """Return a topic's origin, as ``origin_of`` does.
+
+    Raises ConfigError while the topic is being mirrored or restored, because its origin may still change.
+    """
     configs = (await cluster.current_topic(topic)).configs  # first, because a copy ends after its origin is stored
     if (described := await _described(cluster, topic_id)) is None:
         return None

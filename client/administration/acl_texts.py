@@ -33,7 +33,7 @@ OPERATIONS: dict[ResourceType, tuple[Operation, ...]] = {
 
 
 class Bundle(NamedTuple):
-    """Operations that are granted together. For topics, and for groups."""
+    """The operations on topics and on groups that a shorthand such as ``consume`` grants."""
 
     topics: tuple[Operation, ...]
     groups: tuple[Operation, ...]
@@ -150,7 +150,7 @@ def _operations(text: str, pattern: Pattern) -> list[Operation]:
 
 
 def _named(resource_type: ResourceType, name: str) -> Pattern:
-    """Read the name of a resource. A star at its end stands for any rest."""
+    """Parse the name of a resource. A trailing ``*`` makes it a prefix pattern."""
     if not name:
         raise ConfigError(f"the name of the {resource_type} is empty.")
     check_name(f"the name of the {resource_type}", name, RESOURCE_NAME_MAX)

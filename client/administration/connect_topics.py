@@ -25,7 +25,7 @@ ResponseT = TypeVar("ResponseT")
 
 
 async def connect_access(cluster: Cluster, connector: str = "") -> ConnectAccess | None:
-    """Return which topics this client is to use, or None if the node's release has none of these requests."""
+    """Ask a node which of Connect's topics this client should use. Returns None if the node is too old to say."""
     try:
         return await _ask(cluster, ConnectAccessRequest(connector), ConnectAccess)
     except OttlaError as error:
@@ -47,7 +47,10 @@ async def positions_through_node(cluster: Cluster, connector: str, *, waits: boo
 async def descriptions_through_node(
     cluster: Cluster, topic_id: str = "", start: int = 0, *, as_writer: bool = False
 ) -> AsyncIterator[StoredDescriptions]:
-    """Iterate over the descriptions of the topics that this client may read, or else write. Raises OttlaError."""
+    """Iterate over pages of table descriptions from ``connect-tables``. Raises OttlaError.
+
+    They cover the topics that this client may read, or with ``as_writer`` those that it may write.
+    """
     kind = ReadClaimsRequest if as_writer else ReadTablesRequest
     while True:
         yield (page := await _ask(cluster, kind(topic_id, start), StoredDescriptions))

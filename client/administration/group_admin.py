@@ -225,9 +225,9 @@ class GroupAdmin:
         return GroupDescription(group, "classic", found.state, found.generation_id, found.protocol_data, members, ())
 
     async def _describe_newer(self, group: str) -> GroupDescription | None:
-        """Describe a share group, or one of Kafka Streams.
+        """Describe a share group or a Kafka Streams group, or return None if there is neither.
 
-        Its coordinator lists it first, because older nodes do not know the other requests.
+        ListGroups is sent first to learn the type, because older nodes do not know the requests that describe these.
         """
         listed = await send_to_coordinator(
             self._cluster, group, ListGroupsRequest(types=(SHARE, STREAMS)), ListGroupsResponse
@@ -383,19 +383,19 @@ class GroupAdmin:
         whole = {one for one in requested if isinstance(one, str)}
         topic_partitions = {topic_partition for topic_partition in committed if topic_partition[0] in whole}
         topic_partitions |= {check_topic_partition(one) for one in requested if not isinstance(one, str)}
-        found = {
+        deleted = {
             topic_partition: committed[topic_partition]
             for topic_partition in sorted(topic_partitions)
             if topic_partition in committed
         }
         if progress is not None:
             with _explain_active_members(group):
-                await remove_progress(self._cluster, group, found, progress, validate_only=validate_only)
-            return dict(found)
-        await self._forget(group, list(found), validate_only=True)  # one refused partition prevents all deletions
+                await remove_progress(self._cluster, group, deleted, progress, validate_only=validate_only)
+            return dict(deleted)
+        await self._forget(group, list(deleted), validate_only=True)  # one refused partition prevents all deletions
         if not validate_only:
-            await self._forget(group, list(found), validate_only=False)
-        return dict(found)
+            await self._forget(group, list(deleted), validate_only=False)
+        return dict(deleted)
 
     async def _forget(self, group: str, topic_partitions: Sequence[TopicPartitionKey], *, validate_only: bool) -> None:
         for some in pieces(topic_partitions, PIECE) if topic_partitions else [()]:

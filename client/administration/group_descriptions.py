@@ -167,5 +167,8 @@ def _partition_document(partition: GroupPartition) -> dict[str, Any]:
 
 
 def without_coordinator(topic: str, leaderless: Iterable[tuple[int, BrokerId]]) -> dict[BrokerId, str]:
-    """Return why a list lacks what these partitions of an internal topic store, by their first replica."""
+    """Explain why a listing is incomplete: these partitions of a coordinator's topic have no leader.
+
+    ``leaderless`` has each partition's number and first replica. The messages are keyed by that broker.
+    """
     return {broker: f"there is no leader of {topic}-{number}." for number, broker in leaderless}

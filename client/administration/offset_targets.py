@@ -21,8 +21,7 @@ SetTo = str | datetime | timedelta | Mapping[TopicPartitionKey, int | str]
 """The target of an offset reset: ``earliest``, ``latest``, a time, or a mapping from partitions to targets.
 
 A time is a datetime with a time zone, a timedelta before now, or text such as ``@2026-11-01T00:00Z`` or ``@-1h``. In
-the
-mapping, a target is an offset, ``earliest`` or ``latest``."""
+the mapping, a target is an offset, ``earliest`` or ``latest``."""
 
 OFFSET_MAX = 2**63 - 1
 TOPICS_AT_ONCE = 32
@@ -176,8 +175,7 @@ async def _offsets(
 async def _offsets_for_timestamps(
     cluster: Cluster, topic_id: TopicId, wanted: Mapping[int, OffsetTarget]
 ) -> dict[int, int]:
-    """Return the offset of the first record at or after the TargetTimestamp, or else the end, for each partition with
-    one.
+    """Resolve the targets that are times: to the first record at or after the time, or else to the end.
 
     Raises OttlaError.
     """

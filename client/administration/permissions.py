@@ -34,7 +34,8 @@ async def require_all(cluster: Cluster, purpose: str, needs: Iterable[Need]) -> 
     """
     distinct = list(dict.fromkeys(needs))
     if refused := await _refusals(cluster, [need for need in distinct if not need.is_optional]):
-        # Only now, because a refusal is audited, and in mode trial it lists the client as not ready.
+        # Optional permissions are checked only after a required one is missing, because each refusal is audited, and
+        # in mode trial marks the client as not ready.
         refused |= await _refusals(cluster, [need for need in distinct if need.is_optional])
         need, error = next(iter(refused.items()))
         if need.granted_as:  # the name itself may be a random one

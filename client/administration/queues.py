@@ -69,12 +69,14 @@ class _QueueElements(NamedTuple):
 
 
 class QueueDescription(_QueueElements):
-    """The jobs of one topic for one group. ``keys`` has those that block the most jobs, if the user may read them.
+    """The jobs of one topic for one group.
+
+    In an ordered queue, ``keys`` has the record keys that block the most jobs, if the user may read them.
 
     ``workers`` is None if the group's coordinator did not respond.
     """
 
-    # These are no elements of the tuple, which programs may unpack.
+    # These are attributes and not tuple fields, so that programs which unpack the three fields keep working.
     keys: tuple[BlockingKey, ...] = ()
     workers: tuple[GroupMember, ...] | None = None
 
@@ -85,7 +87,7 @@ class QueueDescription(_QueueElements):
 
     @property
     def held(self) -> int:
-        """The jobs that workers have."""
+        """The number of jobs that are locked by workers."""
         return sum(each.held for each in self.partitions)
 
     @property
@@ -168,9 +170,9 @@ async def describe_queue(cluster: Cluster, topic: str, group: str) -> QueueDescr
         async with asyncio.timeout(WORKERS_TIMEOUT_S):
             workers = await queue_workers(cluster, topic, group)
     partitions = tuple(_partition(number, responses[number]) for number in numbers)
-    found = QueueDescription(topic, group, partitions)
-    found.keys, found.workers = tuple(sorted(keys, key=lambda each: -each.blocked)[:KEYS_SHOWN]), workers
-    return found
+    queue = QueueDescription(topic, group, partitions)
+    queue.keys, queue.workers = tuple(sorted(keys, key=lambda key: -key.blocked)[:KEYS_SHOWN]), workers
+    return queue
 
 
 async def _describe(

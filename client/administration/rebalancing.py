@@ -189,7 +189,7 @@ class _Layout:
             self._replace(*step)
 
     def balance_leaders(self) -> None:
-        """Reorder replicas until no broker is preferred leader of two more partitions than another reachable one."""
+        """Reorder replicas until the numbers of preferred leaderships are as even as the placement allows."""
         while path := self._path():
             for key, leader in path:
                 others = tuple(broker for broker in self.replicas[key] if broker != leader)
@@ -247,7 +247,9 @@ class _Layout:
         return self._machines.get(broker) or broker
 
     def _path(self) -> list[tuple[TopicPartitionKey, BrokerId]]:
-        """Return new preferred leaders, by partition, that move one leadership from a busy broker to a less busy one.
+        """Return a chain of leader changes that shifts one leadership from a busy broker to a less busy one.
+
+        Each entry is a partition with its new preferred leader.
 
         Brokers between them on the path lead as many partitions as before.
         """

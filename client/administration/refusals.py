@@ -16,8 +16,8 @@ TIMEOUT_S = 10.0
 class RefusalList(NamedTuple):
     """The permissions that clients lack, by client.
 
-    ``left_out`` requests were refused for other reasons, which the nodes do not remember. If a node did not respond, it
-    is in ``unanswered``, and its refusals are missing.
+    ``left_out`` counts further refused requests whose details the nodes did not keep. If a node did not respond, it is
+    in ``unanswered``, and its refusals are missing.
     """
 
     refusals: tuple[Refusal, ...]
@@ -30,7 +30,7 @@ async def list_refusals(cluster: Cluster, *, forget: bool) -> RefusalList:
     await cluster.refresh_brokers()
     brokers = [broker.broker_id for broker in cluster.brokers.values() if not broker.fenced]
     responses = await asyncio.gather(*(_list(cluster, broker, forget) for broker in brokers))
-    found: dict[tuple[str, ...], Refusal] = {}
+    merged: dict[tuple[str, ...], Refusal] = {}
     unanswered: dict[BrokerId, str] = {}
     left_out = 0
     for broker, response in zip(brokers, responses, strict=True):
@@ -40,10 +40,10 @@ async def list_refusals(cluster: Cluster, *, forget: bool) -> RefusalList:
         left_out += response.left_out
         for each in response.refusals:
             key = (each.principal, each.program, each.host, each.operation, each.resource_type, each.name)
-            before = found.get(key)
+            before = merged.get(key)
             count, last_ms = (0, 0) if before is None else (before.count, before.last_ms)
-            found[key] = Refusal(*key, each.count + count, max(each.last_ms, last_ms))
-    return RefusalList(tuple(sorted(found.values())), left_out, unanswered)
+            merged[key] = Refusal(*key, each.count + count, max(each.last_ms, last_ms))
+    return RefusalList(tuple(sorted(merged.values())), left_out, unanswered)
 
 
 async def _list(cluster: Cluster, broker: BrokerId, forget: bool) -> ListRefusalsResponse | str:

@@ -25,7 +25,9 @@ TIMEOUT_S = 3.0
 
 
 async def repartition_lags(cluster: Cluster, unread: Mapping[TopicPartitionKey, range]) -> dict[TopicPartitionKey, int]:
-    """Return the lag of the repartition topics' partitions among ``unread``, which has the offsets that count so far.
+    """Return the lag of repartition partitions without their leading watermark records and markers.
+
+    ``unread`` has the range of unread offsets by partition. Other topics in it are ignored.
 
     Partitions that cannot be read are missing, as are those with a lag of 0 or above LAG_MAX.
     """

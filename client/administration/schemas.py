@@ -80,9 +80,9 @@ async def _send_once(cluster: Cluster, request: SchemasRequest) -> Any:
     if isinstance(response, ErrorResponse):
         raise error_for(response.error, response.message)
     assert isinstance(response, SchemasResponse)
-    found = msgspec.json.decode(response.body or b"null")
+    document = msgspec.json.decode(response.body or b"null")
     if response.status not in (200, 204):
-        number = found["error_code"]
+        number = document["error_code"]
         kind = SchemaInvalid if number == INVALID else _KINDS.get(response.status, SchemaRefused)
-        raise kind(found["message"], found.get("hint", ""), response.status, number)
-    return found
+        raise kind(document["message"], document.get("hint", ""), response.status, number)
+    return document

@@ -91,7 +91,7 @@ class Quota(NamedTuple):
 
 
 def quota_of(found: QuotaDescription) -> Quota:
-    """Return quotas with the names that people use."""
+    """Convert a node's description of quotas to a Quota, with short names in place of Kafka's."""
     names = {kind: EACH if name == ANY else name for kind, name in found.entity}
     limits = {_SHORT.get(name, name): limit for name, limit in found.limits.items()}
     return Quota(names.get("user"), names.get("client-id"), names.get("ip"), limits)
@@ -402,7 +402,7 @@ def _length(password: str | None, is_checked: bool) -> int | None:
 
 
 def _user(name: str) -> str:
-    """Return a name that a node can decode. Raises ConfigError."""
+    """Check a user's name, and return it. Raises ConfigError."""
     if not name:
         raise ConfigError("the name of the user is empty.")
     check_name("the name of the user", name, USER_NAME_MAX)

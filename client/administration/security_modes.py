@@ -87,7 +87,7 @@ def remedy(client: UnauthorizedClient, refusals: Sequence[Refusal]) -> str:
 
 
 def _suggested_name(program: str) -> str:
-    """Return a name for the user of a client, from its client id if that has one."""
+    """Suggest a user name from a client's id or program file, or return "NAME" if that says nothing."""
     of_sdk = _SDK.match(program)
     found = _NAME.match(program if of_sdk is None else of_sdk[1])
     name = "" if found is None else _NUMBER.sub("", found[0])

@@ -99,7 +99,7 @@ async def _progress(cluster: Cluster, group: str) -> tuple[GroupPartition, ...]:
 async def share_progress(cluster: Cluster, group: str) -> dict[TopicPartitionKey, Offset] | None:
     """Return the first unfinished record of each partition, or None if there is no share group with this name.
 
-    The coordinator lists its share groups first, because older nodes do not know the other request.
+    ListGroups is sent first, because older nodes do not know the request for a share group's offsets.
     """
     listed = await send_to_coordinator(cluster, group, ListGroupsRequest(types=(SHARE,)), ListGroupsResponse)
     if group not in {each.group_id for each in listed.groups}:

@@ -98,7 +98,10 @@ class _BaseConsumer(BlockingWrapper, Generic[K, V]):
         return self
 
     def _leave_delivery_of_other_reader(self) -> None:
-        """Let the asyncio consumer decide where to continue, since the last thread or cell may have failed."""
+        """Drop the current delivery if another thread took it, or a notebook cell has failed since.
+
+        The asyncio consumer then decides whether the last record was finished.
+        """
         if self._inner._watches_loops and self._delivered_to != blocking_reader():
             self._records = iter(())
 

@@ -66,7 +66,7 @@ class Handover:
         self.next_check = 0  # the value of ``sent`` from which a caller must call ``check_backlog``
 
     def put(self, item: tuple[Any, ...], record_count: int) -> None:
-        """Hand over an item of HandedOver. Raises OttlaError if the client is closed."""
+        """Queue one entry of ``HandedOver`` for the event loop. Raises OttlaError if the client is closed."""
         self._records.append(item)
         self.sent += record_count
         if self._take not in self._due:
@@ -75,7 +75,7 @@ class Handover:
                 self._owner._before_exit()
 
     def note_large(self, size_bytes: int) -> None:
-        """Count the bytes of records that will be handed over."""
+        """Count the bytes of large values, so that they bring the next ``check_backlog`` forward."""
         self._untaken_bytes += size_bytes
         self._unchecked_bytes += size_bytes
         if self._unchecked_bytes >= CHECK_INTERVAL_BYTES:
@@ -146,7 +146,9 @@ class Handover:
         self._inner._take(records, is_awaited=is_awaited)
 
     def check_backlog(self) -> None:
-        """Wait while the buffer is full or too many records are unresolved, unless the brokers acknowledge none.
+        """Apply backpressure: wait while the buffer is full, or too many records are unacknowledged.
+
+        If the brokers acknowledge nothing for STALLED_S, it stops waiting and accepts records up to a hard limit.
 
         A caller that only sends is faster than the event loop, however fast the brokers are. Raises BufferFull.
         """
@@ -206,7 +208,10 @@ class _BlockedCall(Waiter):
 
 
 class _LazyAttribute:
-    """An attribute of ``Future`` that ``SendFuture`` creates at its first use. The instance's own then hides it."""
+    """A descriptor for an attribute of ``Future`` that ``SendFuture`` creates only at its first use.
+
+    After that, the instance attribute shadows the descriptor.
+    """
 
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name
@@ -251,7 +256,7 @@ class SendFuture(Future[T], LazyWaiter):
             self._notify(self)
 
     def link(self, receipt: Receipt, index: int) -> None:
-        """Note that the outcome will be in this receipt."""
+        """Attach the future to record ``index`` of a batch's receipt, which will hold its outcome."""
         self._index = index
         self._receipt = receipt
         if receipt.on_complete is None:

@@ -25,7 +25,7 @@ from .threads import LoopThread, blocking, forwarded
 from .wrapper import BlockingWrapper
 
 _ENTERED: ContextVar[tuple[_transaction.Transaction[Any, Any], ...]] = ContextVar("ottla_transactions", default=())
-"""The transactions that the caller has entered. Its thread does not identify it: a pool serves many open blocks."""
+"""The transactions that the caller has entered. This is not thread-local, since a pool's thread serves many callers."""
 
 
 class BlockingSender(BlockingWrapper, Generic[K, V]):

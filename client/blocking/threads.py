@@ -92,7 +92,7 @@ class LoopThread:
         return self.run(work)
 
     def call_without_starting(self, function: Callable[[], T]) -> T:
-        """Call a function that needs no loop as ``call`` does, or in this thread if the loop's has not started.
+        """Call a function in the loop's thread if that is running, and otherwise directly, without starting it.
 
         So a module that creates a producer starts no thread in a process that will fork.
         """
@@ -118,7 +118,7 @@ class LoopThread:
         self._started().call_soon_threadsafe(function)
 
     def call_once(self, function: Callable[[], None]) -> None:
-        """Schedule a function that is not ``due``. It runs before each coroutine that is begun from now on."""
+        """Schedule a function that is not in ``due`` yet. It runs before any coroutine that is begun later."""
         try:
             self.due[function] = None
             self._started().call_soon_threadsafe(self._call_due)
@@ -150,7 +150,7 @@ class LoopThread:
         return loop
 
     def lose_thread(self) -> None:
-        """Note in a forked process that the thread is missing."""
+        """Reset this object in the child after a fork, where the loop's thread does not exist."""
         self._starting = native_lock()  # another thread may have held the old one
         self.due.clear()
         if self._loop is not None:

@@ -16,7 +16,7 @@ from .tls import tls_context
 
 
 class ConnectOptions(NamedTuple):
-    """The login of a client, and the TLS context of its connections. None stands for neither."""
+    """A client's credentials and TLS context. Each is None if the client does without it."""
 
     credentials: Credentials | None
     tls: ssl.SSLContext | None
@@ -55,7 +55,7 @@ def reach(
 
 DEFAULT_PORT = 7080
 DEFAULT_SERVERS = "$OTTLA_SERVERS"
-"""Stands for ``default_servers()``. None does not, since it is more likely a setting that the program has not found."""
+"""The sentinel for ``default_servers()``. None is refused instead, since it usually comes from a missing setting."""
 
 
 def default_servers() -> str:

@@ -361,7 +361,7 @@ class Connection:
 async def _open_stream(
     session: aiohttp.ClientSession, url: str, address: Address, rng: RandomSource, login: Login | None
 ) -> WebSocketStream:
-    """Open a stream, after a login if there is a user. A token that has expired is replaced once."""
+    """Open a WebSocket stream, logging in first if there are credentials. An expired token is renewed once."""
     for is_last in (False, True):
         token = "" if login is None else await login.token(session, address, rng)
         headers = {SDK_HEADER: PROGRAM, **({"Authorization": f"Bearer {token}"} if token else {})}
@@ -552,7 +552,7 @@ TIMEOUT_S = 2.0
 
 
 class Outage:
-    """The present outage of a client's cluster, if there is one."""
+    """Tracks whether no node of the cluster is reachable, and logs the beginning and the end of that."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

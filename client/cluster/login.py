@@ -149,7 +149,10 @@ class Login:
             return self._token
 
     async def _log_in(self, node: "_Node", rng: RandomSource) -> str:
-        """Log in with the password in the file, or else with the last one: the file may change before the user."""
+        """Log in with the password that the file has now, and fall back to the last one that worked.
+
+        During a rotation, the file may be updated before the user's password is.
+        """
         known = self._credentials
         newest = None
         if known.new_password is not None:
@@ -172,7 +175,10 @@ class Login:
 
 
 async def _called(function: TokenFunction) -> str:
-    """Call the function in a thread, since it may block. Raises LoginTimeout, so that it is called again later."""
+    """Get a token from the user's function, in a thread since it may block.
+
+    Any failure raises the retriable LoginTimeout, so that the function is called again later.
+    """
     try:
         token = await asyncio.to_thread(function)
         return _checked(await token if inspect.isawaitable(token) else token)
@@ -323,7 +329,9 @@ def remove_logins(servers: Iterable[Address]) -> list[SavedLogin]:
 
 
 def forget_servers(servers: Iterable[Address], is_stale: Callable[[SavedLogin], bool]) -> list[str]:
-    """Remove these servers from the stale logins, and return those that were in one. Raises ConfigError, OSError.
+    """Remove these servers from the saved logins for which ``is_stale`` is true, and return the removed ones.
+
+    Raises ConfigError, OSError.
 
     A login stays valid for its other servers.
     """

@@ -98,7 +98,7 @@ class TopicCache:
         return self._names.get(topic_id)
 
     def use(self, name: str) -> TopicMetadata | None:
-        """Return the topic as ``find`` does, and keep it longer. An error is returned once, and then forgotten."""
+        """Return a cached topic, and mark it as recently used. An entry with an error is returned once, and removed."""
         found = self._topics.pop(name, None)
         if found is not None and found.error is ErrorCode.NONE:
             self._topics[name] = found  # at the end: the first is the least recently requested
@@ -110,7 +110,7 @@ class TopicCache:
         return None if found is None else found[0]
 
     def learn_leader(self, key: TopicIdPartition, leader: Leader | None, epoch: LeaderEpoch) -> bool:
-        """Record a leader. Returns False if it is not newer than the cached one."""
+        """Record a partition's leader. Returns False, and changes nothing, if the cache has it or a newer one."""
         known = self._leaders.get(key)
         if known is not None and (known[1] > epoch or (known[1] == epoch and known[0] == leader)):
             return False
@@ -535,7 +535,10 @@ class Cluster:
         return response
 
     def _check_cluster_id(self, address: Address, connection: Connection, cluster_id: str) -> None:
-        """Raise ConnectionLost unless this cluster responded first. Its offsets mean nothing to another one."""
+        """Raise ConnectionLost if a node belongs to another cluster than the one that this client first reached.
+
+        The client's offsets and topic ids would mean nothing there.
+        """
         known = "" if self.latest is None else self.latest.cluster_id
         if not known or cluster_id in ("", known):
             return
@@ -642,7 +645,7 @@ class Cluster:
 
 
 def _login_failed(refused: LoginRefused) -> AuthenticationFailed:
-    """Return the error for a caller that retries lost connections: another attempt would fail, too."""
+    """Convert a LoginRefused to a plain AuthenticationFailed, which callers do not retry as a lost connection."""
     return AuthenticationFailed(str(refused.args[0]), hint=refused.hint)
 
 

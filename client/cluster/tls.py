@@ -57,7 +57,7 @@ def tls_context(
 
 
 def _reload_for_unknown_ca(context: ssl.SSLContext, ca: str | Path | None, saved_ca: Callable[[], str | None]) -> None:
-    """Read the CAs again after a node has shown an unknown one, because a new cluster secret gives a new CA."""
+    """Reload the trusted CAs after a failed verification, because a new cluster secret comes with a new CA."""
     if ca is not None and os.path.isfile(ca):
         ca = Path(ca).absolute()  # the working directory may change
     elif ca is not None:
@@ -76,7 +76,7 @@ def _reload_for_unknown_ca(context: ssl.SSLContext, ca: str | Path | None, saved
 
 
 def _reload_changed_certificate(context: ssl.SSLContext, cert: str | Path, key: str | Path | None) -> None:
-    """Let each new connection of asyncio show the certificate that the files have then, unless they are invalid."""
+    """Reload the client certificate before a handshake if its files have changed and are valid."""
     files = [Path(each).absolute() for each in (cert, key or cert)]  # the working directory may change
     if not all(file.is_file() for file in files):
         return  # a pipe cannot be read twice
@@ -87,8 +87,8 @@ def _reload_changed_certificate(context: ssl.SSLContext, cert: str | Path, key: 
         with suppress(ConfigError, OSError):  # the files may be half written
             if (contents := [file.read_bytes() for file in files]) != loaded:
                 # A failure would leave the context with a certificate and no key, so another one is tried first.
-                for each in (ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), context):
-                    _show(each, files[0], files[1])
+                for target in (ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), context):
+                    _show(target, files[0], files[1])
                 loaded = contents
         return wrap_bio(*arguments, **options)
 
@@ -123,7 +123,7 @@ def _show(context: ssl.SSLContext, cert: str | Path, key: str | Path | None) -> 
 
 
 def scheme_of(context: ssl.SSLContext | None) -> str:
-    """Return how the URLs of nodes begin."""
+    """Return the URL scheme for a TLS context: "https", or "http" without one."""
     return "http" if context is None else "https"
 
 

@@ -32,7 +32,7 @@ _Key = tuple[bytes, str, str, str]
 
 
 class HttpCaller(NamedTuple):
-    """The cluster's knowledge of a caller. ``user`` is None if it has not logged in."""
+    """What a node reports about an HTTP caller. ``user`` is None if the caller has not logged in."""
 
     user: str | None
     mode: str
@@ -69,7 +69,7 @@ class HttpAuthenticator:
         is_strict: bool = True,
         has_tls: bool = False,
     ) -> HttpCaller:
-        """Return who the caller is, if it may do this in the cluster.
+        """Authenticate an HTTP caller, and check that it may perform ``operation`` on ``resource``.
 
         ``authorization`` is the HTTP header of its request, and ``host`` its IP address. In mode ``trial``, everybody
         may unless ``is_strict``. Raises AuthenticationFailed, NotAuthorized, OTTLA-TLS-REQUIRED, and ConnectFailed if
@@ -101,7 +101,7 @@ class HttpAuthenticator:
         return caller
 
     async def headers(self) -> dict[str, str]:
-        """Return the headers with which this program logs in at the ports of others like it."""
+        """Return the headers with which this worker logs in to nodes and other workers."""
         for broker in list(self._cluster.brokers.values()):
             with suppress(OttlaError):  # another node may respond
                 return await self._cluster.authorization(Address(broker.host, broker.port))

@@ -38,7 +38,7 @@ WILDCARDS = ("", "0.0.0.0", "::")
 
 
 class TlsOptions(NamedTuple):
-    """The files of a certificate of one's own, or else more ``names`` for the one that the cluster issues."""
+    """A worker's TLS options: the files of its own certificate, or extra ``names`` for one that a node issues."""
 
     cert: str | None = None
     key: str | None = None
@@ -79,7 +79,7 @@ class WorkerTls:
         self.context: ssl.SSLContext | None = None  # of the port
 
     async def refresh(self) -> None:
-        """Get a certificate, or a newer one, if that is due. Raises ConfigError if given files never were usable."""
+        """Obtain or renew the certificate if that is due. Raises ConfigError if given files fail at the first load."""
         async with self._turn:
             loop = asyncio.get_running_loop()
             if loop.time() < self._due_s:
@@ -122,22 +122,25 @@ class WorkerTls:
         private, public = await asyncio.to_thread(_new_key)
         wanted = {"group": self._group, "public_key": public, "names": self._names}
         headers = await self._authenticator.headers()
-        status, found = await self._authenticator.request(
+        status, issued = await self._authenticator.request(
             "POST", CERTIFICATES_PATH, headers, json=wanted, timeout=ISSUE
         )
         if status != 200:
-            hint = "Upgrade the nodes." if found.get("code") == "OTTLA-NO-SUCH-PATH" else found.get("hint", "")
-            raise OttlaError(f"{found.get('detail', status)}.", code=found.get("code", ""), hint=hint)
-        with secret_file(private + found["certificate"]) as path:  # ssl reads only files
+            hint = "Upgrade the nodes." if issued.get("code") == "OTTLA-NO-SUCH-PATH" else issued.get("hint", "")
+            raise OttlaError(f"{issued.get('detail', status)}.", code=issued.get("code", ""), hint=hint)
+        with secret_file(private + issued["certificate"]) as path:  # ssl reads only files
             context = _server_context(path, None)
         if self.context is None:
-            log.info("The port of this worker answers TLS as %s.", ", ".join(found["names"]))
-            for name, reason in found["refused"].items():
+            log.info("The port of this worker answers TLS as %s.", ", ".join(issued["names"]))
+            for name, reason in issued["refused"].items():
                 log.warning("The certificate of this worker lacks the name %s: %s.", name, reason)
-        self.context, self._to_peers, self._problem = context, _peer_context(found["ca"], found["uri"]), ""
+        self.context, self._to_peers, self._problem = context, _peer_context(issued["ca"], issued["uri"]), ""
 
     async def peer(self, address: str, *, has_tls: bool) -> Peer:
-        """Return how to reach the worker at ``HOST:PORT``. Raises ConnectionError if others could read the login."""
+        """Return how to reach the worker at ``HOST:PORT``.
+
+        Raises ConnectionError if the cluster requires TLS for that address, and either worker has no certificate.
+        """
         if self.context is None and (has_tls or not is_loopback(address.rpartition(":")[0])):
             await self.refresh()
         if has_tls and self._to_peers is not None:
@@ -176,7 +179,7 @@ def _peer_context(ca: str, uri: str) -> ssl.SSLContext:
 
 @asynccontextmanager
 async def serving(runner: web.AppRunner, tls: WorkerTls | None) -> AsyncIterator[Port]:
-    """Return a port for an application, which still must be opened. Raises ConfigError."""
+    """Yield a Port that serves the runner's application. The caller must open it. Raises ConfigError."""
     if tls is not None:
         await tls.refresh()  # before the first client
     await runner.setup()
@@ -197,7 +200,9 @@ async def serving(runner: web.AppRunner, tls: WorkerTls | None) -> AsyncIterator
 async def while_authorized(
     request: web.Request, handler: Handler, authorize: Callable[[], Awaitable[object]]
 ) -> web.StreamResponse:
-    """Handle a request that only reads, and call ``authorize`` again while it waits or streams. Raises its refusal.
+    """Run a read-only handler, and repeat ``authorize`` each second until it returns.
+
+    If the caller loses its permission, the handler is cancelled and the refusal is raised.
 
     While no node responds, the last decision stands: no new records reach the worker then.
     """

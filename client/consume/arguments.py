@@ -91,7 +91,7 @@ def check_batches(max_records: Any, max_wait: Any) -> float:
 
 
 def pair(key: Any) -> TopicPartition:
-    """Convert a (topic, number) pair to a TopicPartitionKey."""
+    """Convert a (topic, number) pair to a TopicPartition."""
     if isinstance(key, tuple | list) and len(key) == 2:
         topic, number = key
         if isinstance(topic, str) and is_whole(number):

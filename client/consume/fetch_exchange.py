@@ -198,7 +198,7 @@ class FetchSessionHandler:
 
 
 class FetchReply(NamedTuple):
-    """A response. One to an incremental request has only the partitions with changes."""
+    """A Fetch response. If ``is_incremental``, it has only the partitions with changes."""
 
     received: ReceivedResponse
     is_incremental: bool
@@ -231,7 +231,7 @@ class FetchExchange:
     async def send(self, source: FetchTarget, requested: RequestedPartitions, max_bytes: int) -> FetchReply:
         """Send one Fetch request and return the response. Raises ConnectionLost.
 
-        A request beside another one to the same broker has no session.
+        If the broker's fetch session is busy with another request, this one is sent without a session.
         """
         positions = {partition: self._position(partition, generation) for partition, generation in requested}
         connection = await self._cluster.connection(source.broker, "fetch")
@@ -295,7 +295,7 @@ class FetchExchange:
                 self._mute(partition, None)
 
     def _gave_up(self, partition: PartitionState, broker: BrokerId) -> bool:
-        """Return to the leader for METADATA_AGE_S if ``broker`` is the follower being read. Returns whether it was."""
+        """If ``broker`` is the follower being read, switch to the leader for METADATA_AGE_S and return True."""
         if partition.replica != broker:
             return False
         partition.back_to_leader(self._cluster.clock.monotonic() + METADATA_AGE_S)

@@ -63,7 +63,7 @@ class BatchMemory(Protocol):
     """Limits the memory of decoded batches, for a process with many consumers."""
 
     def reserve(self, batch: RecordBatch) -> bool:
-        """Return whether this batch may be decoded now. The one before it is not in use any more."""
+        """Try to reserve memory for decoding this batch, in place of the previous one. Returns whether it succeeded."""
 
     async def wait(self) -> None:
         """Wait until the batch that was refused may be fetched again and decoded."""
@@ -205,7 +205,10 @@ class Fetcher:
         return None
 
     def _reported(self, partition: PartitionState, error: OttlaError) -> OttlaError:
-        """Return the error to raise. A refused permission stands for the whole topic, and a refused login for all."""
+        """Return a partition's error with a hint, and mark the partitions that the next read should retry.
+
+        After a refused permission these are all of its topic, and after a refused login all partitions.
+        """
         if isinstance(error, _ACCESS_ERRORS):
             self._denied = [
                 other
@@ -273,7 +276,7 @@ class Fetcher:
         self._schedule()
 
     def fetch_until(self, ends: Mapping[int, int]) -> None:
-        """Fetch no batches that begin at these offsets or later. Partitions without one are fetched without end."""
+        """Fetch no batches at or beyond these offsets, by partition number. Other partitions have no limit."""
         for partition in self.partitions.values():
             end = ends.get(partition.number)
             partition.fetch_until = None if end is None else Offset(end)

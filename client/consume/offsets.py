@@ -89,7 +89,9 @@ async def list_offsets_of(
 async def _wait_for_own_commits(
     cluster: Cluster, targets: list[TopicIdPartition], timeout_s: float
 ) -> Results[OffsetResult]:
-    """Wait until the last stable offsets have passed this client's commits. Returns the errors of those that have not.
+    """Wait until this client's committed transactions are readable in these partitions.
+
+    Returns an error for each partition whose last stable offset has not passed them within ``timeout_s``.
 
     A commit is confirmed before its markers are written, and an older open transaction also hides its records.
     """
@@ -99,12 +101,12 @@ async def _wait_for_own_commits(
     while ends:
         left_s = max(0.0, deadline_s - cluster.clock.monotonic())
         # The last round reads the high watermark, since an unclean election may have removed the records for good.
-        for target, found in (await _list_offsets(cluster, ends, LATEST, left_s, None, left_s > 0)).items():
-            if isinstance(found, OttlaError):
-                errors[target] = found
-            elif left_s and (found.offset or 0) < ends[target]:
+        for target, latest in (await _list_offsets(cluster, ends, LATEST, left_s, None, left_s > 0)).items():
+            if isinstance(latest, OttlaError):
+                errors[target] = latest
+            elif left_s and (latest.offset or 0) < ends[target]:
                 continue
-            elif not left_s and (found.offset or 0) >= ends[target]:
+            elif not left_s and (latest.offset or 0) >= ends[target]:
                 errors[target] = _not_stable(cluster, target, timeout_s)
             elif cluster.unstable_commits.get(target) == ends[target]:
                 del cluster.unstable_commits[target]

@@ -293,7 +293,7 @@ class PartitionState:
         self.lookup = None
 
     def jump(self, position: Offset | None, lookup: str | None = None) -> None:
-        """Continue at another position, or at the result of ``lookup``. Open requests are ignored."""
+        """Continue at another position, or at the result of ``lookup``. Responses to requests in flight are ignored."""
         self.end_batch()
         self.generation += 1
         self.fetching = False
@@ -311,7 +311,7 @@ class PartitionState:
         self.restart_at = offset
 
     def restart_as(self, start: str | int) -> None:
-        """Treat an offset that is out of range as a new partition with this ``start`` does."""
+        """Treat the partition as unread and begun at ``start``, which decides how an out-of-range offset is handled."""
         self.start, self._has_read = start, False
 
     def forget_epochs(self) -> None:

@@ -144,7 +144,10 @@ class Decoding(NamedTuple):
         return isinstance(self.key, ClusterCodec) or isinstance(self.value, ClusterCodec)
 
     async def learn(self, keys: Iterable[bytes | None], values: Iterable[bytes | None], topic: str = "") -> bool:
-        """Fetch the schemas of records. Returns whether they must be decoded. Raises OttlaError."""
+        """Fetch the schemas that these keys and values refer to. Raises OttlaError.
+
+        Returns whether the records must pass codecs or interceptors, or can be returned as they are.
+        """
         needed = bool(self.interceptors)
         for codec, contents in ((self.key, keys), (self.value, values)):
             if codec is not None:
@@ -212,22 +215,22 @@ class RecordReader:
         Later batches of the partition are added if they have arrived. Keys and values stay bytes.
         """
         opened = self._opened
-        if opened is None or not (found := opened.take(max_records)).offsets:
+        if opened is None or not (columns := opened.take(max_records)).offsets:
             return None
         partition = opened.partition
         with suppress(OttlaError):  # return the records so far; the next read raises the error again
-            while len(found.offsets) < max_records and (fetched := self._fetcher.more_of(partition)) is not None:
+            while len(columns.offsets) < max_records and (fetched := self._fetcher.more_of(partition)) is not None:
                 self.open(fetched)
                 if self._opened is not None:
-                    found.extend(self._opened.take(max_records - len(found.offsets)))
+                    columns.extend(self._opened.take(max_records - len(columns.offsets)))
         return RecordColumns(
             partition.topic,
             partition.number,
-            found.offsets,
-            found.timestamps,
-            found.keys,
-            found.values,
-            found.headers,
+            columns.offsets,
+            columns.timestamps,
+            columns.keys,
+            columns.values,
+            columns.headers,
         )
 
     async def next_columns(self, max_records: int) -> RecordColumns[Any, Any]:
@@ -308,7 +311,7 @@ class RecordReader:
             self.close()
 
     def close(self) -> None:
-        """Forget the current batch. A consumer's objects refer to each other, so they are freed only later."""
+        """Drop the current batch now. A consumer has reference cycles, so it would otherwise be freed late."""
         if (opened := self._opened) is not None:
             self._read_before += opened.taken
             self._opened = None
@@ -460,7 +463,7 @@ def _has_right_crc(batch: RecordBatch) -> bool:
 def corrupt(
     topic: str, partition: int, offset: int, reason: object, next_offset: int | None = None
 ) -> CorruptBatchError:
-    """Build the error for a batch whose records cannot be decoded, with the ways past it."""
+    """Build the error for a batch whose records cannot be decoded. Its hint says how to skip the batch."""
     after = "NEXT" if next_offset is None else next_offset
     return CorruptBatchError(
         f"{topic}-{partition}: the batch at offset {offset} cannot be read: {reason}.",

@@ -1,4 +1,4 @@
-"""One call of a consumer's ``run``, in either SDK.
+"""The implementation of a consumer's ``run``, for the asyncio and the blocking SDK.
 
 It has ``concurrency`` workers, which are tasks or threads. Each takes a ``Delivery`` and calls the handler with its
 records, one after the other. So the fetcher and the event loop are involved once for each delivery, and not for each

@@ -34,7 +34,10 @@ class StartOffsets:
         self._found: dict[TopicIdPartition, str | int] = {}
 
     async def look_up(self, topics: Collection[str], numbers: Collection[int] | None = None) -> None:
-        """Fix the positions in topics whose metadata is known, or only in some partitions. Raises OttlaError."""
+        """Resolve ``start`` to an offset for each partition of these topics, or only for ``numbers``.
+
+        The topics' metadata must be cached. Raises OttlaError.
+        """
         start = self._start
         if start == EARLIEST:
             return
@@ -59,9 +62,10 @@ class StartOffsets:
             self._found = dict.fromkeys(targets.values(), start)
 
     async def check_offsets(self, *, in_group: bool) -> None:
-        """Warn of given offsets that their partitions have not reached. A group would commit them, so it gets the ends.
+        """Warn of start offsets beyond the end of their partitions.
 
-        If that is so for all, the number may be a time, and a group raises ConfigError.
+        In a group, such partitions start at their ends, because the group would commit the offsets. If all are beyond
+        the end, the number was probably meant as a time, and a group raises ConfigError.
         """
         if not isinstance(self._start, int | dict) or not any(self._found.values()):
             return
@@ -92,7 +96,7 @@ class StartOffsets:
             self._found |= {TopicIdPartition(topic_id, number): offset for number, offset in found.items()}
 
     async def _look_up_ends(self, targets: dict[TopicPartition, TopicIdPartition]) -> None:
-        """One partition without a leader must not keep the consumer from the others, so the fetcher tries it again."""
+        """Resolve "latest". A partition that fails is left to the fetcher, so that it does not delay the others."""
         timeout_s = min(LOOKUP_TIMEOUT_S, self._options.request_timeout_s)
         ends = await list_offsets_of(
             self._cluster, targets.values(), LATEST, timeout_s=timeout_s, committed=self._options.committed
@@ -109,7 +113,7 @@ class StartOffsets:
             log.warning(message, len(late), *late[0])
 
     def state_of(self, topic: str, topic_id: TopicId, number: int, *, in_group: bool = False) -> PartitionState:
-        """Return a partition at its first position."""
+        """Return a new PartitionState at the partition's start position."""
         target = TopicIdPartition(topic_id, number)
         start = self._found.get(target, EARLIEST)
         if self._start == LATEST:  # a group that never commits must not go back there after each rebalance

@@ -100,7 +100,7 @@ class Delivery:
         return [self.records[index] for index in range(len(self.records))[begin:end] if self.has(index)]
 
     def count(self, pending: list[Record]) -> int:
-        """Return the number of records that these stand for."""
+        """Return how many records these entries of ``records`` represent. In a ColumnDelivery, each is many."""
         return len(pending)
 
     def withdraw(self, keys: Collection[Key]) -> tuple[list[Record], int]:
@@ -238,7 +238,10 @@ class UnfinishedRecords:
             self._withdraw(delivery, keys)
 
     def yield_to_others(self, delivery: Delivery) -> bool:
-        """Withdraw the pending records of a concurrent delivery if other partitions wait. Returns whether it ends."""
+        """Withdraw the pending records of a concurrent delivery if other partitions are waiting for a worker.
+
+        Returns True if it did, or if the delivery has ended already.
+        """
         if (key := self._concurrent.get(delivery)) is not None and self._fetcher.read_ahead.has_others():
             self._withdraw(delivery, [key])
             return True
@@ -296,7 +299,7 @@ class UnfinishedRecords:
             log.error(message, topic, number, offset, exc_info=error)
 
     def acknowledge_at_close(self) -> None:
-        """Finish the records in flight, unless another task or thread was interrupted at them, or still has them."""
+        """Finish the records in flight at close, unless their task or thread was interrupted or is still working."""
         self.note_cancellation()
         self.rewind_if_interrupted()
         if self.concurrency:

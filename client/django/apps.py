@@ -8,7 +8,7 @@ from django.core import checks
 
 
 class OttlaConfig(AppConfig):
-    """The app. Its label would otherwise be ``django``."""
+    """The app's configuration. It sets the label, which would otherwise be ``django``."""
 
     name = "ottla.client.django"
     label = "ottla"

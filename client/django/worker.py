@@ -48,7 +48,10 @@ class TaskWorker:
             return outcomes
 
     def _keep_unfinished(self, admin: sync.Admin, topic: str) -> None:
-        """Let the topic of later tasks delete only those that have run. A sender may have created it without that."""
+        """Set ``retention.groups`` on a topic of deferred tasks, so that retention keeps those that have not run.
+
+        A producer may have created the topic without that config.
+        """
         config = {RETENTION_GROUPS: self._backend.group}
         try:
             with suppress(TopicExists, NotAuthorized):
@@ -82,7 +85,10 @@ class TaskWorker:
         signals.task_finished.send_robust(sender, task_result=result)  # a receiver's error must not repeat the task
 
     def _result_of(self, job: JobFields[bytes, bytes]) -> Any:
-        """Raise Reject if the job is no call of a task, and ImportError if this code does not have the task yet."""
+        """Decode a job into a TaskResult.
+
+        Raises Reject if it is not a task call, and ImportError for an unknown task.
+        """
         try:
             call = json.loads(job.value or b"")
             name, path, args, kwargs = (call[field] for field in ("id", "task", "args", "kwargs"))

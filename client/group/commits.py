@@ -27,7 +27,7 @@ from ..metrics import Latencies
 
 ATTEMPT_S = 5.0
 OLD_EPOCH = frozenset({ErrorCode.STALE_MEMBER_EPOCH, ErrorCode.REBALANCE_IN_PROGRESS})
-"""After these the member may commit again, once its next heartbeat has brought its new epoch."""
+"""Errors after which a commit can be retried, once the next heartbeat has brought the member's new epoch."""
 _GONE = frozenset(
     {
         ErrorCode.UNKNOWN_MEMBER_ID,

@@ -104,7 +104,7 @@ class Consumed:
         self._end()
 
     def lose_track(self, reason: BaseException) -> None:
-        """End the consumer, because it is unknown whether its positions are committed."""
+        """Fail the consumer, because the transaction's outcome is unknown, and so are its committed offsets."""
         ended = CommitUnknown(
             "the transaction of the last records is either committed or aborted.",
             hint="Make a new consumer, which begins after the last commit.",
@@ -119,7 +119,7 @@ class Consumed:
         self._over.set()
 
     async def until_over(self, timeout_s: float) -> None:
-        """Wait until the transaction has ended, because the group takes partitions back. After the timeout it fails."""
+        """Wait for the transaction to end before a revocation. After ``timeout_s``, make it abort-only."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self._over.wait()
@@ -244,7 +244,9 @@ class GroupPartitions:
             self.last_commit_error = None
 
     def take_part(self, fail: Callable[[Exception], object]) -> Consumed:
-        """Commit positions only with the program's transactions from now on, and begin with one.
+        """Enlist the consumer in a transaction. From now on, only transactions commit its offsets.
+
+        ``fail`` makes the transaction abort-only.
 
         Raises OttlaError.
         """

@@ -84,7 +84,7 @@ def _of_django(connection: Any) -> DatabaseConnection:
 
 
 def _of_sqlalchemy(given: Any) -> DatabaseConnection:
-    """Statements go through SQLAlchemy and not through its driver, so that they begin its transaction."""
+    """Adapt a SQLAlchemy session or connection. Statements go through SQLAlchemy, so they begin its transaction."""
     sqlalchemy = sys.modules["sqlalchemy"]
     commit = None if given.in_transaction() else given.commit
     try:
@@ -137,7 +137,7 @@ def _is_async_sqlalchemy(given: Any) -> bool:
 
 
 def run_sync_of(given: Any) -> Callable[..., Awaitable[None]] | None:
-    """Return the method by which an asynchronous object of SQLAlchemy calls a function with its blocking twin."""
+    """Return the ``run_sync`` method of an asynchronous SQLAlchemy session or connection, or None for others."""
     if not _is_async_sqlalchemy(given):
         return None
     run_sync: Callable[..., Awaitable[None]] = (given() if callable(given) else given).run_sync

@@ -8,13 +8,13 @@ from ottla.client.outbox.table import DIALECTS, TABLE, ddl
 
 
 def create_table(_: Any, editor: Any) -> None:
-    """Create the table where the outbox works. With another database, the app still has the direct backend."""
+    """Create the table in PostgreSQL or SQLite. Other databases get none, and can only send tasks directly."""
     if editor.connection.vendor in DIALECTS:
         editor.execute(ddl(TABLE, editor.connection.vendor))
 
 
 class Migration(migrations.Migration):
-    """The reverse keeps the table, whose rows may not be relayed yet."""
+    """Creates the outbox table. Reversing it keeps the table, whose rows may not be relayed yet."""
 
     initial = True
     operations = (migrations.RunPython(create_table, migrations.RunPython.noop),)
