@@ -110,7 +110,7 @@ class SendsColumns(ABC, Generic[K, V]):
         return await self._as_whole(send())
 
     async def _as_whole(self, work: Coroutine[Any, Any, int]) -> int:
-        """Await work that sends in several steps, of which a transaction must not commit only some."""
+        """Await a send that has several steps. A transaction overrides this, to abort if only some of them succeed."""
         return await work
 
     @abstractmethod
@@ -150,7 +150,7 @@ class RecordMetadata(NamedTuple):
 
 
 class Backlog(NamedTuple):
-    """Whether records of the blocking SDK wait for space in a producer's buffer, and its count of acknowledged ones."""
+    """For the blocking SDK: whether a producer's buffer is full, and how many records are acknowledged."""
 
     is_full: bool
     acknowledged: int
@@ -575,7 +575,7 @@ class Producer(SendsColumns[K, V]):
             self._held.pop(cast("asyncio.Task[None]", asyncio.current_task()))
 
     def _buffer_all(self, records: HandedOver) -> None:
-        """Remove records, and buffer or refuse each. Raises BufferFull, and then leaves the rest."""
+        """Buffer or fail each item of ``records``, and remove it. On BufferFull, the rest stay in the deque."""
         while records:
             try:
                 self._started()
@@ -678,5 +678,5 @@ class Producer(SendsColumns[K, V]):
 
 
 def report_failures_elsewhere(producer: Producer[Any, Any]) -> None:
-    """Log no failures, for a caller within Ottla that reports the error of each future itself."""
+    """Turn off the producer's logging of failed records, for a caller within Ottla that reports them itself."""
     producer._failures.logs = False

@@ -54,7 +54,7 @@ class _FlushAndDie:
         self._has_wakeup_fd = False
 
     def install(self, flush: Callable[[], None]) -> None:
-        """Handle the signal, if this thread may set its first handler."""
+        """Install the handler, if this is the main thread and SIGTERM has no handler yet."""
         if threading.current_thread() is not threading.main_thread() or not hasattr(signal, "pthread_kill"):
             return
         if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
@@ -94,7 +94,7 @@ class _FlushAndDie:
             signal.raise_signal(number)
 
     def after_fork(self) -> None:
-        """Keep the signals of a forked process from the parent's thread."""
+        """Remove the handler and wakeup pipe in a forked child, so its signals do not reach the parent."""
         if self._has_wakeup_fd:
             self._has_wakeup_fd = False
             signal.set_wakeup_fd(-1)
@@ -145,7 +145,10 @@ def stopped_by_sigterm(stop: Callable[[float | None], None]) -> Iterator[None]:
 def stopping_on_sigterm(
     wanted: bool | None, stop: Callable[[], object], exit_with: Callable[[int], object]
 ) -> AbstractContextManager[None]:
-    """Call ``stop`` at the first SIGTERM, and ``exit_with`` at the second. None means: if it is unhandled."""
+    """Return a context in which the first SIGTERM calls ``stop``, and the second ``exit_with``.
+
+    If ``wanted`` is False it does nothing. If it is None, it applies only if the program has no handler of its own.
+    """
 
     def on_signal(grace_s: float | None) -> None:
         stop() if grace_s is None else exit_with(128 + signal.SIGTERM)

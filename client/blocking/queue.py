@@ -58,7 +58,7 @@ class Queue(BlockingWrapper, Generic[K, V]):
 
     @property
     def closed(self) -> bool:
-        """Whether the queue was left."""
+        """Whether the queue's ``with`` block has ended."""
         return bool(self._inner.closed)
 
     def take(self) -> Job[K, V]:

@@ -61,7 +61,7 @@ from .waiters import Waiter
 class BatchLimits:
     """The producer's limits for batches. ``linger_s`` is the longest time that a batch waits for more records.
 
-    With ``grows``, a batch may have twice as many bytes for each batch of its partition that is on its way.
+    With ``grows``, the size limit of a batch doubles for each batch of its partition that is in flight.
     """
 
     batch_bytes: int
@@ -209,7 +209,7 @@ class Accumulator:
     def _batch_bytes(self, queue: PartitionQueue) -> int:
         """Return the size at which the partition's open batch is full.
 
-        The more batches are on their way, the longer it would wait for its turn.
+        With ``grows``, it rises with the batches in flight: this one must wait for them anyway, and can fill meanwhile.
         """
         size = self.limits.batch_bytes
         return min(size << queue.in_flight, GROWN_BYTES_MAX) if self.limits.grows else size
@@ -311,7 +311,7 @@ class Accumulator:
         )
 
     def ready(self, now_s: float) -> list[TopicIdPartition]:
-        """Return the partitions with a batch for an idle connection. Those drained longest ago come first."""
+        """Return the partitions that have a batch for an idle connection, least recently drained first."""
         return [target for target, queue in self._unfinished.items() if self._next(queue, now_s, True) is not None]
 
     def next_event_s(self, now_s: float) -> float:
@@ -334,9 +334,9 @@ class Accumulator:
     ) -> list[PendingBatch]:
         """Return the next ready batch of each of these partitions, up to ``max_bytes`` in total, or one larger batch.
 
-        They are at most PIECE, so that they fit into a request.
-        ``is_idle`` says whether their connection is. The batches are in flight until ``succeeded``, ``retry``,
-        ``refused_for_gap`` or ``give_up`` is called for them.
+        At most PIECE batches are returned, so that they fit into a request. With ``is_idle``, the connection has no
+        request in flight, so batches that a caller awaits do not linger. The batches are in flight until ``succeeded``,
+        ``retry``, ``refused_for_gap`` or ``give_up`` is called for them.
         """
         taken: list[PendingBatch] = []
         free_bytes = max_bytes
@@ -589,7 +589,7 @@ class DeliveryProgress:
         await self._changed.wait()
 
     async def with_backpressure(self, send: Callable[[], T], timeout_s: float) -> T:
-        """Call ``send`` until it raises BufferFull no more, and return its result. Raises DeliveryTimeout."""
+        """Call ``send``, and after BufferFull again whenever a batch is resolved. Raises DeliveryTimeout."""
         self.held_back += 1
         try:
             async with asyncio.timeout(timeout_s), self._turn:  # in the order of the calls
@@ -606,7 +606,7 @@ class DeliveryProgress:
             self.held_back -= 1
 
     async def until_buffered(self) -> None:
-        """Wait until the calls that wait for space now have got it, or have failed."""
+        """Wait until the calls that are now waiting for buffer space have been buffered, or have failed."""
         if self.held_back:
             async with self._turn:
                 pass
@@ -628,7 +628,7 @@ class SharedResult:
         self._left = 0
 
     def wait_for_another(self) -> "SharedResult":
-        """Wait for one more batch."""
+        """Count one more batch that must be stored before the future resolves, and return this waiter."""
         self._left += 1
         return self
 

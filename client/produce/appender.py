@@ -311,7 +311,7 @@ class OpenBatches:
 _thread_id = _thread.get_ident
 _new_future = Future.__new__
 _forks = [0]
-"""The number of forks by which this process came about."""
+"""Rises in the child after each fork, so that an Appender notices that its event loop belongs to the parent."""
 
 
 def _count_fork() -> None:
@@ -383,7 +383,10 @@ class Appender:
         partition: int | None,
         timestamp_ms: int | None,
     ) -> Any:
-        """Buffer a record and return its waiter, a new future for None. The caller has checked that it may send."""
+        """Buffer a record, and return its waiter. If ``waiter`` is None, a future is created.
+
+        The caller has checked that the producer is open, and that this is its event loop.
+        """
         # Complexity: it runs for each record (bench_defaults), and in the interpreter each helper would cost a call.
         if type(value) is bytes:
             size, is_framed = len(value), True
@@ -428,7 +431,10 @@ class Appender:
         return waiter
 
     def add_all(self, records: "deque[tuple[Any, ...]]") -> None:
-        """Remove and buffer the first items that are the arguments of ``add``. One that raises stays."""
+        """Buffer and remove the leading items of ``records`` that are single records, as arguments of ``add``.
+
+        It stops at an item with columns. If ``add`` raises, that item stays in the deque.
+        """
         while records:
             record = records[0]
             if len(record) != 7:
@@ -438,7 +444,7 @@ class Appender:
             records.popleft()
 
     def _link(self, waiter: Any, batch: PendingBatch) -> Any:
-        """Link a LazyWaiter, or a new LazyFuture for None, to the last record of a batch, and return it."""
+        """Link a LazyWaiter to the last record of a batch, and return it. For None, a LazyFuture is created."""
         if batch.receipt is None:
             batch.receipt = Receipt(batch.waiters, self._loop)
         batch.lazy_count += 1
@@ -474,6 +480,6 @@ class Appender:
         self._topics.pop(topic, None)
 
     def close(self) -> None:
-        """Call ``start`` again before the next record."""
+        """Forget the event loop and the open batches, so that the next ``send`` calls ``start`` again."""
         self._loop = None
         self._topics.clear()

@@ -122,7 +122,9 @@ class FailureReporter:
                 self._log(kind)
 
     def check(self, flushed_before: int) -> None:
-        """Raise DeliveryFailed for the unraised failures after those that were flushed when the caller began.
+        """Raise DeliveryFailed if there are more unraised failures than ``flushed_before``.
+
+        The caller reads that number from ``flushed`` when its flush begins.
 
         So all tasks that flush at the same time learn of a failure, and not only the first.
         """

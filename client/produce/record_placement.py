@@ -169,7 +169,7 @@ class Placement:
     def _by_partition(
         self, topic: ProducerTopic, layout: TopicLayout, columns: EncodedColumns
     ) -> dict[int | None, EncodedColumns]:
-        """Return the records by partition. That is None if none has a key."""
+        """Split the records by partition. The key None means that the sticky partitioner is to choose."""
         if columns.partition is not None or columns.keys is None:
             return {columns.partition: columns}
         numbers = self._recent_keys.partitions(columns.keys, len(layout.targets))
@@ -265,7 +265,10 @@ def _no_partition(topic: ProducerTopic, layout: TopicLayout, chosen: int) -> Top
 
 
 async def framed(record: EncodedRecord | EncodedRecords) -> EncodedRecord | EncodedRecords:
-    """Return the record, or several, ready for a batch. Raises OttlaError if there is no id for a schema."""
+    """Return the record, or records, with schema ids in front of any Unframed keys and values.
+
+    Raises OttlaError if an id cannot be obtained.
+    """
     if isinstance(record, EncodedRecord):
         if type(record.value) is not Unframed and type(record.key) is not Unframed:
             return record

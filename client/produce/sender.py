@@ -57,8 +57,8 @@ REQUEST_BYTES_MAX = 4 << 20
 TIMEOUT_S = 5.0
 """A problem is logged if a batch waits for longer. A failover is shorter."""
 MANY_CALLERS = 32
-"""With this many waiting callers, a connection counts as idle only if all are. Those whom the other brokers are about
-to acknowledge often send again, and would otherwise split each round into twice as many requests."""
+"""With this many waiting callers, batches linger while any broker has a request in flight. Callers that another broker
+is about to acknowledge usually send again at once, and not waiting for them would double the number of requests."""
 GRACE_S = 2.0
 """How long to wait for a response after the broker's own timeout has passed."""
 METADATA_AGE_S = 30.0
@@ -194,7 +194,7 @@ class Sender:
         return now_s - self._refreshed_s > age_s
 
     def _set_timer(self, at_s: float, now_s: float) -> None:
-        """Run ``_step`` by this time. An earlier timer stays, since a new one for each request costs more."""
+        """Make ``_step`` run no later than ``at_s``. An earlier timer is kept, since replacing it costs more."""
         if at_s < self._timer_s:
             if self._timer is not None:
                 self._timer.cancel()
@@ -456,13 +456,13 @@ class Sender:
             log.warning("%s: %s. The producer keeps trying.", self._shown(batch.target), problem)
 
     def _check_topic(self, target: TopicIdPartition) -> None:
-        """Give up the partition if fresh metadata show that its topic was deleted. Metadata never gets older."""
+        """Fail the partition's batches if the metadata shows that its topic was deleted."""
         if self._successor(target) is None:
             for batch in self._accumulator.give_up_partition(target):
                 self._on_failed(batch, self._gone(target))
 
     def _follow_topics(self) -> None:
-        """Move batches of deleted topics to those that were created again. This comes before anything is sent to these.
+        """Move the batches of deleted topics to recreated topics of the same name, before anything is sent to those.
 
         Batches in flight are moved, if they were refused, once all responses for their partition are there.
         """

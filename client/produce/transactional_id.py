@@ -1,4 +1,4 @@
-"""A transactional id that this client uses: its producer's identity between transactions, and how each one ends.
+"""The client's side of a transactional id: its producer id and epoch, and how transactions begin and end.
 
 Every end raises the producer's epoch (KIP-890). So an identity belongs to one transaction, and late requests of an
 older one are refused. If an end gets no response, its identity is only used to find out how the transaction ended.
@@ -162,7 +162,7 @@ class TransactionalId:
             return False
 
     def log_refusal(self, failure: TransactionAborted) -> None:
-        """Log an abort that will come again, if the last one was recent: the program probably retries it for ever."""
+        """Warn if non-retriable aborts follow each other quickly: the program probably retries them for ever."""
         now_s, before_s = self._cluster.clock.monotonic(), self._refused_s
         self._refused_s = now_s
         if now_s - before_s < LOG_INTERVAL_S <= now_s - self._logged_s:
@@ -183,7 +183,7 @@ class TransactionalId:
         return await self._request(request, timeout_s)
 
     async def _find_out(self, ended: EndTransactionRequest, timeout_s: float) -> None:
-        """Learn the producer's identity after an end without a response. An open transaction is aborted."""
+        """Recover the producer id and epoch after an EndTransaction without a response. Aborts an open transaction."""
         response = await self._request(self._init(self._timeout_ms), timeout_s)
         if response.error is ErrorCode.PRODUCER_FENCED:
             # This end, the timeout or another producer has raised the epoch. The same request can end nothing now, and
@@ -247,7 +247,7 @@ IDS_KEPT = 10_000
 
 
 class TransactionalIds:
-    """Keeps the ids that were used last. One that was dropped requests a new identity from its coordinator."""
+    """An LRU cache of a client's transactional ids. An evicted id is initialized again at its next use."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -312,7 +312,7 @@ class CurrentTransaction:
         self._on_failure = on_failure
 
     def fail(self, cause: BaseException) -> TransactionAborted:
-        """Note an error, and return the first one."""
+        """Make the transaction abort-only, and return the TransactionAborted for its first error."""
         if self.failure is None:
             reason = str(cause) if isinstance(cause, OttlaError) else repr(cause)
             is_retriable = isinstance(cause, OttlaError) and cause.code not in _REFUSED_AGAIN
@@ -325,6 +325,9 @@ class CurrentTransaction:
         return self.failure
 
     def fail_call(self, cause: Exception) -> Exception:
-        """Note the error of a call, and return what the call raises. Invalid arguments keep their own error."""
+        """Make the transaction abort-only, and return the exception that the failed call should raise.
+
+        That is ``cause`` itself for an invalid record or argument, and otherwise TransactionAborted.
+        """
         failure = self.fail(cause)
         return failure if failure.retriable or isinstance(failure.__cause__, NotAuthorized) else cause

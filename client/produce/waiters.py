@@ -51,7 +51,10 @@ class Receipt:
                 self.on_complete(lazy_count)
 
     def watch(self, waiter: object, index: int) -> None:
-        """Give a record a waiter. The caller must then read ``outcome``, which the waiter may have missed."""
+        """Register a waiter for one record.
+
+        The batch may have just completed, so the caller must then read ``outcome``.
+        """
         if (waiters := self._waiters) is not None:
             waiters[index] = waiter
 
@@ -61,7 +64,7 @@ class Receipt:
 
 
 class LazyWaiter(Waiter):
-    """A waiter that its batch need not keep."""
+    """A waiter that reads its outcome from a Receipt on demand, so that the batch need not refer to it."""
 
     def link(self, receipt: Receipt, index: int) -> None:
         """Note that the outcome will be in this receipt. ``settle`` is only called after ``Receipt.watch``."""

@@ -84,10 +84,10 @@ class Acknowledger(Protocol):
     """Sends a worker's acknowledgement of a job."""
 
     async def settle(self, job: "Job[Any, Any]", how: str, delay_ms: int | None, reason: str) -> None:
-        """Return when the cluster has committed it. Raises LockLost."""
+        """Send an acknowledgement of the kind ``how``, and wait until it is committed. Raises LockLost."""
 
     def entered(self, job: "Job[Any, Any]") -> None:
-        """Note that the job's block has begun, whose end settles it in place of a loop."""
+        """Note that ``async with job`` has begun. The end of that block settles the job, so a loop must not."""
 
     def interrupted(self, job: "Job[Any, Any]", error: BaseException) -> None:
         """Note that a cancellation has ended the job's block, so that the job is released."""
@@ -154,7 +154,7 @@ class JobFields(Generic[K, V]):
 
     @property
     def lock(self) -> str:
-        """The name of this acquisition's lock."""
+        """The lock of this acquisition as text, with which another process can settle the job."""
         return str(self.locked)
 
 
@@ -253,7 +253,10 @@ class Job(JobFields[K, V]):
 
 
 class JobInThread(Job[Any, Any]):
-    """The job of a plain handler, which cannot await. Unawaited calls take effect when the handler returns."""
+    """A job whose handler runs in a thread, and so cannot await ``ack``, ``retry`` or ``reject``.
+
+    The runner awaits these calls after the handler has returned.
+    """
 
     __slots__ = ()
     _calls: list[Coroutine[Any, Any, None]]
@@ -294,7 +297,7 @@ class JobInThread(Job[Any, Any]):
 
 
 def check_postponing(level: int) -> None:
-    """Raise ConfigError if a cluster of this feature level may have leaders that would count every retry."""
+    """Raise ConfigError if the feature level is too low for ``counts=False``, which old leaders would ignore."""
     if level < POSTPONE_LEVEL:
         raise ConfigError(
             f"a retry that does not count needs a cluster of level {POSTPONE_LEVEL}.",
@@ -354,7 +357,7 @@ class QueueTopic(NamedTuple):
     topic_id: TopicId
 
     def deleted(self, cluster: Cluster) -> TopicNotFound | None:
-        """Return an error if the topic does not exist any more. Refresh the cluster's metadata before."""
+        """Return TopicNotFound if the cached metadata shows that the topic was deleted, or else None."""
         known = cluster.known_topic(self.name)
         if known is not None and known.topic_id in (None, self.topic_id):
             return None

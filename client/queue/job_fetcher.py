@@ -321,7 +321,7 @@ def _problem(error: ErrorCode, message: str, lock: Lock) -> OttlaError:
 
 WAIT_MS, THROTTLED_WAIT_MS = 30_000, 1_000
 RESPONSE_TIMEOUT_S = 10.0
-"""A leader responds this long after the end of the wait at the latest."""
+"""How long to wait for a leader's response beyond the duration of the long poll."""
 BYTES_MAX = 4 << 20
 METADATA_AGE_S = 30.0
 STAY_S = 1.0
@@ -410,7 +410,7 @@ class JobFetcher:
         await self.recall()
 
     async def recall(self) -> None:
-        """End the requests that wait for jobs. Returns when all fetches and acknowledgements have responses."""
+        """End the long polls for jobs, and wait until all fetches and acknowledgements have their responses."""
         await asyncio.gather(*map(self._stop_waiting, self._leaders.values()))
         while self._requested:
             self._returned.clear()
@@ -423,7 +423,10 @@ class JobFetcher:
         return [(leader.source.broker, wait_id) for leader in leaders if (wait_id := leader.wait_id)]
 
     def pending_renewals(self, rank: int) -> list[tuple[BrokerId, SettleJobsRequest]]:
-        """Return requests that renew the locks in the responses that have not been read, each with its broker."""
+        """Return a request for each broker with a fetch in flight, which renews the locks of the jobs in its response.
+
+        While the event loop is blocked, the worker has not read that response and does not know these locks.
+        """
         topic_id = self._topics[rank].topic_id
         return [
             (leader.source.broker, SettleJobsRequest(self._group, topic_id, (), self._member, tuple(leader.partitions)))

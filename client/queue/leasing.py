@@ -37,8 +37,8 @@ class LeaseAcknowledgement(NamedTuple):
 class LeaseManager:
     """Acquires and settles jobs on behalf of other workers. It renews no locks.
 
-    These have no session, so all at one ``host`` are one member of the group for each topic, through whichever node.
-    Their requests for jobs and their renewals are its heartbeats.
+    Such workers, which use HTTP, have no session. So all workers on one ``host`` count as one group member for each
+    topic, whichever node they use. Their requests for jobs and their renewals serve as that member's heartbeats.
     """
 
     def __init__(self, cluster: Cluster) -> None:
@@ -48,12 +48,12 @@ class LeaseManager:
     async def take(self, topic: str, group: str, limit: int, wait_s: float, host: str = "") -> list[AcquiredJob]:
         """Return up to ``limit`` jobs. If there are none, wait up to ``wait_s`` for some. Raises OttlaError."""
         topic_id, membership = await self._open(topic, group, host)
-        found: list[AcquiredJob] = []
+        acquired: list[AcquiredJob] = []
         failures: list[OttlaError] = []
         changed = asyncio.Event()
 
         def arrived(jobs: list[AcquiredJob]) -> None:
-            found.extend(jobs)
+            acquired.extend(jobs)
             changed.set()
 
         def failed(error: OttlaError) -> None:
@@ -81,16 +81,16 @@ class LeaseManager:
         finally:
             heartbeats.cancel()
             await fetcher.close()
-        if failures and not found:
+        if failures and not acquired:
             raise failures[0]
-        return found
+        return acquired
 
     def _lost(self, topic_id: TopicId, group: str, host: str) -> OttlaError:
         self._opened.pop((group, topic_id, host), None)
         return OttlaError("the group has just been changed.", code="OTTLA-GROUP-ID-NOT-FOUND", retriable=True)
 
     async def _open(self, topic: str, group: str, host: str) -> tuple[TopicId, ShareMembership]:
-        """Make the queue ready unless this was done before, and send a heartbeat if one is due. Raises OttlaError."""
+        """Open the queue at the coordinator on first use, and send a heartbeat if one is due. Raises OttlaError."""
         known = await self._cluster.topic(topic, timeout_s=OPEN_TIMEOUT_S)
         assert known.topic_id is not None
         if (membership := self._opened.get((group, known.topic_id, host))) is None:
@@ -110,7 +110,7 @@ class LeaseManager:
     async def settle(
         self, topic: str, group: str, acknowledgements: Sequence[LeaseAcknowledgement], host: str | None = None
     ) -> list[Lock]:
-        """Settle jobs, and return the locks that had ended before. Raises OttlaError if it is not known for all."""
+        """Settle jobs, and return the locks that had already expired. Raises OttlaError if an outcome is unknown."""
         known = await self._cluster.topic(topic, timeout_s=OPEN_TIMEOUT_S)
         assert known.topic_id is not None
         sending = _Sending(self._cluster, group, QueueTopic(topic, known.topic_id))

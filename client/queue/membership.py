@@ -29,7 +29,7 @@ LEAVE_S = 1.0
 
 
 class ShareMembership:
-    """The membership of one worker in a group that has been opened. Without a ``host``, the coordinator notes it."""
+    """One worker's membership in a share group. If ``host`` is empty, the coordinator uses the sender's address."""
 
     def __init__(
         self,

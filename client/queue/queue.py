@@ -43,13 +43,13 @@ OPEN_TIMEOUT_S = 30.0
 RESUMED_S = 0.25
 """Jobs that arrive so soon after a pause of the process may have waited in its socket."""
 RENEWALS = 3
-"""A lock is renewed after this part of its time."""
+"""A lock is renewed after 1/RENEWALS of its duration."""
 UNUSED_S = 1.0
 """Prefetched jobs are released if no free slot needs one during this time."""
 RECALL_S = 1.0
 """How long ``run`` waits after its grace period until the cluster has its jobs back."""
 DRAIN_S = 10.0
-"""How long a worker takes no jobs, so that it can run one alone that may have killed another worker."""
+"""How long a worker may pause taking jobs, to make room for a suspect: a job that may have killed another worker."""
 
 T = TypeVar("T")
 Handler = Callable[[Job[K, V]], Awaitable[object] | object]
@@ -110,7 +110,7 @@ class Queue(Generic[K, V]):
 
     @property
     def closed(self) -> bool:
-        """Whether the queue was left."""
+        """Whether the queue's ``async with`` block has ended."""
         return self._closed
 
     # --- lifecycle ---------------------------------------------------------------------------------------------------
@@ -143,7 +143,7 @@ class Queue(Generic[K, V]):
         return QueueTopic(name, topic.topic_id)
 
     async def _open(self) -> None:
-        """Have the group and its progress in all partitions created."""
+        """Ask the coordinator to create the group, and its state in each partition, unless they exist."""
         for some in pieces(self.topics, FEW_MAX):
             request = OpenQueueRequest(self.group, some, self._start)
             async with asyncio.timeout(OPEN_TIMEOUT_S):
@@ -219,9 +219,7 @@ class Queue(Generic[K, V]):
         return min(self._wanted(), len(self._waiting) - len(self._ready))
 
     def _wanted(self) -> int:
-        """Return how many more jobs are needed: one for each free slot, plus those that the busy slots will finish
-        soon.
-        """
+        """Return how many more jobs to fetch: one for each free slot, plus what the slots can finish within AHEAD_S."""
         if self._closed or self._stopped or not (self._waiting or self._in_progress):
             return 0
         if self._suspects or (self._drains_to is not None and len(self._in_progress) > self._drains_to):
@@ -239,7 +237,7 @@ class Queue(Generic[K, V]):
             self._accept(found)
 
     async def _learn_and_accept(self, found: Sequence[AcquiredJob]) -> None:
-        """Accept jobs once their schemas are known. If that fails, others may have them."""
+        """Fetch the jobs' schemas, and then accept the jobs. If that fails, give them back for other workers."""
         try:
             for topic in dict.fromkeys(job.record.topic for job in found):
                 records = [job.record for job in found if job.record.topic == topic]
@@ -277,14 +275,19 @@ class Queue(Generic[K, V]):
         self._dispatch()
 
     def _note_running(self, now_s: float) -> None:
-        """After a pause of the process, begin no job that it has got before. Another worker may have finished it."""
+        """Detect that the process was suspended for most of a lock's duration, and then give back prefetched jobs.
+
+        Their locks may have expired, and another worker may have finished them.
+        """
         if self._fetcher is not None and now_s - self._running_s > self._fetcher.lock_s * (1 - 1 / RENEWALS):
             self._resumed_s = now_s
             self._give_back_ready()
         self._running_s = max(self._running_s, now_s)
 
     def _isolate(self) -> None:
-        """Keep only as many jobs as the suspects allow, so that a job which kills this worker takes few with it.
+        """Limit the jobs that run beside a suspect, so that few others are interrupted if it kills this worker.
+
+        A suspect is a job that may have killed an earlier worker. Its ``together`` is the limit.
 
         A suspect that cannot begin because other jobs run is given back, since one of these might kill the worker. The
         worker then takes nothing until enough have ended. If that takes too long, it lets the suspect wait instead.
@@ -402,14 +405,14 @@ class Queue(Generic[K, V]):
             del self._holders[job]
 
     def _pass(self, job: Job[K, V]) -> None:
-        """Acknowledge a job of a loop, but only after a task that the loop has just created for it could begin."""
+        """Acknowledge a loop's job later, so that a task just created for it can enter ``async with job`` first."""
         if not self._passed:
             asyncio.get_running_loop().call_soon(self._acknowledge_after_tasks)
         self._note_acknowledged(job, ACK)
         self._passed[job] = None
 
     def _acknowledge_after_tasks(self) -> None:
-        """The tasks of all jobs that were passed so far are scheduled now, so another callback runs after them."""
+        """Schedule the acknowledgement of the passed jobs behind the tasks that the loop has created for them."""
         asyncio.get_running_loop().call_soon(self._acknowledge_passed, list(self._passed))
 
     def _acknowledge_passed(self, jobs: list[Job[K, V]]) -> None:
@@ -465,7 +468,7 @@ class Queue(Generic[K, V]):
             self._released(job)
 
     def _released(self, job: Job[Any, Any]) -> None:
-        """Continue with the jobs that had to wait for this one."""
+        """Update the limits for suspects now that a job has left this worker, and dispatch the jobs that waited."""
         self._suspects.discard(job)
         if self._drains_to is not None and len(self._in_progress) <= self._drains_to:
             self._drains_to = None
@@ -533,7 +536,10 @@ class Queue(Generic[K, V]):
             self._acknowledge(self._ready.pop(), GIVE_BACK)
 
     def _limit_drain(self, now_s: float) -> None:
-        """Take jobs again if the running ones are long. Otherwise every worker would wait for its longest job."""
+        """Stop waiting for running jobs to make room for a suspect after DRAIN_S, and take jobs again.
+
+        Otherwise one suspect would idle each worker until its longest job ends.
+        """
         if self._drains_to is not None and now_s > self._drain_until_s:
             assert self._fetcher is not None
             self._drains_to, self._drain_deadline_s = None, now_s + DRAIN_S
@@ -572,9 +578,9 @@ class Queue(Generic[K, V]):
         is in a thread. At most ``rate`` jobs begin per second, and the call returns after ``limit`` jobs.
 
         After ``stop``, running jobs have ``grace_s`` to end. SIGTERM calls ``stop``, and a second one ends the
-        grace period. By default that is so if the program has no handler of its own, and the signal then ends the
-        program 5 s after its workers have returned. With ``stop_on_sigterm=True`` it is always so, and the program goes
-        on. False leaves the signal alone.
+        grace period. By default this applies only if the program has no handler of its own, and the process then ends
+        5 s after its workers have returned. With ``stop_on_sigterm=True`` it always applies, and the program continues.
+        With False, the signal is not handled.
 
         ``around`` is called with each job, and returns a context manager. The handler runs in its block, in the same
         thread or task. An exception of the hook fails the job.
@@ -639,7 +645,7 @@ class Queue(Generic[K, V]):
 
 
 class _JobLoop(AsyncIterator[Job[K, V]]):
-    """An ``async for`` over a queue. This object ends at the moment when the loop is left."""
+    """The iterator of an ``async for`` over a queue. Its finalizer tells the queue that the loop was left."""
 
     def __init__(self, queue: Queue[K, V]) -> None:
         self._queue = queue

@@ -86,7 +86,7 @@ def grace_of(grace_s: Duration) -> float:
 
 
 class NotBegun(Exception):
-    """A handler of Ottla's own could not begin its job, which is given back."""
+    """Raised by Ottla's own handlers if a job could not be started. The job is given back, and uses no attempt."""
 
 
 class JobSource(NamedTuple):
@@ -267,7 +267,11 @@ class Runner:
                 log.log(logging.DEBUG if isinstance(problem, LockLost) else logging.WARNING, "%r: %s", job, problem)
 
     async def _call_once(self, job: AnyJob) -> Exception | None:
-        """Call the handler, unless it is still at an earlier delivery of this job and succeeds. Returns its error."""
+        """Call the handler, and return its error or None.
+
+        If a handler still runs for an earlier delivery of this job, wait for it first, and skip the call if it
+        succeeds.
+        """
         running, name = self._source.running, (job.topic, job.partition, job.offset, job.locked.created_ms)
         while (earlier := running.get(name)) is not None:
             log.warning("%r waits for an earlier attempt, whose handler still runs.", job)
@@ -364,7 +368,7 @@ class Runner:
 
 
 def _as_failure(error: BaseException) -> Exception:
-    """Return an ordinary exception for one such as SystemExit or CancelledError."""
+    """Wrap a BaseException such as SystemExit or CancelledError in a RuntimeError, so that it only fails the job."""
     failure = RuntimeError(f"the handler raised {describe(error)}")
     failure.__cause__ = error
     return failure

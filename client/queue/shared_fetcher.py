@@ -44,7 +44,9 @@ REQUEST_S = 5.0
 
 
 class HeldLocks(NamedTuple):
-    """The locks of one group in one topic. ``waits`` has the requests that wait for jobs, by broker and id.
+    """What the renewal thread needs to keep one group's jobs of one topic locked.
+
+    ``waits`` has the long polls to end, by broker and id.
 
     ``renewals`` renew the locks that only the brokers know yet, because the responses have not been read.
     """
@@ -61,7 +63,8 @@ class HeldLocks(NamedTuple):
 class LockRenewalThread(threading.Thread):
     """Watches the running event loop until ``ended`` is set.
 
-    ``held`` is called in this thread. ``connect`` returns another view of the cluster, for this thread's own loop.
+    While the loop is blocked, it renews the locks that ``held`` returns. ``held`` is called in this thread.
+    ``connect`` returns a new Cluster with its own connections, for this thread's event loop.
     """
 
     def __init__(self, held: Callable[[], Iterable[HeldLocks]], connect: Callable[[], Cluster]) -> None:
@@ -210,7 +213,10 @@ class SharedFetcher:
             await self.membership.leave()
 
     async def recall(self, timeout_s: float = CLOSE_S) -> None:
-        """Return when the cluster counts no job as held that the workers have given back, or do not know of yet."""
+        """Wait until the pending acknowledgements are confirmed, for at most ``timeout_s``.
+
+        With a single worker, also end the long polls, so that no job stays locked by a response that nobody wants.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await (
@@ -218,7 +224,7 @@ class SharedFetcher:
                 )
 
     def held(self) -> Iterator[HeldLocks]:
-        """Yield what the watchdog must keep. It calls this from its own thread."""
+        """Yield the locks to renew for each topic. The LockRenewalThread calls this from its own thread."""
         jobs = [job for worker in list(self._workers) for job in worker.jobs()]
         for rank, topic in enumerate(self._topics):
             locks = {job.locked for job in jobs if job.rank == rank}.union(
@@ -262,7 +268,7 @@ class SharedFetcher:
 class SharedFetchers:
     """The shared fetchers of one client.
 
-    ``connect`` returns another view of the cluster, with which a watchdog renews locks.
+    ``connect`` returns a new Cluster with its own connections, for the LockRenewalThread.
     """
 
     def __init__(self, cluster: Cluster, connect: Callable[[], Cluster] | None = None) -> None:

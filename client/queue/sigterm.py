@@ -1,4 +1,4 @@
-"""What SIGTERM does to a process in which ``Queue.run`` has not been asked to handle it.
+"""The default handling of SIGTERM in ``Queue.run``, when ``stop_on_sigterm`` is None.
 
 Without a handler, the signal would end the process in the middle of its jobs. Here it stops the workers first, and
 ``run`` returns. But the program was not written for that: it may call ``run`` in a loop, or have other tasks or threads
@@ -30,7 +30,7 @@ EXIT_CODE = 128 + signal.SIGTERM
 
 
 class _Termination:
-    """The end of the process, which SIGTERM has begun."""
+    """Ends the process after SIGTERM, once its workers have finished or overstayed their grace period."""
 
     def __init__(self) -> None:
         self._pid: int | None = None  # a forked process has not got the signal
@@ -66,14 +66,17 @@ def _is_terminating(wanted: bool | None) -> bool:
 
 
 async def let_others_finish(wanted: bool | None) -> None:
-    """Wait for the other workers if ``finishing_at_sigterm`` would raise SystemExit, which cancels their jobs."""
+    """If the process is terminating, wait for its other workers, whose jobs this one's SystemExit would cancel."""
     while _is_terminating(wanted) and has_stoppable_workers():  # noqa: ASYNC110
         await asyncio.sleep(CHECK_S)
 
 
 @contextmanager
 def finishing_at_sigterm(wanted: bool | None, stop: Callable[[float | None], None], grace_s: float) -> Iterator[None]:
-    """Call ``stop`` as ``stopped_by_sigterm`` does. None means: if the signal is unhandled, and end the process."""
+    """Make SIGTERM call ``stop`` during the block. ``wanted`` is the argument ``stop_on_sigterm`` of ``run``.
+
+    With None, this applies only if the program has no handler, and the process ends afterwards.
+    """
     if _is_terminating(wanted):
         raise SystemExit(EXIT_CODE)
     if wanted is not None or not is_sigterm_unhandled():

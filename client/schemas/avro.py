@@ -24,7 +24,7 @@ def _parsed(text: str) -> Any:
 
 
 class AvroFormat(RecordFormatCodec[Any]):
-    """``record`` is the class of the records or a union of classes; None for dictionaries."""
+    """The Avro format. ``record`` is the class of the records, a union of classes, or None for dictionaries."""
 
     kind = "AVRO"
 

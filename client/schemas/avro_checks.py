@@ -59,7 +59,7 @@ class _Checks:
         self._of_class = of_class
 
     def build(self, schema: Any, where: str) -> Check | None:
-        """Return None for a type that the writer checks itself."""
+        """Return the check for an Avro type, or None if fastavro's writer checks it well enough."""
         if isinstance(schema, list):
             branches = [None if branch == "null" else self.build(branch, where) for branch in schema]
             return _UnionCheck(schema, branches, self.named).check if any(branches) else None
@@ -179,7 +179,7 @@ def _check_map(check: Check, value: Any) -> None:
 
 
 def _check_integer(limit: int, wanted: str, where: str, value: Any) -> None:
-    """The writer refuses other types than numbers."""
+    """Refuse a number that is not an integer in range. fastavro itself refuses values that are not numbers."""
     is_number = type(value) is int or isinstance(value, Real | Decimal)
     if is_number and (value != value or not -limit <= value < limit or value % 1):
         raise _refusal(where, value, wanted)
@@ -203,7 +203,7 @@ def _check_float(where: str, value: Any) -> None:
 
 
 def _check_double(where: str, value: Any) -> None:
-    """A fraction is rounded to the nearest double, but an integer must stay the same."""
+    """Refuse an integer that a double would round, and any number beyond its range. Fractions may be rounded."""
     if type(value) is float:
         return
     if (type(value) is int or isinstance(value, Integral)) and float(value) != int(value):
@@ -215,7 +215,7 @@ def _check_double(where: str, value: Any) -> None:
 
 
 def _to_float(value: Any) -> float:
-    """Raises OverflowError also for a Decimal or a text, of which ``float`` makes an infinity."""
+    """Convert a value to a float. Raises OverflowError where ``float`` would turn a finite one into infinity."""
     number = float(value)
     if math.isinf(number) and isinstance(value, Decimal | str) and Decimal(value).is_finite():
         raise OverflowError
@@ -263,7 +263,10 @@ def _check_uuid(where: str, value: Any) -> None:
 
 
 def _check_decimal(precision: int | None, where: str, value: Any) -> None:
-    """The writer checks a Decimal. Readers round bytes beyond ``precision``; with None, all bytes are refused."""
+    """Check the value of a decimal field. fastavro checks a Decimal itself.
+
+    Encoded bytes must fit ``precision``, since readers would round them. If that is None, bytes are refused.
+    """
     if isinstance(value, Decimal):
         return
     if precision is None or not isinstance(value, bytes | bytearray):

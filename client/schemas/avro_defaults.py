@@ -36,20 +36,20 @@ def writer_schema(text: str) -> ParsedAvroSchema:
 
 
 def _converted(default: Any, schema: Any, named: dict[str, Any]) -> Any:
-    """Convert a default. That of a union has the first type that can have such JSON."""
+    """Convert a default from its JSON form. For a union, the first branch that fits the JSON's type is used."""
     for branch in schema if isinstance(schema, list) else [schema]:
-        found = named.get(branch, {"type": branch}) if isinstance(branch, str) else branch
-        if found["type"] not in _KINDS_OF_DEFAULT.get(type(default), ()):
+        definition = named.get(branch, {"type": branch}) if isinstance(branch, str) else branch
+        if definition["type"] not in _KINDS_OF_DEFAULT.get(type(default), ()):
             continue
-        match found["type"]:
+        match definition["type"]:
             case "bytes" | "fixed" if max(default, default="") <= "\xff":
                 return default.encode("latin-1")
             case "array":
-                return [_converted(item, found["items"], named) for item in default]
+                return [_converted(item, definition["items"], named) for item in default]
             case "map":
-                return {key: _converted(item, found["values"], named) for key, item in default.items()}
+                return {key: _converted(item, definition["values"], named) for key, item in default.items()}
             case "record" | "error":
-                types = {field["name"]: field["type"] for field in found["fields"]}
+                types = {field["name"]: field["type"] for field in definition["fields"]}
                 return {key: _converted(item, types.get(key, "null"), named) for key, item in default.items()}
         break
     return default

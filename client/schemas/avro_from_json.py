@@ -21,8 +21,8 @@ from ottla.common.non_finite import NON_FINITE
 Convert = Callable[[Any, bool], Any]
 """Converts a value of JSON. Raises SchemaMismatch.
 
-If the second argument is True, it takes only a value that would be shown again in just the same way. By this, a union
-chooses its type.
+If the second argument is True, it accepts only a value that converts back to exactly the same JSON. A union uses that
+to choose its branch.
 """
 _TIME = Annotated[time, msgspec.Meta(tz=False)], "a time such as 18:00:00"
 _TIMESTAMP = Annotated[datetime, msgspec.Meta(tz=True)], "a time with its zone, such as 2026-12-24T18:00:00Z"
@@ -63,7 +63,7 @@ def wrong(given: Any, expected: str) -> SchemaMismatch:
 
 
 def scalar(schema: dict[str, Any]) -> Convert:
-    """Return the function for a type without parts."""
+    """Return the converter from JSON for a primitive, fixed or logical Avro type."""
     kind, logical = schema["type"], f"{schema['type']}-{schema.get('logicalType')}"
     if logical in ("bytes-decimal", "fixed-decimal"):
         return _decimal(schema["precision"], schema.get("scale", 0))
@@ -87,7 +87,7 @@ def scalar(schema: dict[str, Any]) -> Convert:
 
 
 def default_scalar(schema: dict[str, Any]) -> Convert:
-    """Return the function for the default of a type. There, bytes are characters, and times are numbers."""
+    """Return the converter for a scalar's default in a schema, where bytes are Latin-1 text and times are numbers."""
     convert: Convert = _SIMPLE.get(schema["type"], _characters)
     if schema["type"] not in ("float", "double"):
         return convert
@@ -212,7 +212,7 @@ class _Types:
         self._scalar = default_scalar if of_defaults else scalar
 
     def of(self, schema: Any) -> Convert:
-        """Return the function for a type."""
+        """Return the converter for an Avro type."""
         if isinstance(schema, list):
             return self._union(schema)
         name = _name_of(schema)
@@ -258,7 +258,9 @@ class _Types:
         return convert
 
     def _union(self, schema: list[Any]) -> Convert:
-        """Choose the first type that would be shown as just this JSON, and otherwise the first that takes it.
+        """Return the converter for a union.
+
+        It chooses the first branch that converts back to exactly the given JSON, or else the first that accepts it.
 
         A string such as "NaN" is a number only if no other type takes it.
         """

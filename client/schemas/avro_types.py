@@ -31,7 +31,7 @@ class ClassField(NamedTuple):
 
 
 def is_flat(kind: type) -> bool:
-    """Return whether this is a dataclass whose objects are dictionaries of plain values inside."""
+    """Return whether this is a dataclass with only primitive fields, so that ``vars`` gives its Avro record."""
     if not dataclasses.is_dataclass(kind) or is_pydantic(kind) or not kind.__dictoffset__:
         return False
     hints = get_type_hints(kind, include_extras=True)
@@ -62,7 +62,7 @@ def fields_of(kind: Any) -> Iterator[ClassField]:
 
 
 def _default(default: Any, factory: Callable[[], Any] | None) -> Any:
-    """Return the default. Of the functions that make one, only those count that always make the same."""
+    """Return a field's default. A factory other than list, dict or tuple may vary, so it gives NO_DEFAULT."""
     if factory is None:
         return default
     return factory() if factory in (list, dict, tuple) else NO_DEFAULT
@@ -120,7 +120,7 @@ def union_schema(classes: Sequence[type]) -> list[Any]:
 
 
 class _Schemas:
-    """A class that appears again is only named."""
+    """Builds the Avro schemas of classes. A class that was defined before is referred to by its name."""
 
     def __init__(self) -> None:
         self._seen: dict[Any, str] = {}
@@ -178,8 +178,10 @@ class _Schemas:
 
 
 def _stored_as(kind: Any) -> Any:
-    """Return the type of a Literal's values if they have one, such as str for a tag, and the standard type of one of
-    pydantic's constrained times. Other types stay."""
+    """Map a Literal to the common type of its values, and pydantic's constrained times to date or datetime.
+
+    Other types are returned unchanged.
+    """
     if getattr(kind, "__module__", None) == "pydantic.types":
         return _PYDANTIC_TIMES.get(getattr(kind, "__name__", ""), kind)
     if get_origin(kind) is not Literal:

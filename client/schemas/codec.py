@@ -28,7 +28,9 @@ NOT_FOUND = 40403
 
 
 class KnownSchema(NamedTuple):
-    """``text`` has the references of an Avro schema put in. A Protobuf schema is a descriptor in Base64.
+    """A schema from the registry. ``kind`` is "AVRO", "JSON" or "PROTOBUF".
+
+    An Avro ``text`` has its references resolved. A Protobuf ``text`` is a file descriptor in Base64.
 
     ``others`` has the names and texts of what other schemas refer to, each after its own references.
     """
@@ -81,14 +83,14 @@ class SchemaCache:
 
     async def _learn(self, schema_id: int, topic: str) -> None:
         try:
-            schema, found = await self._fetch(schema_id, {"topic": topic} if topic else {})
+            schema, document = await self._fetch(schema_id, {"topic": topic} if topic else {})
         except SchemaNotFound:
             if schema_id in self._colliding:
                 self._conflict(schema_id, topic)
             return
-        if found.get("collides"):
+        if document.get("collides"):
             self._colliding.setdefault(schema_id, set()).add(topic)
-        if found.get("ambiguous"):
+        if document.get("ambiguous"):
             log.warning(
                 "Schema id %d has different schemas in several contexts, and the subjects of %s do not select one. "
                 "The default context applies: records that were written in another one are decoded wrongly.",
@@ -136,7 +138,7 @@ class SchemaCache:
     async def id_of(
         self, subject: str, kind: str, text: str, *, register: bool, references: Sequence[Reference] = ()
     ) -> int:
-        """Return the id of a schema in a subject, and register it before if that is wanted. Raises OttlaError."""
+        """Return the id of a schema in a subject. With ``register``, register it if it is new. Raises OttlaError."""
         return int((await self._found(subject, kind, text, register, references))["id"])
 
     async def refer_to(self, name: str, kind: str, text: str, references: Sequence[Reference]) -> Reference:
@@ -173,7 +175,9 @@ Subject = Literal["topic", "record", "topic-record"] | Callable[[str, str], str]
 
 
 class RecordFormatCodec(ABC, Generic[T]):
-    """How records of one type become bytes. ``name`` is that of the record, and ``schema`` None for any record.
+    """The base of the Avro, JSON and Protobuf formats, which encode values without the schema id in front.
+
+    ``name`` is the record's name. ``schema`` is None if no class was given, and the subject's newest one applies.
 
     ``record`` is the class of the records, or None. ``plain`` is a codec of the same objects without a schema.
     """
@@ -205,7 +209,7 @@ class RecordFormatCodec(ABC, Generic[T]):
 
 
 class SchemaKind(NeedsCluster[T]):
-    """The value that a program gives as ``key`` or ``value``. See ``kinds``."""
+    """The base of ``Avro``, ``Json`` and ``Protobuf``, which a program passes as ``key`` or ``value``."""
 
     def __init__(self, form: RecordFormatCodec[T], subject: Subject, *, register: bool) -> None:
         if subject not in ("topic", "record", "topic-record") and not callable(subject):
@@ -239,7 +243,7 @@ def partial_subject(subject: Subject, form: RecordFormatCodec[Any], what: str) -
 
 
 class BoundCodec(ClusterCodec[T]):
-    """The codec of one producer or consumer."""
+    """A schema codec that is bound to a cluster's registry, for the keys or values of one producer or consumer."""
 
     def __init__(
         self,

@@ -15,7 +15,7 @@ from .codec import KnownSchema, SchemaCache
 
 
 class JsonWriter:
-    """Writes values in JSON by one schema, such as ``{"number": 1}``, with its id in front."""
+    """Converts JSON, such as ``{"number": 1}``, to the format of one schema, with the schema's id in front."""
 
     def __init__(self, subject: str, schema_id: int, schema: KnownSchema) -> None:
         self.schema_id = schema_id
@@ -25,7 +25,7 @@ class JsonWriter:
         self._write = _writer(schema)
 
     def encode(self, given: object) -> bytes:
-        """Write JSON as bytes or text, or an object that JSON can have. Raises UnencodableRecord."""
+        """Encode JSON that is given as bytes, as text, or as a JSON-compatible object. Raises UnencodableRecord."""
         data = given.encode() if isinstance(given, str) else given
         try:
             return self._prefix + self._write(data if isinstance(data, bytes) else encode_json(data))
@@ -37,7 +37,7 @@ class JsonWriter:
 
 
 async def newest_writer(cluster: Cluster, topic: str) -> JsonWriter:
-    """Return what writes the values of a topic. Raises SchemaNotFound or another OttlaError."""
+    """Return a JsonWriter for the newest schema of a topic's values. Raises SchemaNotFound or another OttlaError."""
     subject = f"{topic}-value"
     try:
         return JsonWriter(subject, *await SchemaCache(cluster).newest(subject))

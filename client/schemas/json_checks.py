@@ -21,7 +21,7 @@ def check_of(record: Any) -> Check | None:
 
 
 def _build(kind: inspect.Type, where: str, classes: dict[Any, Check]) -> Check | None:
-    """``classes`` has the checks of the classes so far."""
+    """Return the check for one type, or None. ``classes`` caches the checks of classes, which may be recursive."""
     # Complexity: a flat table with one case for each kind of type.
     match kind:
         case inspect.Metadata():

@@ -19,7 +19,7 @@ from .json_checks import check_of
 
 
 class JsonFormat(RecordFormatCodec[Any]):
-    """``record`` is the class of the records; None for anything that JSON can have."""
+    """The JSON Schema format. ``record`` is the class of the records, or None for any JSON value."""
 
     kind = "JSON"
 
@@ -52,7 +52,7 @@ class JsonFormat(RecordFormatCodec[Any]):
         return data
 
     def encoder(self, schema: KnownSchema) -> Callable[[Any], bytes]:
-        """See RecordFormatCodec. What is validated is the JSON that readers get."""
+        """Return a function that encodes a value as JSON, and validates that JSON against the schema."""
         validate = validator(schema)
 
         def encode(value: Any) -> bytes:

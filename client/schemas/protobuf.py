@@ -17,7 +17,7 @@ OWN = "google/protobuf/"
 
 
 class ProtobufFormat(RecordFormatCodec[Any]):
-    """``record`` is a class of messages."""
+    """The Protobuf format. ``record`` is a message class that protoc has generated."""
 
     kind = "PROTOBUF"
 
@@ -68,12 +68,15 @@ async def _references(registry: SchemaCache, file: FileDescriptor) -> tuple[Refe
 
 
 def _message_indexes(message: Descriptor) -> bytes:
-    """Return which message of its file this is: the number of indexes, and each index. One byte 0 is the first one."""
+    """Encode a message type's path in its file, as in Confluent's wire format: a count, then each index.
+
+    The file's first message is abbreviated as a single zero byte.
+    """
     indexes: list[int] = []
-    each: Descriptor | None = message
-    while each is not None:
-        outer = each.containing_type
-        beside = each.file.message_types_by_name.values() if outer is None else outer.nested_types
-        indexes.insert(0, [one.name for one in beside].index(each.name))
-        each = outer
+    current: Descriptor | None = message
+    while current is not None:
+        outer = current.containing_type
+        beside = current.file.message_types_by_name.values() if outer is None else outer.nested_types
+        indexes.insert(0, [one.name for one in beside].index(current.name))
+        current = outer
     return b"\0" if indexes == [0] else encode_varint(len(indexes)) + b"".join(map(encode_varint, indexes))

@@ -20,7 +20,7 @@ from .protobuf_floats import with_floats_in_range
 
 
 def shown(content: bytes, written: KnownSchema, *, with_defaults: bool = False) -> bytes:
-    """Return a message as JSON. Raises an error if the bytes are none."""
+    """Return an encoded message as JSON. Raises an error if the bytes are not a valid message."""
     fields = MessageToDict(
         _message(content, written), always_print_fields_with_no_presence=with_defaults, preserving_proto_field_name=True
     )
@@ -28,7 +28,7 @@ def shown(content: bytes, written: KnownSchema, *, with_defaults: bool = False) 
 
 
 def shown_row(content: bytes, written: KnownSchema) -> tuple[bytes, list[str], list[str]]:
-    """Return a message as JSON with all its fields, the names of those with bytes, and of those that are not set."""
+    """Return a message as JSON with all its fields, the names of its bytes fields, and those of its unset fields."""
     message = _message(content, written)
     row = MessageToDict(message, preserving_proto_field_name=True)
     if message.DESCRIPTOR.file.package == "google.protobuf":  # these have their own JSON forms

@@ -96,7 +96,7 @@ def _row(content: bytes, written: KnownSchema) -> JsonRow:
 
 
 def shown(content: bytes, written: KnownSchema, *, with_defaults: bool = False) -> bytes:
-    """Return as JSON what stands behind the id of a schema. Raises an error if it does not fit the schema.
+    """Convert a record's content after its schema id to JSON. Raises an error if it does not fit the schema.
 
     ``with_defaults`` includes the fields that Protobuf omits because they have their default value.
     """

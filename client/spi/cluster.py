@@ -1,4 +1,4 @@
-"""What a runtime needs beyond a program: a group consumer's offsets and backlog, heartbeats, and permissions."""
+"""SDK internals for Streams and Connect: a group consumer's offsets and backlog, heartbeats, and permissions."""
 
 from ..administration.permissions import Need, check_permission, require_all
 from ..cluster.metadata import matching
