@@ -38,8 +38,8 @@ def cluster(nodes: int = 1, *, kafka: bool = False, **settings: Any) -> "LocalCl
     """Create a cluster of 1 to 7 nodes. Use it as a context manager.
 
     ``kafka`` also opens ports for Kafka clients (``kafka_servers``). ``settings`` are those of
-    docs/reference/configuration.md,
-    with underscores, such as ``num_partitions=3``, and apply to every node. Raises ConfigError.
+    docs/reference/configuration.md, with underscores, such as ``num_partitions=3``, and apply to every node. Raises
+    ConfigError.
     """
     return LocalCluster(nodes, kafka=kafka, **settings)
 

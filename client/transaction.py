@@ -91,14 +91,14 @@ class Transaction(SendsColumns[K, V]):
         self._encoding: RecordEncoding = encoding
         self._timeout_ms = max(1, int(timeout_s * 1000))
         self._on_producer = on_producer  # for the client's metrics
-        self._on_commit = on_commit  # the same; it gets the seconds of each commit
+        self._on_commit = on_commit  # for the metrics too; called with the duration of each commit in seconds
         self._consumer = consumer
         self._consumed: Consumed | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._open: CurrentTransaction | None = None
         self._producer: Producer[K, V] | None = None
         self._stopping: asyncio.Task[None] | None = None
-        self._calls = 0  # of ``send`` and ``commit_offsets`` that have not returned
+        self._calls = 0  # running calls of ``send`` and ``commit_offsets``
         self._is_empty = True
 
     # --- lifecycle ----------------------------------------------------------------------------------------------------
@@ -146,7 +146,7 @@ class Transaction(SendsColumns[K, V]):
             self._id.release()
 
     async def _complete(self, end: Coroutine[Any, Any, None]) -> None:
-        """Await the commit or the abort. A transaction without either would block readers until its timeout."""
+        """Await the commit or abort even if cancelled. An open transaction blocks readers until its timeout."""
         with self._cluster.closing():
             await despite_cancellation(end, ABORT_S + 1)
 
@@ -175,7 +175,7 @@ class Transaction(SendsColumns[K, V]):
     async def _deliver(self, opened: CurrentTransaction, producer: Producer[K, V]) -> None:
         """Wait until all records and offsets are acknowledged. Raises the transaction's first error."""
         if self._consumed is not None and opened.failure is None and self._consumed.record_offsets():
-            producer._note_awaited()  # so that the records are replicated while the offsets are
+            producer._note_awaited()  # send the records now, in parallel with the commit of the offsets
             work = self._consumed.commit(self._named(opened), timeout_s=self._options.delivery_timeout_s)
             await self._await_part(opened, work)
         while self._calls and opened.failure is None:  # other tasks still send, perhaps because the buffer was full
@@ -282,7 +282,7 @@ class Transaction(SendsColumns[K, V]):
         """Return the arguments for ``send_encoded``, as ``Producer.encoded`` does. Any thread may call this."""
         return self._encoded(lambda producer: producer.encoded(topic, value, key, headers, partition, timestamp_ms))
 
-    _encode = encoded  # the blocking SDK calls this of a Producer too
+    _encode = encoded  # the name under which the blocking SDK calls it, as on a Producer
 
     def _encoded(self, encode: Callable[[Producer[K, V]], T]) -> T:
         opened, producer = self._running()
@@ -326,7 +326,7 @@ class Transaction(SendsColumns[K, V]):
         """
         opened, producer = self._running()
         self._is_empty = False
-        try:  # not by ``_begun``, which would take a quarter longer for each record
+        try:  # ``_begun`` is inlined here, because calling it takes a quarter longer for each record
             if delay_s is not None or deliver_at is not None:
                 headers = with_delivery(headers, delay_s, deliver_at, self._cluster.clock)
             return producer.send_nowait(topic, value, key, headers, partition, timestamp_ms)

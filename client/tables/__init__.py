@@ -12,12 +12,11 @@ The modules of this package import pyarrow, which nodes must not load. So import
 ``conversion``     turns the records of a partition into an Arrow record batch
 ``scan``           offset ranges of a topic, and reading them
 ``latest``         the newest record of each key
-``sending``        ``send_table``, with ``frames`` to read a data frame and ``row_codecs`` to encode its rows
 ``table``          ``Table``, which puts these together
 ``frames``         reads data frames as values, for the other direction
 ``row_codecs``     turns rows into what a producer's codec takes, and checks that it changes nothing
 ``retention``      warns if retention is about to delete the rows of a frame
-``sending``        sends a frame in chunks, with its keys and timestamps
+``sending``        ``send_table``: sends a frame in chunks, with its keys and timestamps
 =================  =====================================================================================================
 """
 

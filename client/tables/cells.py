@@ -89,7 +89,10 @@ def _decimal(value: Any) -> Decimal:
 
 
 def _float(rounded: Callable[[float], float], value: Any) -> float:
-    """Return the nearest float to a fraction. An integer stays one, so that fitting does not round it."""
+    """Parse a number for a column of floats. ``rounded`` rounds to the column's precision.
+
+    An integer is returned as an int, so that the column can later refuse one that it would have to round.
+    """
     if type(value) is str and value in NOT_FINITE:
         return NOT_FINITE[value]
     if (exact := _decimal(value)).as_tuple().exponent == 0:
@@ -112,7 +115,7 @@ _TIME_CLASSES = {"timestamp": UtcNanos, "local_timestamp": LocalNanos, "time": D
 
 
 def _scalar_parsers(kind: FieldType, coerces: bool) -> dict[type, Convert]:
-    """Return the function for each type of value that is converted."""
+    """Return the functions that convert a JSON value to the type ``kind``, by the Python type of the value."""
     found: dict[type, Convert] = {str: _TEXT_PARSERS[kind.kind]} if kind.kind in _TEXT_PARSERS else {}
     if kind.kind == "decimal":
         return found | dict.fromkeys((int, float, JsonFraction), _decimal)
@@ -136,7 +139,7 @@ def _scalar_parsers(kind: FieldType, coerces: bool) -> dict[type, Convert]:
 
 @lru_cache(maxsize=4096)
 def parser(kind: FieldType, *, coerces: bool) -> Convert | None:
-    """Return the function that converts JSON to values of a declared type, or None if JSON has them already.
+    """Return the function that converts JSON to values of a declared type, or None if none is needed.
 
     The function returns a value that it cannot convert as it is. If it ``coerces``, it also converts between text and
     numbers.
@@ -222,7 +225,10 @@ def column_of(values: Sequence[Any], kind: FieldType, form: str) -> tuple[pa.Arr
 
 
 def variants_of(values: Sequence[Any], kinds: Sequence[FieldType], form: str) -> tuple[list[pa.Array], list[int]]:
-    """Return an array for each column of a field, and the indexes of the values that fit none."""
+    """Return an array for each column of a field, and the indexes of the values that fit none.
+
+    A field has several columns, of the types ``kinds``, if its type has changed between the files of a Parquet sink.
+    """
     if len(kinds) == 1:
         array, unfit = column_of(values, kinds[0], form)
         return [array], unfit
@@ -231,7 +237,10 @@ def variants_of(values: Sequence[Any], kinds: Sequence[FieldType], form: str) ->
 
 
 def _fit_variants(fitters: Sequence[Convert], value: Any) -> list[Any]:
-    """Return a cell for each column of a field. They have parts of the value only if none has all of it."""
+    """Return the cell that ``value`` gives in each column of its field, or None where it does not fit.
+
+    If it fits no column completely, this raises Unfit with the parts that do fit.
+    """
     cells, unfit = _fitted(fitters, lambda fit: fit(value))
     if len(unfit) == len(cells):
         raise Unfit(cells)
@@ -281,7 +290,7 @@ def _fitter(kind: FieldType, form: str) -> Convert:
 
 
 def _fitters(kind: FieldType, form: str) -> dict[type, Convert]:
-    """Return the function for each type of value that may fit."""
+    """Return the functions that make a cell of the type ``kind``, by the Python type of the value."""
     if kind.kind in INTEGER_RANGES:
         return _integer_fitters(kind)
     if kind.kind in FLOATS:

@@ -73,13 +73,17 @@ def is_change_event(row: dict[str, Any], table: TableHeader | None) -> bool:
 
 
 def _sqlite_column(declared: str) -> tuple[FieldType, Convert | None]:
-    """Return no type, and for a column of floats the function that parses the infinities, which JSON has as text."""
+    """Return the field type for a column of SQLite, and the parser of its values if they need one.
+
+    The type is always NULL, which leaves it to inference, because SQLite does not enforce declared types. Only columns
+    of floats have a parser: JSON has no infinities, so these arrive as text.
+    """
     is_real = any(part in declared.upper() for part in ("REAL", "FLOA", "DOUB"))
     return types.NULL, by_type({str: _INFINITIES.__getitem__}) if is_real else None
 
 
 def _column(declared: str) -> tuple[FieldType, Convert | None]:
-    """Return the type for one of PostgreSQL, and the function that parses its values."""
+    """Return the field type for a PostgreSQL column type, and the parser of its values if they need one."""
     size = _SIZE.search(declared)
     name = _SIZE.sub("", declared).replace("[]", "")
     kind = _POSTGRES.get(name, types.STRING)

@@ -301,9 +301,10 @@ def _has_plain_names(kind: FieldType) -> bool:
 
 
 def finalized(kind: FieldType, *, is_complete: bool = False, can_grow: bool = False) -> FieldType:
-    """Decide what is still open. ``is_complete`` means that all values were seen.
+    """Return the final type of a column after inference. ``is_complete`` means that all values were seen.
 
-    With ``can_grow``, the type is for a folder: empty lists get the type of their items later, and numbers may widen.
+    ``can_grow`` is for a Parquet sink, whose later files may refine the type: empty lists get the type of their items
+    later, and numbers may widen.
     """
     kind = kind.with_fields(lambda each: finalized(each, is_complete=is_complete, can_grow=can_grow))
     if kind.kind == "struct" and not (_has_plain_names(kind) and any(each.kind != "null" for _, each in kind.fields)):

@@ -32,7 +32,10 @@ VALUE = "value"
 
 
 def _may_have_schemas(contents: Sequence[bytes | None]) -> bool:
-    """The fast path for text and plain JSON. The magic byte is zero, so data that begins with it sorts first."""
+    """Return whether any key or value begins with the magic byte that precedes a schema id.
+
+    That byte is zero, so such data sorts first, and ``min`` finds it without a loop in Python.
+    """
     return min(filter(None, contents), default=b"{")[0] == MAGIC
 
 
@@ -145,7 +148,7 @@ class FormatDecoder:
 
 
 def _message_indexes(data: bytes) -> tuple[tuple[int, ...], int]:
-    """Return which message of its file a record of Protobuf is, and where the message begins."""
+    """Return the indexes that locate a Protobuf record's message type in its schema, and the payload's start."""
     count, position = decode_varint(data, PREFIX_SIZE)
     indexes = []
     for _ in range(count):

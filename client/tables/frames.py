@@ -89,7 +89,7 @@ def _cannot_send(name: str, kind: object) -> ConfigError:
 
 
 def _check_polars(frame: Any, polars: Any) -> None:
-    """Refuse what Arrow lacks. Polars exports the memory addresses of objects."""
+    """Raise for a column whose type Arrow lacks. For Python objects, Polars would export memory addresses."""
     for name, kind in frame.schema.items():
         if kind in (polars.Object, polars.Int128, polars.UInt128):
             raise _cannot_send(name, kind)
@@ -137,7 +137,10 @@ def _unsupported(kind: pa.DataType) -> pa.DataType | None:
 
 
 def _open_pandas(frame: Any) -> OpenFrame:
-    """The named levels of the index come first. One that repeats a column is left out."""
+    """Open a pandas frame for reading in batches.
+
+    The named levels of its index become the first columns, except for a level that repeats a column.
+    """
     columns = [(_pandas_name(name), frame.iloc[:, index]) for index, name in enumerate(frame.columns)]
     by_name = dict(columns)
     levels = []
@@ -168,7 +171,10 @@ def _without_object_categories(series: Any) -> Any:
 
 
 def _pandas_column(name: str, series: Any) -> Column:
-    """What pandas counts as missing is null: None, NA, NaT, and NaN unless the dtype has NA beside it."""
+    """Convert a pandas series to an Arrow array, or to a list if its dtype is ``object``.
+
+    What pandas counts as missing becomes null: None, NA, NaT, and NaN unless the dtype tells NaN from NA.
+    """
     if series.dtype == "object":
         return [None if is_missing else cell for cell, is_missing in zip(series, series.isna(), strict=True)]
     try:

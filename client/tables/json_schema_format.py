@@ -30,7 +30,7 @@ def json_schema_format(schema: KnownSchema) -> ValueFormat:
 
 
 def _type(schema: Any, documents: dict[str, Any], document: str, outer: tuple[tuple[str, str], ...]) -> FieldType:
-    """``outer`` has the references that were followed to this schema."""
+    """Return the field type for a JSON Schema. ``outer`` has the ``$ref``s followed so far, to detect cycles."""
     if not isinstance(schema, dict):
         return types.NULL
     if isinstance(reference := schema.get("$ref"), str):

@@ -54,7 +54,10 @@ def _of_array(array: pa.Array) -> Any:
 
 
 def _of_cells(cells: Sequence[Any]) -> Any:
-    """An object column of pandas has no type if it has text, which must not be read as a number."""
+    """Infer the number types to declare for a pandas column of dtype ``object``, from its cells.
+
+    A column that contains text gets none, because readers must not parse that text as a number.
+    """
     cells = [cell.tolist() if hasattr(cell, "tolist") else cell for cell in cells if cell is not None]
     if not cells:
         return None

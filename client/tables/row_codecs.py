@@ -80,7 +80,10 @@ def _raw(text: str) -> msgspec.Raw:
 
 
 def _python_time(convert: Callable[[timedelta], Any], unit: int = 1) -> Convert:
-    """What ``datetime`` cannot hold stays text, for a field that takes text."""
+    """Return a function that converts a time, counted in ``unit`` nanoseconds, to a ``datetime`` type.
+
+    A value that is too large or too precise for that type becomes text, which a field of type ``str`` can still take.
+    """
 
     def converted(number: int) -> Any:
         micros, left = divmod(number * unit, 1000)
@@ -259,7 +262,7 @@ def _is_same(given: Any, stored: Any) -> bool:
 
 
 def _is_same_number(given: Any, stored: Any) -> bool:
-    """A fraction is kept by a float that is printed with the same digits."""
+    """Return whether a codec has stored a number unchanged. A float counts if it prints with the same digits."""
     try:
         exact = Decimal(str(given))
     except InvalidOperation:

@@ -196,7 +196,7 @@ class TableSending:
         return row
 
     def _key_list(self, columns: dict[str, Column]) -> list[Any] | None:
-        """A single column that is null gives a record without a key."""
+        """Return the record key of each row, or None without key columns. A null in a sole key column is no key."""
         if not self._keys:
             return None
         codec, first = self._codecs.key, self._keys[0]

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("ottla.client")
 
 SAMPLE = 1000
-"""The sample outside of a table without values, if the user has asked for all of its own."""
+"""The sample size if ``sample`` is None but the table's range has no values, so that the whole topic is sampled."""
 LOOKUPS_MAX = 50
 """The number of schemas that are requested at once."""
 _VALUES: dict[Any, ValueKind | None] = {None: None, dict: "fields", str: "text", bytes: "bytes"}
@@ -277,7 +277,7 @@ class Table:
             )
 
     async def _captured(self, ranges: TopicRanges) -> list[CapturedTable]:
-        """Return the tables that sources have described for the topic. The records of Singer taps have no headers."""
+        """Return the tables that sources have described for the topic."""
         newest: dict[tuple[str, ...], CapturedTable] = {}
         with suppress(NotAuthorized):
             async for values in self._descriptions():
@@ -422,7 +422,10 @@ def polars_converter() -> "Callable[[pa.Table], polars.DataFrame]":
 
 
 def pandas_converter() -> "Callable[[pa.Table], pandas.DataFrame]":
-    """Return the same for pandas. NumPy's dtypes would round the large integers of a column with nulls."""
+    """Return the function that converts an Arrow table to a pandas frame.
+
+    The frame has Arrow dtypes, because NumPy's would round the large integers of a column with nulls.
+    """
     with _advising("pandas"):
         import pandas
 

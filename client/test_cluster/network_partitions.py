@@ -216,7 +216,7 @@ class _FreezableTransport(asyncio.Transport, asyncio.Protocol):
         return False
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        if name == "socket" and self._frozen:  # nothing may be sent past this transport
+        if name == "socket" and self._frozen:  # a caller could write to the socket and bypass the freeze
             return default
         return self._transport.get_extra_info(name, default)
 

@@ -166,7 +166,7 @@ class NodeThread:
         return lambda: thread.join(STOP_TIMEOUT_S)
 
     def until_ended(self) -> None:
-        """Wait for the node's end if a stop was requested. A busy machine may outlast the wait of ``request_stop``."""
+        """Wait until the thread has ended, if a stop was requested. The wait of ``request_stop`` may time out."""
         if self._is_ending and self._thread is not None:
             self._thread.join()
 

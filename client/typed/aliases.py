@@ -195,7 +195,7 @@ class Renamer:
 
 
 class _Node:
-    """A part of a document. One of another form stays as it is, for the class to judge."""
+    """Renames the keys in one part of a document. Data of an unexpected form is left for pydantic to refuse."""
 
     def rename(self, document: Any) -> Any:
         return document

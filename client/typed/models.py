@@ -28,7 +28,7 @@ def core_schema(kind: Any) -> Schema:
 
 
 def is_for_msgspec(kind: Any) -> bool:
-    """Return whether msgspec writes a pydantic dataclass. It does so if it can, as for any other dataclass."""
+    """Return whether msgspec can encode and decode this pydantic dataclass. If not, pydantic does."""
     try:
         msgspec.json.Decoder(kind)
     except TypeError:
@@ -69,7 +69,10 @@ def model_functions(kind: Any) -> tuple[Write, Read]:
 
 
 def _warn_of_unused_aliases(model: Any, data: bytes) -> None:
-    """Warn that readers in other languages, which expect the names of an API, would take defaults for the fields."""
+    """Warn once per class if it is written with field names although it has aliases.
+
+    Readers in other languages may expect the aliases, and would silently use defaults for those fields.
+    """
     kind = type(model)
     if kind in _warned or "serialize_by_alias" in getattr(kind, "model_config", ("serialize_by_alias",)):
         return
@@ -135,7 +138,7 @@ def _renaming(kind: Any, validate: Read) -> Read:
     found: list[Read] = []
 
     def read_later(data: bytes) -> Any:
-        """The class refers to one that is defined after the codec."""
+        """Create the reader at first use, because the class refers to another that is not defined yet."""
         if not found:
             found.append(reader())
         return found[0](data)

@@ -38,7 +38,7 @@ _AMBIGUOUS = "A reader cannot tell these types apart. Declare only one of them"
 
 
 class _Location(NamedTuple):
-    """A field, and the classes that its annotation names. If it takes any value, only records are kept."""
+    """A field's name for messages, and the classes in its annotation; with ``Any``, only those with fields."""
 
     name: str
     declared: frozenset[type]

@@ -51,18 +51,18 @@ class ClassChooser:
                 possible.append(kind)
                 if len(located) >= len(shape.written):
                     whole.append(kind)
-        found = whole or possible
-        if len(found) == 1:
-            return found[0]
-        if found:
-            names = " and ".join(kind.__name__ for kind in found)
+        candidates = whole or possible
+        if len(candidates) == 1:
+            return candidates[0]
+        if candidates:
+            names = " and ".join(kind.__name__ for kind in candidates)
             raise ValueError(f"its fields fit {names}. {TAG_HINT.removesuffix('.')}")
         what = f"an object with the keys {list(document)!r:.200}" if type(document) is dict else f"{document!r:.100}"
         raise ValueError(f"{what} has the fields and the tag of no class in {self._names}")
 
 
 def _tags(shape: Shape, other: Shape) -> set[int]:
-    """Return the indexes of the fields whose values are never those of the other class."""
+    """Return the indexes of the Literal fields of ``shape`` that share no value with that field of ``other``."""
     theirs = {each.written: each.literals for each in other.fields if each.literals and each.written}
     return {
         index
