@@ -74,10 +74,11 @@ FRAMEWORK_SETTINGS = (
 
 
 class Configured(NamedTuple):
-    """The validated configuration of one connector. ``make`` creates it, with its secrets, for each start.
+    """The validated configuration of one connector.
 
-    With ``use_schema``, the values of a source are serialized with the latest schemas of their topics. ``unresolved``
-    is the connector with the references in its settings, which never runs.
+    ``make`` creates a new instance for each start, and resolves the references to secrets. ``unresolved`` is an
+    instance whose settings still have these references; it is only inspected, and never runs. With ``use_schema``, the
+    values of a source are serialized with the latest schemas of their topics.
     """
 
     name: str
@@ -127,7 +128,10 @@ def read_tables(path: Path) -> dict[str, dict[str, Any]]:
 
 
 def _named_tables(parent: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
-    """Yield each connector with its whole name. TOML reads [pay.logs] as a table in a table that has no settings."""
+    """Yield the name and the settings of each connector.
+
+    TOML reads ``[pay.logs]`` as the table ``logs`` inside ``pay``, so the names of nested tables are joined again.
+    """
     for key, given in parent.items():
         if given and isinstance(given, dict) and all(isinstance(each, dict) for each in given.values()):
             yield from _named_tables(given, f"{prefix}{key}.")

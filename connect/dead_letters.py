@@ -38,7 +38,7 @@ ASSUMED_CONFIG = {"cleanup.policy": "compact", "delete.retention.ms": "86400000"
 HASHES = (lambda key: murmur2(key) & 0x7FFFFFFF, zlib.crc32)
 """The default partitioners: that of Ottla and Java, and that of librdkafka."""
 SAMPLE_KEYS = 20
-"""This many of the last keys of each partition show which partitioner a topic's producers use."""
+"""The number of recent keys per partition from which a topic's partitioner is inferred."""
 
 log = logging.getLogger("ottla.connect")
 
@@ -73,7 +73,10 @@ class DeadLetter(NamedTuple):
         return all(name != SIZE for name, _ in self.record.headers)
 
     def number(self, name: str) -> int | None:
-        """Return the ``partition`` or ``offset`` of the original record, if it had one."""
+        """Return the ``partition``, ``offset`` or ``partitions`` header as a number, or None if it is missing.
+
+        They describe the original record and its topic. A source's dead letter has no offset.
+        """
         found = header(self.record.headers, PREFIX + name)
         return int(found) if found and found.isdigit() else None
 
@@ -95,7 +98,11 @@ def _canonical(key: bytes | None) -> bytes | None:
 
 
 class _Rows:
-    """Finds newer records for the dead letters whose rows are not identified by their keys."""
+    """Finds newer records for dead letters of a sink that identifies rows by fields of the value, and not by the key.
+
+    It keeps the last offset in each partition for several kinds of records: ``"any"`` record, those of a dead letter's
+    row, and those that lack the identifying fields (``"keyed"`` or ``"keyless"``) and so may be of any row.
+    """
 
     def __init__(self, dead_letters: Sequence[DeadLetter]) -> None:
         self.dead_letters = [each for each in dead_letters if each.identity != ()]
@@ -129,6 +136,10 @@ class _Rows:
         return NO_IDENTITY if is_unclear else None
 
     def _order(self, dead_letter: DeadLetter, kind: object) -> str | None:
+        """Return NEWER_RECORD if a record of this kind follows the dead letter's in its partition.
+
+        Otherwise return NO_ORDER if another partition has one, and else None.
+        """
         found = None
         for partition, offset in self._last[kind].items():
             if partition != dead_letter.number("partition"):
@@ -155,7 +166,10 @@ def _group(name: str) -> str:
 
 
 async def expired_dead_letters(client: Client, name: str) -> int:
-    """Return how many dead letters were deleted without a retry, at most: transaction markers have offsets, too."""
+    """Return how many dead letters were deleted without a retry.
+
+    This is an upper bound, since it counts offsets, and transaction markers have offsets too.
+    """
     done = await retried_offsets(client.cluster, dead_letter_topic(name), _group(name))
     try:
         async with client.consumer(dead_letter_topic(name)) as consumer:
@@ -166,7 +180,10 @@ async def expired_dead_letters(client: Client, name: str) -> int:
 
 
 async def _handled_offsets(client: Client, name: str, dead_letters: Sequence[DeadLetter]) -> dict[tuple[str, int], int]:
-    """Return the offsets after these dead letters and the markers that follow, which would later count as expired."""
+    """Return the offsets to commit once these dead letters are handled.
+
+    They also pass the transaction markers that follow, which ``expired_dead_letters`` would otherwise count.
+    """
     done: dict[int, int] = {}
     for dead_letter in dead_letters:
         done[dead_letter.record.partition] = max(
@@ -202,10 +219,12 @@ class _History:
     """
 
     def __init__(self, dead_letters: Sequence[DeadLetter]) -> None:
-        self.ends: dict[int, int] = {}  # up to which it was read at least
+        self.ends: dict[int, int] = {}  # by partition, the end offset when the reading began
         self.forgets_before_ms = 0  # records and tombstones before this time may have been deleted
-        self._by_coordinates = {(each.number("partition"), each.number("offset")): each for each in dead_letters}
-        self._keys = {_canonical(each.record.key) for each in dead_letters} - {None}
+        self._by_coordinates = {
+            (letter.number("partition"), letter.number("offset")): letter for letter in dead_letters
+        }
+        self._keys = {_canonical(letter.record.key) for letter in dead_letters} - {None}
         self.rows = _Rows(dead_letters)
         self._originals: dict[tuple[int | None, int | None], StoredDeadLetter] = {}
         self._last: defaultdict[bytes | None, dict[int, tuple[int, int]]] = defaultdict(dict)  # offset and time
@@ -214,8 +233,8 @@ class _History:
         self._samples: defaultdict[int, deque[bytes]] = defaultdict(lambda: deque(maxlen=SAMPLE_KEYS))
         self._fitting: dict[tuple[int, int], bool] = {}
         self.has_schema = False
-        for each in dead_letters:
-            self._add_generation(each.record)
+        for letter in dead_letters:
+            self._add_generation(letter.record)
 
     def add(self, record: StoredDeadLetter) -> None:
         self.rows.add(record)
@@ -280,8 +299,9 @@ class _History:
         return MOVED if self._may_have_moved(original, dead_letter.number("partitions")) else None
 
     def may_be_decoded(self, dead_letter: DeadLetter) -> bool:
-        """Return whether a sink's dead letter is the only source of the value, which is JSON and so may have had a
-        schema.
+        """Return whether a sink's dead letter may have JSON in place of a value that was written with a schema.
+
+        Sinks get such values as JSON. This matters only if the original record is no longer in the topic.
         """
         if dead_letter.number("offset") is None or self.original(dead_letter) is not None:
             return False
@@ -307,7 +327,10 @@ class _History:
         )
 
     def _fits(self, index: int, earlier: int) -> bool:
-        """Return whether one of HASHES explains the last keys, with an earlier partition count or the current one."""
+        """Return whether ``HASHES[index]`` explains the partition of each sampled key.
+
+        A key may have been placed with the partition count ``earlier``, or with the current one.
+        """
         if (index, earlier) not in self._fitting:
             found = ((number, HASHES[index](key)) for number, keys in self._samples.items() for key in keys)
             fits = all(number in (each % earlier, each % len(self.ends)) for number, each in found)
@@ -315,6 +338,7 @@ class _History:
         return self._fitting[index, earlier]
 
     def _against_source(self, record: StoredDeadLetter) -> str | None:
+        """Return why a source's dead letter may not be the newest record of its key, or None. Timestamps decide."""
         newest_ms = max((time_ms for _, time_ms in self._last[_canonical(record.key)].values()), default=None)
         if newest_ms is not None and (newest_ms == record.timestamp_ms or header(record.headers, OWN_TIME)):
             return NO_ORDER
@@ -352,6 +376,7 @@ async def _read_history(client: Client, topic: str, dead_letters: Sequence[DeadL
 
 async def _has_schema(client: Client, topic: str) -> bool:
     try:
+        # Only the kind of error matters: it shows whether the registry has a schema for the topic.
         await SchemaForm(client).written(Record(topic, b"{}"))
     except NoSchema as error:
         if error.retriable:
@@ -435,7 +460,10 @@ async def check_may_list(client: Client, name: str, *, for_retry: bool = False) 
 async def _finish(
     client: Client, name: str, dead_letters: list[DeadLetter], source: Configured | None
 ) -> tuple[list[DeadLetter], list[tuple[DeadLetter, str]]]:
-    """Apply the pending steps. Returns dead letters with finished records, and the others with the reason."""
+    """Apply the source's transforms and schema to the dead letters that have not passed them yet.
+
+    Returns the dead letters that are ready to be written, and the others with the reason.
+    """
     finished, left, form = [], [], SchemaForm(client)
     for dead_letter in dead_letters:
         stored = dead_letter.record
@@ -523,7 +551,10 @@ async def _read_histories(client: Client, dead_letters: Sequence[DeadLetter]) ->
 
 
 def _requeued_headers(kept: StoredDeadLetter) -> Headers:
-    """Return the headers with which a dead letter keeps its first order and time when it is appended again."""
+    """Return the headers for a dead letter that has failed again, and is appended to its topic once more.
+
+    They have its first offset and timestamp, so that a later retry still knows its place in the order.
+    """
     first = str(kept.offset).encode()
     marked = tuple((key, value or first) if key == ORDER else (key, value) for key, value in kept.headers)
     if header(marked, TIME) is None:

@@ -27,9 +27,6 @@ GAUGES = {
 }
 
 
-# None unless the task is failing
-
-
 Samples = Mapping[tuple[str, int], TaskSample]
 """By the name of the connector and the number of the task."""
 

@@ -76,10 +76,10 @@ class Records:
 
 
 class SplitPosition(dict[str, Any]):
-    """A position with ``parts`` that are too large to be stored each time.
+    """A position whose large, rarely changing ``parts`` are stored separately, and only when they change.
 
-    Each part is stored as the position of a unit of its own, in the same transaction, if it is another object than last
-    time. The source gets them back in ``stored_positions``.
+    Each part is stored as the position of a unit of its own, in the same transaction. Parts are compared by identity,
+    so a source must reuse the object of an unchanged one. It gets them back in ``stored_positions``.
     """
 
     parts: Sequence[dict[str, Any]] = ()

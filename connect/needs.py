@@ -1,6 +1,6 @@
-"""The permissions that a connector needs. They are checked before it starts, so that one refusal names them all.
+"""The permissions that a connector needs. They are checked before it starts, so that one error names them all.
 
-Only those without which it cannot work at all are required. The others are part of the advice.
+A missing *optional* permission does not stop the start. It is only included in the grants that the error suggests.
 """
 
 import re
@@ -28,18 +28,18 @@ async def check_connectors(client: Client, connectors: Sequence[tuple[Configured
     """Raise NotAuthorized if a connector cannot work. Its hint has the commands that grant all that is missing."""
     needs: list[Need] = []
     try:
-        for each, store in connectors:
-            offsets = await topic_to_write(client, each.name, store.group_offsets)
-            needs += connector_needs(each, offsets, store.transactional_id)
-        names = ", ".join(each.name for each, _ in connectors)
+        for connector, store in connectors:
+            offsets = await topic_to_write(client, connector.name, store.group_offsets)
+            needs += connector_needs(connector, offsets, store.transactional_id)
+        names = ", ".join(connector.name for connector, _ in connectors)
         await require_all(client.cluster, f"the connector {names}" if len(connectors) == 1 else "this file", needs)
     except NotAuthorized as error:
-        for each, _ in connectors:
-            source = each.unresolved or each.kind()
+        for connector, _ in connectors:
+            source = connector.unresolved or connector.kind()
             if isinstance(source, Source) and (topic := error.resource.removeprefix("topic:")) in (
-                need.name for need in _topics_of_source(each, source) if need.operation == "write"
+                need.name for need in _topics_of_source(connector, source) if need.operation == "write"
             ):
-                error.hint += topic_advice(each.name, getattr(source, "topic", topic))
+                error.hint += topic_advice(connector.name, getattr(source, "topic", topic))
         raise
     except OttlaError as error:
         if not error.retriable:  # otherwise the connector waits for the cluster, and reports that
@@ -74,7 +74,10 @@ def connector_needs(each: Configured, offsets: str, transactional_id: str) -> It
 
 
 def _stores_topic_ids(sink: Sink) -> bool:
-    """Whether a sink may keep the ids of its topics with the positions of sources. Its settings may select a class."""
+    """Whether a sink may store the ids of its topics in the offsets topic. See ``sink_positions.TopicIds``.
+
+    If its settings select another class, as for Parquet, that class is not known here, so it is assumed to.
+    """
     return stops_at_recreated_topic(sink) or type(sink).implementation is not Sink.implementation
 
 
@@ -115,11 +118,12 @@ def output_patterns(each: Configured, source: Source) -> list[str]:
 
 
 def _follows_template(each: Configured, source: Source) -> bool:
+    """Whether the setting ``topic`` is known to name all outputs. Transforms and plugins may choose others."""
     return not each.transforms and type(source).__module__.startswith("ottla.")
 
 
 def _lists_plain_names(source: Source) -> bool:
-    """Whether it reads all that it lists, and these names are unchanged in its topics."""
+    """Whether the source's topics follow exactly from its settings: it lists no patterns, and excludes no tables."""
     items = [item for setting in _LISTS for item in getattr(source, setting, None) or ()]
     is_plain = all(re.fullmatch(r"[\w.-]+", str(item), re.ASCII) for item in items)
     return is_plain and not getattr(source, "exclude_tables", None)

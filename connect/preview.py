@@ -44,10 +44,10 @@ async def _previewed(connector: Configured, servers: str, count: int) -> list[st
         if isinstance(instance, Source):
             async with AsyncExitStack() as stack:
                 client = await stack.enter_async_context(connect(servers)) if connector.use_schema else None
-                found = await _of_source(
+                lines = await _of_source(
                     instance, transform, None if client is None else SchemaForm(client).written, count
                 )
-                return [*(f"# {note}" for note in instance.sample_notes), *found]
+                return [*(f"# {note}" for note in instance.sample_notes), *lines]
         assert isinstance(instance, Sink)
         batch = await _first(connector, servers, count)
         batch = Batch(each for record in batch for each in transform(record))
@@ -76,7 +76,7 @@ async def _of_typed_sink(sink: TypedSink, connector: Configured, servers: str, c
 
 
 async def _of_source(source: Source, transform: Transform, form: Form | None, count: int) -> list[str]:
-    found: list[str] = []
+    lines: list[str] = []
     threads = ThreadPoolExecutor(1)
     try:
         for unit in await call(source.units):
@@ -86,12 +86,12 @@ async def _of_source(source: Source, transform: Transform, form: Form | None, co
                         continue
                     for entry in (item,) if isinstance(item, Item) else item:
                         for record in entry if isinstance(entry, Records) else (entry,):
-                            found += await _shown(record, transform, form)
-                            if len(found) >= count:
-                                return found[:count]
+                            lines += await _shown(record, transform, form)
+                            if len(lines) >= count:
+                                return lines[:count]
     finally:
         threads.shutdown(wait=False)
-    return found or ["There is nothing to read yet."]
+    return lines or ["There is nothing to read yet."]
 
 
 async def _until_quiet(items: AsyncGenerator[Any, None]) -> AsyncGenerator[Any, None]:
@@ -131,6 +131,7 @@ def _text(given: object) -> str:
 
 
 async def _first(connector: Configured, servers: str, count: int, *, of_each_topic: bool = False) -> Batch:
+    """Return the first ``count`` records of a sink's topics: in total, or with ``of_each_topic`` of each."""
     found: list[ConsumerRecord[bytes, bytes]] = []
     async with connect(servers) as client:
         for topic in await TopicSelection(connector.name, connector.topics, connector.topics_regex).existing(client):

@@ -55,7 +55,10 @@ async def run(
 
 
 async def _check_permissions(client: Client, connectors: Sequence[tuple[Configured, ClusterOffsetStore]]) -> None:
-    """Name all missing permissions at once. If some connectors can work, the others wait for theirs."""
+    """Raise NotAuthorized, with all missing permissions, if no connector can work.
+
+    If at least one can, the error is only logged, so that this one runs.
+    """
     try:
         await check_connectors(client, connectors)
     except NotAuthorized as error:

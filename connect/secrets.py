@@ -18,7 +18,7 @@ ENCODED = "${urlencode:"
 PASSWORD = re.compile(r"\bpass(word)?\s*=", re.IGNORECASE)
 
 HIDDEN_MIN = 4
-"""Shorter values of references are not hidden, since they are found in every text."""
+"""Shorter secrets are not masked in messages, since they would match parts of ordinary words."""
 _known: set[str] = set()
 
 
@@ -139,12 +139,15 @@ _ENDS = (
     r"password|passwd|passphrase|secret|token|credentials?|authorization|key.pem"
     r"|(?:api|access|secret|private|account|auth|license|subscription|signing|encryption).?key"
 )
-"""How the names of secrets end. So ``token_url`` and ``ssl.key.location`` are none."""
+"""The endings of names whose values are secrets. So ``token_url`` and ``ssl.key.location`` do not match."""
 _INNER_ENDS = _ENDS + r"|cookie|signature|(?<![a-z])(?:pass|pwd|sig|auth)"
-"""A connector's own setting with one of the further names usually selects a method."""
+"""The same for names inside a value, such as headers and URL parameters.
+
+The further endings do not apply to a connector's own settings, where ``signature`` or ``auth`` selects a method.
+"""
 _OWN_NAME, _INNER_NAME = (re.compile(f"(?:{ends})$", re.I) for ends in (_ENDS, _INNER_ENDS))
 _NAMES_OF_COLUMNS = ("columns", "snapshots")
-"""Settings whose inner names are those of the user's data."""
+"""Settings that are not searched, because their keys are the user's columns or tables, such as ``password``."""
 _QUOTED = r""" "[^"]*" | '[^']*' """
 _PAIRS = [
     re.compile(pattern, re.I | re.X)
@@ -159,7 +162,7 @@ _URL_SECRETS = [
     re.compile(pattern, re.I)
     for pattern in (
         r"://[^/\s:@]*:([^\s/]+)@",
-        r"://[^/\s:@\[]*:(?!\d+[/?#,;\"'])([^\s@]+)@",  # a password may have a slash; a port is none
+        r"://[^/\s:@\[]*:(?!\d+[/?#,;\"'])([^\s@]+)@",  # a password with a slash, but not a port
         r"(?:http|ws)s?://([^/\s:@?#]+):?@",  # HTTP has no login without a password, so this is a token
         r"[?&]key=([^\s&#,]+)",
         r"[?&]code=([^\s&#,]{20,})",  # the key of an Azure function; a short one is that of a country or a product
@@ -168,12 +171,13 @@ _URL_SECRETS = [
 _NAME_IN_TEXT = re.compile(r"""(?<![\w.-])-*+([\w.-]++)["']?(?:\s*[=:]|\s)\s*["']?""")
 _NO_SECRET = re.compile(r"(true|false|null|none|basic|bearer|oauth2?|\{\w*\})?", re.I)
 _ANY_REFERENCE = re.compile(r"\$\{[^}]*\}")
-"""Also those of Kafka Connect's other config providers."""
+"""Any reference, including those of Kafka Connect's config providers that Ottla does not resolve."""
 _REFERENCED = "\0"
+"""Replaces each reference during a search. A match that contains it is not a literal secret."""
 
 
 def written_secrets(name: str, value: Any) -> list[str]:
-    """Return the secrets that are written in a setting, instead of references to them."""
+    """Return the secrets that a setting contains literally, and not as references."""
     if name in _NAMES_OF_COLUMNS:
         return []
     found = list(_secrets_in(name if _OWN_NAME.search(name) else "", value, is_header="header" in name.lower()))
@@ -289,7 +293,11 @@ def _splits(url: str) -> bool:
 
 
 def _has_libpq_hosts(rest: str) -> bool:
-    """Whether hosts follow the login, which ends at the first @. Only the name of an abstract socket begins with @."""
+    """Whether libpq finds valid hosts in ``rest``, the part of a URL after ``://``.
+
+    libpq ends the login at the first @, so a further one belongs to a password that was not encoded. The exception is
+    an @ at the start of a host, which names an abstract socket.
+    """
     authority = rest.partition("/")[0]
     hosts = authority.split("@", 1)[-1].partition("?")[0].split(",")
     return all("@" not in host[1:] and _HOST_AND_PORT.fullmatch(host) for host in hosts)

@@ -151,9 +151,9 @@ async def check_source(
     for turn in range(1, INTERRUPTIONS_MAX, every):
         offset_store = MemoryOffsetStore()
         interrupted = await _until_idle(_source_task(make(), offset_store), turn)
-        found = await read_source(make(), offset_store=offset_store)
-        is_same = sorted(found, key=repr) == sorted(expected, key=repr)
-        assert is_same, f"killed at loop iteration {turn}: {_difference(found, expected)}"
+        actual = await read_source(make(), offset_store=offset_store)
+        is_same = sorted(actual, key=repr) == sorted(expected, key=repr)
+        assert is_same, f"killed at loop iteration {turn}: {_difference(actual, expected)}"
         if not interrupted:
             break
     for tolerance in ("all", "none"):
@@ -179,12 +179,12 @@ async def _check_refusal(make: Callable[[], Source], expected: list[Seen], toler
     source.errors_tolerance = before
     with suppress(ConfigError):  # any other cause recurs below
         await _until_idle(task)
-    found = await read_source(make(), offset_store=offset_store)
+    actual = await read_source(make(), offset_store=offset_store)
     if tolerance == "all" and refused:
         expected = [*expected, ("dead", None, b"refused")]
-        found += refused
-    is_same = sorted(found, key=repr) == sorted(expected, key=repr)
-    assert is_same, f"after a bad record with errors.tolerance={tolerance}: {_difference(found, expected)}"
+        actual += refused
+    is_same = sorted(actual, key=repr) == sorted(expected, key=repr)
+    assert is_same, f"after a bad record with errors.tolerance={tolerance}: {_difference(actual, expected)}"
 
 
 async def _check_recreated_origin(make: Callable[[], Source], recreate: Callable[[], Awaitable[object]]) -> None:
@@ -312,7 +312,7 @@ async def check_sink(
 
     async def finish(cluster: _Cluster, when: str) -> Any:
         await _write(make(), _MemoryInputs(numbered, cluster, batch), None)
-        found = await read()
+        actual = await read()
         refused = {
             coordinates: reason
             for coordinates, reason in cluster.dead_letters.items()
@@ -322,21 +322,21 @@ async def check_sink(
         assert expected_dead_letters <= cluster.dead_letters.keys(), (
             f"{when}: no dead letters for {expected_dead_letters - cluster.dead_letters.keys()}"
         )
-        return found
+        return actual
 
     expected = await finish(_Cluster(), "without a failure")
     for turn in range(1, INTERRUPTIONS_MAX, every):
         cluster = _Cluster()
         is_done = await _write(make(), _MemoryInputs(numbered, cluster, batch), turn)
-        found = await finish(cluster, f"killed at loop iteration {turn}")
-        assert found == expected, f"killed at loop iteration {turn}: {found!r:.500} instead of {expected!r:.500}"
+        actual = await finish(cluster, f"killed at loop iteration {turn}")
+        assert actual == expected, f"killed at loop iteration {turn}: {actual!r:.500} instead of {expected!r:.500}"
         if is_done:
             break
     for writes in range(1, INTERRUPTIONS_MAX, every):
         cluster = _Cluster()
         is_done = await _write(make(), _MemoryInputs(numbered, cluster, batch, writes), None)
-        found = await finish(cluster, f"killed after write {writes}")
-        assert found == expected, f"killed after write {writes}: {found!r:.500} instead of {expected!r:.500}"
+        actual = await finish(cluster, f"killed after write {writes}")
+        assert actual == expected, f"killed after write {writes}: {actual!r:.500} instead of {expected!r:.500}"
         if is_done:
             break
     if fault is not None:
@@ -345,13 +345,13 @@ async def check_sink(
             for _ in range(ATTEMPTS):
                 with suppress(Exception):  # the sink is held
                     await _write(make(), _MemoryInputs(numbered, cluster, batch), None)
-        found = await finish(cluster, "while the destination refused")
-        assert found == expected, f"after the destination refused: {found!r:.500} instead of {expected!r:.500}"
+        actual = await finish(cluster, "while the destination refused")
+        assert actual == expected, f"after the destination refused: {actual!r:.500} instead of {expected!r:.500}"
     await _check_recreated_topics(make, numbered, recreated, read, batch)
 
     async def check_before_close() -> None:  # a process that is killed does not call close
-        found = await read()
-        assert found == expected, f"write returned before it had stored: {found!r:.500} instead of {expected!r:.500}"
+        actual = await read()
+        assert actual == expected, f"write returned before it had stored: {actual!r:.500} instead of {expected!r:.500}"
 
     await _write(make(), _MemoryInputs(numbered, _Cluster(), batch), None, check_before_close)
     return expected
@@ -378,15 +378,15 @@ async def _check_recreated_topics(
     finally:
         await call(sink.close)
     await _write(make(), _MemoryInputs(_numbered([replace(each) for each in new]), _Cluster(NEW_ID), batch), None)
-    found = await read()
+    actual = await read()
     assert not stale, f"the topic was created again, and offsets returns those of the old one: {stale}"
     if new:
         await _write(
             make(), _MemoryInputs(_numbered([replace(each) for each in (*old, *new)]), _Cluster(), batch), None
         )
         expected = await read()
-        assert found == expected, (
-            f"the topic was created again: {found!r:.500} instead of {expected!r:.500}. If the destination recognizes "
+        assert actual == expected, (
+            f"the topic was created again: {actual!r:.500} instead of {expected!r:.500}. If the destination recognizes "
             "records by their offsets, set identifies_by_offset."
         )
 

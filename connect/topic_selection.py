@@ -18,7 +18,11 @@ log = logging.getLogger("ottla.connect")
 
 REGEX = "topics.regex"
 RESERVED = re.compile(r"^dlq(?=\.)|^__|^_schemas$|-changelog$|-repartition$")
-"""A topic with such a part matches only a pattern that spells the part out."""
+"""The parts of names that mark internal and dead letter topics.
+
+A pattern selects such a topic only if it contains that part literally: ``dlq.*`` matches ``dlq.orders``, but ``*`` does
+not.
+"""
 
 
 def is_pattern(topic: str) -> bool:
@@ -85,7 +89,10 @@ class TopicSelection:
 
 
 def _reserved_parts(topic: str, topics: Collection[str]) -> list[str]:
-    """Return the parts of a topic's name that a pattern must spell out. A user's topic may end in -roster, too."""
+    """Return the parts of a topic's name that a pattern must contain literally. See RESERVED.
+
+    The suffix of a Streams worker registry counts only if the topic is one, since a user's topic may end with it too.
+    """
     is_registry = topic.endswith(REGISTRY_SUFFIX) and application_of(topic, topics) is not None
     return RESERVED.findall(topic) + ([REGISTRY_SUFFIX] if is_registry else [])
 

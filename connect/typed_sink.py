@@ -66,20 +66,23 @@ class TypedSink(Sink):
             raise DestinationError(f"the schemas of the records cannot be fetched: {error.args[0]}") from error
 
     def keeping_schemas(self, transform: Transform) -> Transform:
-        """Return a transform that gives JSON to another. A key or value that stays the same gets its bytes back."""
+        """Wrap a transform, so that it gets keys and values with a schema as JSON.
+
+        A key or value that it leaves unchanged gets its original bytes back, and so keeps the types of its schema.
+        """
         decode = ReadableCodec(self.registry).decode
 
         def apply(record: Record) -> Iterable[Record]:
             key, value = record.key and decode(record.key), record.value and decode(record.value)
-            for each in map(copy, transform(replace(record, key=key, value=value))):
-                if encoded(each.key) == key:
-                    each.key = record.key
-                if encoded(each.value) == value:
-                    each.value = record.value
-                elif value != record.value and each.value is not None and not self._has_warned:
+            for result in map(copy, transform(replace(record, key=key, value=value))):
+                if encoded(result.key) == key:
+                    result.key = record.key
+                if encoded(result.value) == value:
+                    result.value = record.value
+                elif value != record.value and result.value is not None and not self._has_warned:
                     self._has_warned = True
                     text = "%s: a transform changes values of %s that have a schema. They lose its types; set columns."
                     log.warning(text, self.connector_name, record.topic)
-                yield each
+                yield result
 
         return apply

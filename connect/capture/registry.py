@@ -26,21 +26,21 @@ log = logging.getLogger("ottla.connect")
 
 
 class TableRegistry:
-    """A copy of ``connect-tables``.
+    """An in-memory copy of the topic ``connect-tables``, which has the descriptions of all captured tables.
 
-    For a user without permissions on that topic, a node reads and writes it. The copy then has only the topics that
-    the user may read, or for one that ``claims``, write. If the node's release cannot do that, the registry logs
-    ``consequence`` and sends no more requests.
+    If the user has no permission on that topic, a node reads and writes it on the user's behalf. The copy then has only
+    the tables of topics that the user may read, or with ``claims`` (for a source), may write. If the node's release
+    cannot do that either, the registry logs the warning ``consequence``, and sends no more requests.
     """
 
     def __init__(self, client: Client, consequence: str = "", *, claims: bool = False) -> None:
         self._client, self._consequence, self._claims = client, consequence, claims
         self._is_allowed = True
         self._has_asked = self._can_use_node = self.uses_node = False
-        self._wanted: set[str] = set()  # the topics that the user could see when the copy was begun
+        self._wanted: set[str] = set()  # the topics that callers have passed to ``refresh``
         self._topic_id, self._next_offset = "", 0
         self._by_topic: defaultdict[str, dict[tuple[str, str, str], CapturedTable]] = defaultdict(dict)
-        self._inherited_ids: dict[str, str] = {}  # by the id of a topic
+        self._inherited_ids: dict[str, str] = {}  # for a restored or promoted topic's id, its origin's id
         # All tables that were ever described, by origin and topic. Only these descriptions have their ``copies``.
         self.described: dict[tuple[str, str, str], dict[str, CapturedTable]] = {}
         self.written_ms: dict[tuple[str, ...], int] = {}  # the timestamp of each description, by topic and origin
@@ -51,14 +51,21 @@ class TableRegistry:
         return [replace(it, topic_id=topic_id) for it in self._by_topic.get(topic, {}).values() if it.topic_id in ids]
 
     async def current_tables(self, topic: str, topic_id: str) -> list[CapturedTable]:
-        """Return ``tables``, which from now on include those of the topic from which it was restored or promoted."""
+        """Return ``tables``, including those of the topic from which this one was restored or promoted.
+
+        That origin is looked up once, and later calls of ``tables`` include it too.
+        """
         tables = self._by_topic.get(topic, {}).values()
         if topic_id not in self._inherited_ids and any(table.topic_id not in ("", topic_id) for table in tables):
             self._inherited_ids[topic_id] = await inherited_id(self._client.cluster, tables, topic_id)
         return self.tables(topic, topic_id)
 
     async def refresh(self, topics: Collection[str] = ()) -> None:
-        """Read the new descriptions. ``topics`` are those of a sink, whose user may have been allowed one just now."""
+        """Read the descriptions that were written since the last call.
+
+        A sink passes its ``topics``. If one is new, a read through a node starts over, because the node has left out
+        that topic's descriptions while the user was not allowed to read it.
+        """
         await self._choose_access()
         if not self._wanted.issuperset(topics):
             self._wanted.update(topics)
@@ -72,8 +79,8 @@ class TableRegistry:
             start = self._topic_id, self._next_offset
             async for page in descriptions_through_node(self._client.cluster, *start, as_writer=self._claims):
                 self._topic_id, self._next_offset = page.topic_id, page.next_offset
-                for each in page.descriptions:
-                    self._apply(each.value, each.timestamp_ms)
+                for description in page.descriptions:
+                    self._apply(description.value, description.timestamp_ms)
 
     async def _choose_access(self) -> None:
         if not self._has_asked:
@@ -100,13 +107,16 @@ class TableRegistry:
         for table in parse_captured([value]):
             tables = self._by_topic[table.topic]
             if tables.get(table.origin, table).topic_id != table.topic_id:
-                del tables[table.origin]  # a new claim is the last one
+                del tables[table.origin]  # so that its claim of the recreated topic moves to the end
             tables[table.origin] = replace(table, copies=())
             self.described.setdefault(table.origin, {})[table.topic] = table
             self.written_ms[table.topic, *table.origin] = timestamp_ms
 
     async def put(self, table: CapturedTable) -> None:
-        """Store a description, and read all that precede it. Without ``copies`` it keeps those of its topic."""
+        """Store a description, and refresh the copy.
+
+        A description without ``copies`` keeps those that are stored for the same topic id.
+        """
         await self._choose_access()
         before = self.described.get(table.origin, {}).get(table.topic)
         if before is not None and before.topic_id == table.topic_id and not table.copies:
@@ -125,7 +135,7 @@ class TableRegistry:
 
     @contextmanager
     def _directly(self) -> Iterator[None]:
-        """Use the topic itself, until a permission on it turns out to be missing."""
+        """Wrap direct access to ``connect-tables``. If that is refused, later access goes through a node, or stops."""
         try:
             yield
         except NotAuthorized as error:
@@ -142,7 +152,10 @@ async def partition_ends(client: Client, topic: str) -> tuple[int, ...]:
 
 
 async def sampled_tables(client: Client, topic: str) -> list[CapturedTable]:
-    """Return the table that a topic's first record names, if any. Sources of 0.2.0 describe theirs only there."""
+    """Return the table that the headers of a topic's first record name, if any.
+
+    Sources of 0.2.0 do not write to ``connect-tables``, so only their records show whose topic it is.
+    """
     with suppress(NotAuthorized, msgspec.MsgspecError, UnicodeError):
         async with client.consumer(topic) as consumer:
             async for record in consumer.read_to_end():

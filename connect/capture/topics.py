@@ -26,11 +26,14 @@ from .retention import SHARED, TopicConfig, is_compacted, keeping_config, retent
 log = logging.getLogger("ottla.connect")
 
 COPIES_KEPT = 8
-"""A description has the ends of this many copies. A sink that lags by more waits for the oldest of them."""
+"""A description keeps the end offsets of a table's last snapshots, up to this many."""
 
 
 def topic_advice(name: str, template: str) -> str:
-    """Return the line that follows the advice to grant a source its topics, unless they have its name's prefix."""
+    """Return a further line for a permission error: the source could write to topics with its team's prefix instead.
+
+    The prefix is the connector's name up to the first dot. The result is empty if ``template`` already has it.
+    """
     prefix = name.partition(".")[0] if "." in name else "PREFIX"
     if template.startswith(f"{prefix}."):
         return ""
@@ -64,7 +67,7 @@ class CaptureTopics:
             await self._check_permissions(tables)
         self._may_share = may_share
         counts = Counter(table.topic for table in tables)
-        for table in sorted(tables, key=lambda table: table.topic):  # of two sources, one gets all common topics
+        for table in sorted(tables, key=lambda table: table.topic):  # one order, so that one rival wins all claims
             if may_share or counts[table.topic] > 1:
                 table = replace(table, compaction_risk=SHARED)
             declared = self._declared.setdefault(table.topic, {})
@@ -76,7 +79,10 @@ class CaptureTopics:
                 await self._prepare(table)
 
     async def _check_permissions(self, tables: Sequence[CapturedTable]) -> None:
-        """Refuse before the first copy. Settings with patterns do not tell the topics, so the start has not checked."""
+        """Raise NotAuthorized before the first snapshot if the source may not write to the topics of these tables.
+
+        The check at the connector's start does not cover them if the settings name tables by patterns.
+        """
         needs = [Need("write", "topic", table.topic) for table in tables]
         needs += [Need("create", "topic", table.topic, is_optional=True) for table in tables]
         try:
@@ -105,10 +111,11 @@ class CaptureTopics:
         self._routes.setdefault(record.topic, set()).add(transformed.topic)
 
     async def report_copy(self, schema: str, table: str, generation: int, written_id: str) -> None:
-        """Store the end of a copy whose records are all committed, in each topic to which the table was written.
+        """Tell sinks that a table's snapshot is committed, by storing the end offsets of each topic that has the table.
 
-        A source calls it again after each start, since it may have died before. The ends are then later than needed.
-        ``written_id`` is the id that the table's topic had during the copy, if that is known.
+        A source calls this again after each start, since it may have died before storing them. The offsets are then
+        later than needed, which only makes sinks wait longer. ``written_id`` is the id that the table's topic had
+        during the snapshot, or empty if that is not known.
         """
         if self._reported.get((schema, table)) == generation:
             return
@@ -125,7 +132,7 @@ class CaptureTopics:
         with suppress(NotAuthorized):  # a topic to which the source wrote with earlier settings
             topic_id = await current_topic_id(self._client.cluster, topic)
             if topic in self._declared and written_id not in ("", topic_id):
-                return  # the topic was replaced, perhaps by a part of it, and the source will copy the table again
+                return  # the topic was recreated or restored, so the source will copy the table again
             if any(it.origin == described.origin for it in await self._registry.current_tables(topic, topic_id)):
                 earlier = described.copies[1 - COPIES_KEPT :] if described.topic_id == topic_id else ()
                 end = CopyEnd(generation, await partition_ends(self._client, topic))
@@ -139,7 +146,7 @@ class CaptureTopics:
         return is_compacted(known.configs if known and "cleanup.policy" in known.configs else self._configs[topic])
 
     def needs_whole_rows(self, topic: str) -> bool:
-        """Whether the records that the source yields for a topic may reach a compacted one."""
+        """Whether records for this topic need all columns, because they may end up in a compacted topic."""
         return topic not in self._routes or any(map(self.is_compacted, self._routes[topic]))
 
     async def _prepare(self, table: CapturedTable) -> None:
@@ -172,7 +179,10 @@ class CaptureTopics:
         return (await self._client.cluster.current_topic(table.topic)).topic_id or ""
 
     async def _defaults(self) -> TopicConfig:
-        """Return the cluster's defaults as a topic of Connect inherits them. That needs no right on the cluster."""
+        """Return the cluster's default topic configs.
+
+        They are read from what one of Connect's own topics inherits, which needs no permission on the cluster.
+        """
         for topic in (self.offsets(),) if self._registry.uses_node else (TABLES_TOPIC, self.offsets()):
             with suppress(NotAuthorized, TopicNotFound):
                 entries = await self._client.admin.topic_config(topic)
@@ -212,6 +222,7 @@ class CaptureTopics:
         return await self._renew_claim(table)
 
     async def _renew_claim(self, table: CapturedTable) -> CapturedTable:
+        """Update the description of a table that already uses its topic. A conflict is only a warning here."""
         registry = self._registry
         claims = registry.tables(table.topic, table.topic_id)
         before = next((claim for claim in claims if claim.origin == table.origin), None)
@@ -226,6 +237,7 @@ class CaptureTopics:
         return table
 
     async def _check_owner(self, table: CapturedTable, claims: Sequence[CapturedTable]) -> None:
+        """Raise ConfigError, and withdraw the table's claim, if ``claims`` has another table of another source."""
         known = self._registry.tables(table.topic, table.topic_id)
         if former := next((claim for claim in known if claim.origin != table.origin and _is_same(table, claim)), None):
             if table.header.dialect == "postgresql" and table in known:

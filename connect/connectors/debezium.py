@@ -60,7 +60,7 @@ class ColumnEncoding(NamedTuple):
 
 
 class Number(str):
-    """The digits of a JSON number with a fraction or an exponent."""
+    """A JSON number with a fraction or an exponent, kept as text so that no digit is lost."""
 
     __slots__ = ()
 
@@ -211,7 +211,10 @@ REFINED = {
     *(("text", "decimal"), ("text", "money"), ("decimal", "money"), ("float", "money")),
     *(("boolean", "bit"), ("boolean", "varbit"), ("bit", "varbit")),
 }
-"""Encodings in a schema that stand for several types, each with a type of the destination that disambiguates it."""
+"""Pairs of an encoding in a record's schema and a type of the destination's column, for which the column decides.
+
+For example, Debezium may send a decimal as a string, which only the column shows to be a decimal.
+"""
 DECLARED = {
     **dict.fromkeys(("boolean", "bool"), "boolean"),
     **dict.fromkeys(("smallint", "integer", "bigint", "oid", "int", "int2", "int4", "int8", "tinyint"), "number"),
@@ -321,7 +324,7 @@ def _described(schema: ConnectSchema) -> ColumnEncoding:
         return ColumnEncoding("varbit") if length == 2**31 - 1 else ColumnEncoding("bit", length)
     if schema.name in NAMED:
         return NAMED[schema.name]
-    # The name of a number or of bytes may give them a unit.
+    # An unknown logical type may give a number or bytes a unit or a scale, so only a string is read without it.
     return ColumnEncoding(
         PRIMITIVE.get(schema.type, "unknown") if not schema.name or schema.type == "string" else "unknown"
     )

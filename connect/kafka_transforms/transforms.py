@@ -18,7 +18,11 @@ from ..tasks.encoding import encoded
 
 
 class TransformOptions:
-    """The settings of one transform, by name. ``check_all_used`` reports those that were never read."""
+    """The settings of one transform, by name.
+
+    ``check_all_used`` refuses those that were never read. So a transform reads, and then ignores, settings of Kafka's
+    that have no effect here, such as ``replace.null.with.default``.
+    """
 
     def __init__(self, name: str, given: Mapping[str, str]) -> None:
         self.name = name
@@ -54,7 +58,7 @@ class TransformOptions:
 
 # --- access to the key or the value -----------------------------------------------------------------------------------
 
-_JSON = msgspec.json.Decoder(float_hook=Decimal)  # with all digits
+_JSON = msgspec.json.Decoder(float_hook=Decimal)  # floats would lose digits
 
 ChangeValue = Callable[[Any, Record], Any]
 """Returns the new key or value for the current one."""
@@ -84,7 +88,7 @@ class KeyOrValue:
         return found
 
     def changed(self, change: ChangeValue) -> Callable[[Record], Record]:
-        """Return a transform that changes the fields. A missing key or value stays."""
+        """Return a transform that applies ``change`` to the fields. A key or value of None is left as it is."""
 
         def apply(record: Record) -> Record:
             if getattr(record, self.name) is not None:
@@ -251,7 +255,10 @@ def flatten(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
 
 
 def _is_blank(value: Any) -> bool:
-    """Whether a field is an empty cell, which becomes null. A whole value does not, since it would be a tombstone."""
+    """Whether a value is a blank string, such as an empty CSV cell.
+
+    Conversions turn such a field into null. They never do that to a whole value, which would become a tombstone.
+    """
     return isinstance(value, str) and not value.strip()
 
 

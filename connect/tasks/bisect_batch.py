@@ -52,7 +52,7 @@ def is_unreachable(error: Exception) -> bool:
 
 
 def is_dropped(error: Exception) -> bool:
-    """Whether an error means that the destination has closed a connection, and so was reachable."""
+    """Whether an error means that the destination has reset or closed the connection, which one record may cause."""
     is_known = isinstance(error, ConnectionResetError | ConnectionAbortedError | BrokenPipeError)
     by_name = any(kind.__name__ == "ServerDisconnectedError" for kind in type(error).__mro__)
     return is_known or by_name or (isinstance(error, OSError) and error.errno in DROPPED)
@@ -90,7 +90,7 @@ class _Bisection:
         self._batch = batch
         self._policy = policy
         self._parts = [batch] if batch else []  # the next one is last
-        self._done = self._tried = 0  # The records between these depend on the suspects.
+        self._done = self._tried = 0  # counts; the records between them wait for the suspects' outcome
         self._bad: list[Bad] = []
         self._pending: list[Bad] = []  # the suspects, and the bad records after the first one
         self._suspects: list[Bad] = []
@@ -126,7 +126,11 @@ class _Bisection:
         return WriteResult(self._done, self._bad, self._error)
 
     def _next_part(self) -> Batch | None:
-        """Return the records to write next, or None if none may pass the suspects."""
+        """Return the records to write next, or None if the bisection must stop.
+
+        A sink that cannot go back may pass suspects only in a write that has their witnesses. So parts are merged until
+        they have them.
+        """
         part = self._parts.pop()
         while not self._policy.replays and _without_witness(self._unproven, part):
             if not self._parts or self._merged_at == self._tried:
@@ -154,12 +158,13 @@ class _Bisection:
         if is_unreachable(error) and (not is_dropped(error) or len(self._suspects) == DROPPED_MAX):
             return False
         suspect = Bad(part[0], f"{type(error).__name__}: {error}")
-        for found in (self._pending, self._suspects, self._unproven):
-            found.append(suspect)
+        for collection in (self._pending, self._suspects, self._unproven):
+            collection.append(suspect)
         self._tried += 1
         return self._policy.tolerates
 
     def _refused(self, bad: Bad) -> bool:
+        """Handle a record for which the sink has raised Bad. Returns whether to continue."""
         if not self._policy.tolerates:
             self._error = not_tolerated(bad)
             return False
@@ -227,7 +232,10 @@ def _without_witness(suspects: list[Bad], part: Batch) -> list[Bad]:
 
 
 def _fields(record: Record) -> frozenset[str | None]:
-    """Return the names of the fields of a JSON object, and None for any value. A tombstone has neither."""
+    """Return what a witness of this record must have: the names of its JSON fields, and None, which stands for a value.
+
+    The set of a tombstone is empty, so a tombstone is no witness for a record with a value.
+    """
     if record.value is None:
         return frozenset()
     try:

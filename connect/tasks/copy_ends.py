@@ -29,7 +29,10 @@ QUIET_S, UNKNOWN_MAX_S = 60.0, 3600.0
 
 
 class _AssumedEnd(NamedTuple):
-    """The ends of a topic without a description, since when it has had them, and since when the sink has waited."""
+    """The end offsets of a topic without a description, which the sink takes for the end of a copy.
+
+    They have not changed since ``since_s``. The sink began to wait for this generation at ``first_s``.
+    """
 
     generation: int
     ends: Sequence[int]
@@ -68,7 +71,10 @@ class CopyEnds:
     async def _reported_ends(
         self, topic: str, topic_id: str, origin: tuple[str, str, str], generation: int
     ) -> Sequence[int] | None:
-        """Return the ends of a copy. A restore or a promotion that has cut it off makes the source copy again."""
+        """Return the end offsets that the source has stored for a copy, or None if there are none yet.
+
+        It is also None if a restore or a promotion has cut off the copy's end. The source then copies the table again.
+        """
         described = self._registry.described[origin][topic]
         ends = next((copy.ends for copy in described.copies if copy.generation == generation), None)
         if ends is None or described.topic_id == topic_id:
@@ -94,6 +100,7 @@ class CopyEnds:
         return True
 
     async def _has_passed(self, topic: str, ends: Sequence[int], offsets: Mapping[int, int]) -> bool:
+        """Whether no record before ``ends`` is left to write, for a destination that is at ``offsets``."""
         behind = [number for number, end in enumerate(ends) if offsets.get(number, 0) < end]
         if not behind:
             return True

@@ -20,7 +20,10 @@ PREFIX = CONNECT_HEADER
 SIZE = f"{PREFIX}value.bytes"
 """The header of dead letters whose value an earlier version has cut: the size of the whole one."""
 OWN_TIME = f"{PREFIX}source.timestamp"
-"""The header of dead letters whose source has set the timestamp, which then does not order the records."""
+"""The header of a dead letter whose source has set the record's timestamp.
+
+A retry cannot use such a timestamp to tell which of two records was written later.
+"""
 PENDING = f"{PREFIX}source.pending"
 """The header of a source's dead letter with the first step that its record has not passed: ``transforms`` or
 ``schema``.
@@ -31,7 +34,9 @@ IDENTITY = f"{PREFIX}sink.identity"
 """The header of a sink's dead letter with the fields that identify its row: a JSON list, or null if they are not known.
 """
 ORDER = f"{PREFIX}source.order"
-"""The header of a source's dead letters, which are all in partition 0: empty, or the first offset of one that was kept.
+"""The header that marks a source's dead letter as ordered by its offset: all of them are in partition 0.
+
+It is empty at first. If a retry fails and appends the dead letter again, it has the original offset.
 """
 TIME = f"{PREFIX}timestamp"
 """The header with the record's timestamp. The dead letter has the time when it was written, from which retention

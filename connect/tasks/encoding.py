@@ -46,7 +46,10 @@ def json_fields(data: bytes | None) -> dict[str, Any]:
 
 
 def field_values(names: Sequence[str], key: bytes | None, value: bytes | None) -> tuple[str, ...] | None:
-    """Return these fields of a value, or else of its key, as texts that are equal for 1, 1.0 and "1", or None."""
+    """Return the values of these fields as texts, or None if one is missing or ``names`` is empty.
+
+    A field is looked up in the record's value, and then in its key. 1, 1.0 and "1" give the same text.
+    """
     fields = json_fields(key) | json_fields(value)
     if not names or any(name not in fields for name in names):
         return None

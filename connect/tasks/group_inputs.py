@@ -54,7 +54,7 @@ class BatchReader:
         self._batches = consumer.column_batches(sink.batch_records, sink.batch_s, max_bytes=bytes_max)
         self._bytes_max = sink.batch_bytes
         self.buffered: Sequence[Columns] = ()  # fetched, but not returned yet
-        self.is_fetching = False  # then all records that were returned are committed
+        self.is_fetching = False  # while it is set, no batch is being written or committed
 
     def discard(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         """Drop the buffered records of these partitions."""
@@ -76,6 +76,7 @@ class BatchReader:
         return Batch.of(some)
 
     async def _plain(self, columns: Columns) -> Columns:
+        """Convert keys and values that have a schema to JSON, unless the sink takes them as they are."""
         codec = self._readable
         if codec is None or not await codec.learn((*columns.keys, *columns.values), columns.topic):
             return columns
@@ -190,7 +191,7 @@ class SinkGroupInputs:
         except Exception as error:
             if self.consumer.assignment.issuperset(topic_partitions):
                 raise
-            vars(error)["blamed_topic"] = topic  # a rebalance has come between, so the next attempt has other ones
+            vars(error)["blamed_topic"] = topic  # a rebalance has taken partitions; retry with those that are left
             if not self.hold(error):
                 raise
         if not self.held.is_paused(topic) and (owned := self.consumer.assignment.intersection(topic_partitions)):
@@ -310,7 +311,7 @@ async def group_inputs(
 
 @asynccontextmanager
 async def _rejoining_after_deletion(client: Client, name: str, topics: Sequence[str]) -> AsyncIterator[None]:
-    """A topic may be deleted during any request of a join or a commit. The sink continues with the others."""
+    """Turn TopicNotFound into TopicsChanged if a topic was deleted, so that the sink continues with the others."""
     try:
         yield
     except TopicNotFound as error:

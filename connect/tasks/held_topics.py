@@ -47,7 +47,12 @@ class HeldTopics:
         return Batch.of([each for each in batch.columns if not self.is_paused(each.topic)]) if self else batch
 
     def hold(self, error: Exception, unwritten: Mapping[int, int] | None = None, *, is_costly: bool = False) -> str:
-        """Hold the topic that an error blames, and return it. Returns nothing if the whole task must fail instead."""
+        """Hold the topic that an error blames, and return its name.
+
+        Returns "" if the whole task must fail instead: the error blames none of its topics, or no other would be left.
+        ``unwritten`` has the first offsets of the failed write, by partition. With ``is_costly``, a retry is expensive,
+        so the backoff may grow to PAUSE_MAX_S even for a DestinationError.
+        """
         topic: str = getattr(error, "blamed_topic", "")
         if topic not in self._topics or self._topics <= {topic, *self._holds}:
             return ""
@@ -78,7 +83,7 @@ class HeldTopics:
         return self._holds[topic].unwritten
 
     def release(self, topic: str) -> None:
-        """Note that a topic works, unless it is paused."""
+        """End the hold of a topic whose retry has succeeded. One that is paused again stays held."""
         if topic in self._holds and not self.is_paused(topic):
             del self._holds[topic]
             log.info("%s no longer holds the topic %s.", self._progress.name, topic)

@@ -1,6 +1,7 @@
 """What a sink does with the positions that it has stored for the origin of a restored or promoted topic.
 
-A position up to the fork offset continues: see ``client/origins.py``. A later one stops the sink, until the user has
+The *fork offset* is where the topic's history leaves that of its origin: see ``client/origins.py``. A position up to
+that offset is still valid. A later one stops the sink, until the user has
 dealt with what it wrote beyond the fork. How that ends depends on the destination:
 
 * One that stores the topic's id with each position is an ``AdoptsPositions``. The user confirms with
@@ -85,7 +86,7 @@ class WritesFiles(Protocol):
 
 
 class SinkCommit(NamedTuple):
-    """A commit of the sink's group. It ``is_seek`` if the sink has not made it."""
+    """A committed offset of the sink's group. ``is_seek`` means that an operator has set it: it has no metadata."""
 
     offset: int
     is_seek: bool
@@ -125,10 +126,11 @@ def _beyond(origin: TopicOrigin, topic_id: str, offsets: Offsets) -> dict[int, i
 def replaced_conflict(
     origin: TopicOrigin | None, topic: str, number: int, stored: int, written: int | None, sink: object
 ) -> ForkConflict | None:
-    """Return a conflict if a destination's offset is among those that the topic itself has used twice.
+    """Return a conflict if the destination has records that a failback or resync has since replaced in the topic.
 
-    ``written`` is the destination's offset at the sink's last commit. A mirror moves a later commit back with the log,
-    so one that is beyond the first replaced offset was made for the new records.
+    ``stored`` is the destination's offset now, and ``written`` what it was at the sink's last commit. When a mirror
+    truncates the log, it moves later commits back. So if ``written`` is within the replaced range, the sink has
+    committed after the truncation, and has written the new records.
     """
     first, end = origin.replaced[number] if origin is not None and number < len(origin.replaced) else (0, 0)
     if not first < stored <= end or first < (written or 0) <= stored:
@@ -145,10 +147,10 @@ def replaced_conflict(
 
 
 def former_id(origin: TopicOrigin, foreign: Mapping[str, Offsets], commits: Mapping[int, SinkCommit]) -> str | None:
-    """Return the id whose positions are those of this topic's records. None: all are those of a recreated topic.
+    """Return the topic id whose stored positions this topic continues, or None if all belong to a deleted topic.
 
-    Positions with another id than the origin's are those of an earlier restore of the same backup, or of the origin's
-    own origin, if the group shows that the sink has written the topic.
+    That is the origin's id, if the destination has it. Another id counts only if the group's commits show that the sink
+    has written this topic. It is then that of an earlier restore of the same backup, or of the origin's origin.
     """
     if origin.topic_id in foreign:
         return origin.topic_id

@@ -225,7 +225,7 @@ class ClusterOffsetStore:
         self.transactional_id = f"{group}-{name}"
         self.group = group
         self.group_offsets = offsets
-        self.offsets = offsets  # that of the group, or the connector's own once ``positions`` has found that
+        self.offsets = offsets  # the topic in use; ``positions`` may change it to the connector's own
         self.partitions: Mapping[bytes, Collection[int]] = {}  # those of ``offsets`` that have each key
         self.limits: dict[str, int] = {}
         self.topics: set[str] = set()
@@ -247,9 +247,10 @@ class ClusterOffsetStore:
         return {unit_key("", unit): position for unit, position in positions_in(newest(copies))}
 
     async def fetch_metadata(self, topics: Collection[str]) -> None:
-        """Let the producer know these topics, so that it refuses a large record at once, and ``limits`` learns of it.
+        """Fetch the metadata of new topics, so that the producer knows their size limits before it sends.
 
-        The task of a worker is a new process in each attempt, and would otherwise fail at that record for ever.
+        It then refuses a record that is too large at once, and ``limits`` records the limit. Otherwise a worker's task,
+        which is a new process in each attempt, would fail at that record for ever.
         """
         if unknown := [topic for topic in topics if self._client.cluster.known_topic(topic) is None]:
             with suppress(OttlaError):  # the producer tries again, and reports the error
@@ -305,7 +306,10 @@ async def forget_positions(client: Client, name: str, group: str = "connect", to
 
 
 async def begin_anew(client: Client, name: str, group: str, topic: str) -> None:
-    """Let a source start from the beginning in a group, although it has positions in another."""
+    """Let a source start from the beginning in a worker group, although it has positions in another.
+
+    This writes a tombstone, so that ``check_first_start`` no longer takes the source for a new one.
+    """
     await prepare_offsets(client, name, topic)
     await change_positions(client, name, {unit_key(name, ANEW): None}, group, topic)
 

@@ -26,10 +26,11 @@ from ottla.common.connect_topics import OFFSETS_TOPIC, own_offsets_topic
 from .encoding import position_of
 
 MOVED = b'["",{"moved":true}]'
-"""A key as Kafka Connect has them, of no connector."""
+"""The key of the record that marks the move as complete. It has Kafka Connect's format, with an empty connector name.
+"""
 PAUSE_S = 0.05
 RECORDS_PER_STEP = 2_000
-"""A node reads positions too, and its event loop must serve others meanwhile."""
+"""Reading yields to the event loop after this many records, since nodes run this code too."""
 
 Copies = dict[bytes, dict[int, tuple[int, bytes | None]]]
 """By key and partition, the timestamp and the value of the last record.
@@ -40,6 +41,7 @@ so that neither another machine's clock nor the compaction of a tombstone brings
 
 
 async def _access(client: Client, name: str) -> ConnectAccess:
+    """Return what the user may do with the shared offsets topic, and whether the connector has its own."""
     if (access := await connect_access(client.cluster, name)) is not None:
         return access
     try:  # an earlier release cannot move positions, but another node of the cluster may have
@@ -126,7 +128,7 @@ async def read_copies(client: Client, name: str, topic: str, *, waits: bool = Tr
     async with client.consumer(topic, isolation="read_uncommitted") as consumer:
         ends = await consumer.end_offsets()
     starts = b"[" + msgspec.json.encode(name) + b",", *([MOVED] if topic == own_offsets_topic(name) else [])
-    found: Copies = {}
+    copies: Copies = {}
     async with client.consumer(topic) as consumer:
         while waits and any(  # noqa: ASYNC110
             end < ends[number] for number, end in (await consumer.end_offsets()).items()
@@ -135,7 +137,7 @@ async def read_copies(client: Client, name: str, topic: str, *, waits: bool = Tr
         count = 0
         async for record in consumer.read_to_end():
             if record.key is not None and record.key.startswith(starts):
-                found.setdefault(record.key, {})[record.partition] = record.timestamp_ms, record.value
+                copies.setdefault(record.key, {})[record.partition] = record.timestamp_ms, record.value
             if (count := count + 1) % RECORDS_PER_STEP == 0:
                 await asyncio.sleep(0)
-    return found
+    return copies

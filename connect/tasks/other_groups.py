@@ -15,7 +15,7 @@ from .offsets_topic import has_positions, newest, read_copies
 
 SUFFIX = "-offsets"
 ANEW = {"begins": "anew"}
-"""A unit of no source. Its tombstone shows that a source without positions is not new in its group."""
+"""A dummy unit. ``begin_anew`` writes a tombstone for it, so that the source no longer counts as new in its group."""
 
 
 async def group_with_positions(client: Client, name: str, offsets: str) -> str | None:
@@ -52,7 +52,10 @@ async def _has_records(client: Client, patterns: Collection[str]) -> bool:
 
 
 async def check_first_start(client: Client, name: str, group: str, offsets: str, outputs: Collection[str]) -> None:
-    """Raise ConfigError if a source that is new in its group may repeat records. It writes to the ``outputs``."""
+    """Raise ConfigError if a source has positions in another group, and one of its topics has records.
+
+    Call it for a source that is new in its own group. ``outputs`` are the patterns of its topics.
+    """
     with suppress(NotAuthorized):  # then they may have records
         if not await _has_records(client, outputs):
             return

@@ -26,7 +26,7 @@ TOTALS_TURNS = 60
 
 
 class TaskSample(NamedTuple):
-    """The metrics of one task. See COUNTERS and GAUGES."""
+    """The metrics of one task. COUNTERS and GAUGES in ``connect.metrics`` describe the fields."""
 
     records: int
     dead_letters: int
@@ -36,7 +36,7 @@ class TaskSample(NamedTuple):
     waiting: bool
     skipped_records: int
     unfit_records: int = 0
-    failure_code: str | None = None
+    failure_code: str | None = None  # None unless the task is failing
 
 
 class TaskProgress:
@@ -62,7 +62,7 @@ class TaskProgress:
             self._complete_s, self.was_complete = as_of_s, True
 
     def behind_since(self, since_s: float) -> None:
-        """Note that nothing is known about the origin after that time, although the task seemed idle."""
+        """Let the lag count from this time at the latest, because the task was not caught up as it had seemed."""
         self._complete_s = min(self._complete_s, since_s)
 
     def lag_s(self, is_idle: bool) -> float:

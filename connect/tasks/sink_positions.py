@@ -59,9 +59,13 @@ class CommitMetadata(msgspec.Struct, frozen=True, omit_defaults=True):
     """The metadata of a sink's commit."""
 
     written: int | None = None
-    """The destination's offset. If it still has that, no record before the commit is missing there."""
+    """The offset that the destination had stored at this commit. While it has at least that, it lacks no record
+    before the committed offset.
+    """
     suspects_end: int | None = None
-    """The records from the commit up to this offset have failed. If the destination is further, it lacks them."""
+    """The records from the committed offset up to this one have failed, and are no dead letters yet. If the
+    destination has passed them after a crash, they were skipped, and become dead letters.
+    """
     partitions: int | None = None
     """The topic's partition count. The sink must read partitions that were added later from offset 0."""
 
@@ -79,7 +83,11 @@ class PartitionOffsets(NamedTuple):
 def first_offset(
     name: str, topic_partition: TopicPartitionKey, known: PartitionOffsets, *, refills: bool = False
 ) -> int:
-    """Return where a sink begins. Raises ConfigError if that would hide a gap. See Sink.refills_destination."""
+    """Return the offset at which a sink begins in a partition.
+
+    The destination's offset takes precedence over the group's, unless the commit has only passed records that need no
+    write. Raises ConfigError if the log does not have that offset. ``refills`` is ``Sink.refills_destination``.
+    """
     start, end, committed, stored, note = known
     topic, number = topic_partition
     partition, group = f"{topic}-{number}", f"connect-{name}"
@@ -202,14 +210,15 @@ class TopicIds:
                 await self._check_unused(topic)
                 continue
             count = len((await self._client.cluster.topic(topic)).partitions)
-            if found := await find_conflict(self._sink, self._name, topic, count, origin, may_route=self._may_route):
-                conflicts[topic] = found
+            if conflict := await find_conflict(self._sink, self._name, topic, count, origin, may_route=self._may_route):
+                conflicts[topic] = conflict
         if conflicts:
             await self.load()  # another task may have accepted a new id meanwhile, and written new records
-        if left := [found for topic, found in conflicts.items() if self._known.get(topic) != ids[topic]]:
+        if left := [conflict for topic, conflict in conflicts.items() if self._known.get(topic) != ids[topic]]:
             raise refusal(left)
 
     async def _check_unused(self, topic: str) -> None:
+        """Raise ConfigError if the destination may still have offsets of a deleted topic with this name."""
         if self._sink.identifies_by_offset:
             hint = (
                 "Give the sink another destination, or move the old records out of this one: they may be the last "
@@ -320,8 +329,10 @@ class SinkPositions:
         topics = {topic for topic, _ in unconfirmed}
         origins = {topic: await origin_of(self._client.cluster, ids[topic]) for topic in sorted(topics)}
         sink = self._sink
-        found = (replaced_conflict(origins[key[0]], *key, stored[key], written.get(key), sink) for key in unconfirmed)
-        if conflicts := [each for each in found if each is not None]:
+        outcomes = (
+            replaced_conflict(origins[key[0]], *key, stored[key], written.get(key), sink) for key in unconfirmed
+        )
+        if conflicts := [each for each in outcomes if each is not None]:
             raise refusal(conflicts)
 
     async def _adopt_all(
@@ -340,10 +351,10 @@ class SinkPositions:
             return None
         if (origin := await final_origin(client.cluster, topic, topic_id)) is None:
             return None
-        found = await fetch_topic_commits(consumer, topic, len((await client.cluster.topic(topic)).partitions))
+        stored_commits = await fetch_topic_commits(consumer, topic, len((await client.cluster.topic(topic)).partitions))
         commits = {
             number: SinkCommit(offset, not metadata, _note(metadata).written is not None)
-            for number, (offset, metadata) in found.items()
+            for number, (offset, metadata) in stored_commits.items()
         }
         # Again, since another task may have adopted them, and then replaced the commits that confirmed this.
         foreign = await call(sink.foreign_positions, topic)
@@ -357,7 +368,10 @@ class SinkPositions:
         return None
 
     def _warn_if_incomplete(self, topic: str, known: PartitionOffsets, offset: int) -> None:
-        """Warn if a new destination begins after deleted records. No record may be left to show if they were rows."""
+        """Warn once for each topic if a new destination begins in a partition whose first records were deleted.
+
+        The warning is given for any topic, since no record may be left that shows whether it has a captured table.
+        """
         is_new = known.stored is None and (known.committed is None or known.note.written is not None)
         if is_new and offset == known.start > 0 and topic not in self._incomplete:
             self._incomplete.add(topic)
@@ -374,7 +388,11 @@ class SinkPositions:
         known: PartitionOffsets,
         count: int,
     ) -> PartitionOffsets:
-        """Return the positions of a trimmed partition without a commit. One that was added begins at offset 0."""
+        """Return the offsets of a partition that has no commit, and whose first records were deleted.
+
+        If it was added after the sink had begun, the sink has missed those records. It then counts as committed at
+        offset 0, so that ``first_offset`` reports the gap.
+        """
         commits = await fetch_topic_commits(consumer, topic_partition[0], count)
         notes = [_note(metadata) for _, metadata in commits.values()]
         if any(note.partitions is not None and note.partitions <= topic_partition[1] for note in notes):
@@ -428,7 +446,11 @@ class SinkPositions:
         await self.commit(consumer, firsts, ends)
 
     async def claim(self, consumer: GroupConsumer[bytes, bytes], firsts: Mapping[TopicPartitionKey, int]) -> None:
-        """Commit the first offsets before the first write, to detect later gaps and to replace old metadata."""
+        """Commit the first offset of each newly assigned partition, before its first write.
+
+        This replaces the metadata of the previous owner, and lets a later start notice if records were deleted
+        unwritten.
+        """
         if new := {
             topic_partition: offset
             for topic_partition, offset in firsts.items()
@@ -439,7 +461,10 @@ class SinkPositions:
     async def advance(
         self, consumer: GroupConsumer[bytes, bytes], topic_partitions: Collection[TopicPartitionKey]
     ) -> None:
-        """Commit past transaction markers while all records are written, so that their deletion is no gap."""
+        """Commit the positions of an idle sink, which may have passed transaction markers.
+
+        Otherwise, once retention deletes those markers, the next start would report them as lost records.
+        """
         finished = finished_offsets(consumer, topic_partitions)
         if new := {
             topic_partition: offset

@@ -52,7 +52,10 @@ log = logging.getLogger("ottla.connect")
 WriteDeadLetters = Callable[[list[Bad]], Awaitable[None]]
 
 MAINTAIN_S, CHECK_MARGIN_S = 1.0, 5.0
-"""The interval at which retries and checks are looked for, and by which that of checks exceeds ``batch_s``."""
+"""MAINTAIN_S is how often a task that waits for records looks for due retries and checks.
+
+By default, ``check_destination`` is called every ``batch_s`` plus CHECK_MARGIN_S.
+"""
 
 NO_TRUNCATE = "the table was truncated, and this sink cannot apply that. Remove the earlier rows from the destination"
 
@@ -69,7 +72,7 @@ class SinkInputs(Protocol):
 
 @runtime_checkable
 class TrackedInputs(Protocol):
-    """Inputs that also know the backlog, and account for records that a sink with its own offsets has skipped."""
+    """Inputs that also know the backlog, and note the destination's own offsets in the group's commits."""
 
     def is_behind(self) -> bool:
         """Whether the topics have records that ``read`` has not returned, or that is not known yet."""
@@ -78,7 +81,10 @@ class TrackedInputs(Protocol):
         """Note the offsets that the destination has stored."""
 
     async def suspect(self, records: Sequence[Record]) -> None:
-        """Store that earlier records are done, and that these are dead letters if the destination passes them."""
+        """Commit up to these failed records, and note them in the commit's metadata.
+
+        If the task dies after a later write has moved the destination past them, its successor makes them dead letters.
+        """
 
 
 @runtime_checkable
@@ -102,10 +108,11 @@ class ChecksDestination(Protocol):
     """
 
     def check_destination(self) -> object:
-        """Raise what ``write`` would. A blamed topic is left out from then on, until ``offsets`` is called for it.
+        """Check or update the destination, and raise the errors that ``write`` would raise.
 
-        BadRecords names records of earlier batches. The task stores their dead letters, and passes them to a further
-        call as its argument.
+        If an error blames a topic, the sink must leave that topic out of later checks, until ``offsets`` is called for
+        it. BadRecords may name records of earlier batches. The task then stores their dead letters, and calls this
+        method again with them as its argument.
         """
 
 
@@ -159,7 +166,7 @@ class SinkTask:
         self._routes: dict[TopicPartitionKey, TopicPartitionKey] = {}  # the input partition of each routed one
         # Of the current batch:
         self._ahead: dict[TopicPartitionKey, int] = {}  # the destination's offsets, where they are ahead
-        self._suspects: list[Bad] = []  # that the inputs have stored
+        self._suspects: list[Bad] = []  # those that are noted in the group's commit
         self._dead: set[Origin] = set()  # the stored dead letters, so that repeated attempts write none twice
 
     @property
@@ -370,6 +377,10 @@ class SinkTask:
         return identities.pop() if len(identities) == 1 else None
 
     def _transformed_identity(self, origin: Record, transformed: Record) -> tuple[str, ...] | None:
+        """Return the fields of ``origin`` that identify the row which ``transformed`` writes.
+
+        The result is empty if the key does, and None if the transforms have changed the identifying values.
+        """
         fields, is_same_key = self._sink.identity_fields(transformed), transformed.key == origin.key
         if fields is not None and not fields and (is_same_key or transformed.key is None):
             return ()
@@ -414,7 +425,7 @@ class SinkTask:
         self._is_dropped = self._is_gone = False
 
     async def _write(self, inputs: SinkInputs, batch: Batch) -> None:
-        """Write a batch, except for the topics that are held, or turn out to need that."""
+        """Write a batch, except for the records of held topics. If an error blames one topic, hold it and continue."""
         self._dead = set()
         while batch := (batch if self._holding is None else self._holding.held.without_paused(batch)):
             done, error = await self._write_prefix(inputs, batch)
@@ -483,7 +494,7 @@ class SinkTask:
         return ()
 
     async def _before_write(self, bad: Sequence[Bad], suspects: Sequence[Bad]) -> None:
-        """Account for the records that the next write passes, since it moves the position in the destination."""
+        """Store dead letters and suspects before the next write moves the destination's offset past them."""
         await self._write_new_dead_letters(bad)
         if suspects and suspects != self._suspects and self._tracked is not None:
             await self._tracked.suspect([suspect.record for suspect in suspects])

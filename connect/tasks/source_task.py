@@ -169,7 +169,10 @@ class SourceTask:
         return self.is_idle
 
     def _expire(self) -> None:
-        """Count the lag of units whose CaughtUp is no longer valid from their last response."""
+        """Report the units that have been silent for longer than their ``CaughtUp.valid_s``.
+
+        They no longer count as caught up, and the lag counts from their last CaughtUp.
+        """
         self._overdue = {
             key: since_s for key, since_s in self._overdue.items() if self._requested_s.get(key) == since_s
         }
@@ -313,7 +316,7 @@ class SourceTask:
         self._is_open = False
 
     async def _write(self, outputs: SourceOutputs, reached: dict[bytes, tuple[Any, Any]]) -> None:
-        """Write the buffered items.
+        """Write the buffered items, and note in ``reached`` each unit with its last position.
 
         If a bad record stops the task, the records since the last position are rolled back.
         """
@@ -408,6 +411,7 @@ def _as_bad(record: Record, error: Exception) -> Bad:
 
 
 def _position_after(item: Any, position: Any) -> Any:
+    """Return the last position in an item, or ``position`` if it has none."""
     if type(item) is Record:  # the fast path
         return position if item.position is None else item.position
     if isinstance(item, Position):

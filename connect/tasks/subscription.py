@@ -43,7 +43,10 @@ class SinkSubscription:
         return bool(await self._selection.existing(self._client, set(self._topics)) or await self._empty_tables())
 
     async def _empty_tables(self) -> list[CapturedTable]:
-        """Return the new definitions in empty topics. Records may be older than a definition, and have their own."""
+        """Return the tables with a new definition whose topics are empty.
+
+        Other topics are left out: their records carry their own definitions, which may be older and must come first.
+        """
         if not self._copies_empty_tables:
             return []
         await self._registry.refresh(self._topics)

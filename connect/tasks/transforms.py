@@ -22,7 +22,7 @@ Transform = Callable[[Record], Iterable[Record]]
 RawFields = dict[str, msgspec.Raw]
 ROW_HEADERS = (KEY, TABLE, NULLS, BLOBS, UNSET, TYPES)
 ENCODED_TYPES = ("bytea", "json", "jsonb")
-"""Without its type, a sink takes such a value for another one."""
+"""The column types whose values a sink would misread if the header ``ottla.table`` did not declare them."""
 _FIELDS, _EXACT = msgspec.json.Decoder(RawFields), msgspec.json.Decoder(float_hook=Decimal)
 
 
@@ -91,7 +91,7 @@ class _HeaderCorrector:
         key, nulls, blobs = (parse_names(given.get(name, b"[]")) for name in (KEY, NULLS, BLOBS))
         table = parse_table(given[TABLE]) if TABLE in given else None
         types = table.columns if table else {}
-        if transformed.value is None:  # it does not show what becomes of other columns
+        if transformed.value is None:  # a tombstone shows nothing about the columns outside the key
             kept = {name: self._renames.get(name, name) for name in key}
         else:
             kept = self._unchanged(old, new, self._learned.setdefault(given.get(TABLE), {}))
@@ -116,7 +116,11 @@ class _HeaderCorrector:
         return {name: target for name, target in absent.items() if target not in new}
 
     def _unchanged(self, old: RawFields, new: RawFields, learned: dict[str, str]) -> dict[str, str]:
-        """Return the new name of each field whose value has stayed."""
+        """Return, by its old name, the new name of each field whose value the transforms have not changed.
+
+        A rename is inferred if exactly one field has vanished and one has appeared with that value. It is added to
+        ``learned``, for later rows in which the values are ambiguous.
+        """
         kept: dict[str, str] = {}
         for name, value in old.items():
             for target in (self._renames.get(name), name, learned.get(name)):
@@ -186,14 +190,14 @@ def _listed(result: Any) -> Iterable[Record]:
         return ()
     if isinstance(result, Record):
         return (result,)
-    found = list(result) if isinstance(result, Iterable) and not inspect.isawaitable(result) else [result]
-    if not all(isinstance(each, Record) for each in found):
-        for coroutine in filter(inspect.iscoroutine, found):
+    results = list(result) if isinstance(result, Iterable) and not inspect.isawaitable(result) else [result]
+    if not all(isinstance(each, Record) for each in results):
+        for coroutine in filter(inspect.iscoroutine, results):
             coroutine.close()
-        if any(map(inspect.isawaitable, found)):
+        if any(map(inspect.isawaitable, results)):
             raise AwaitableTransform(
                 "a transform has returned an awaitable, but transforms cannot wait. "
                 "Use a plain function, or wait in the connector or in a Streams application"
             )
         raise TypeError("a transform must return a Record, several, or None")
-    return found
+    return results

@@ -91,7 +91,7 @@ class Configs:
         return self.targets.get(name, TargetState.STARTED)
 
     def tasks(self) -> list[ConnectorTaskId]:
-        """Return the tasks that need a slot. A stopped connector has none, and a paused one keeps those that it has."""
+        """Return the tasks that need a slot. A stopped connector has none, and a paused one gets no new ones."""
         found: list[ConnectorTaskId] = []
         for name, properties in self.connectors.items():
             target, count = self.target(name), task_count(properties)

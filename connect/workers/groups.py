@@ -50,7 +50,10 @@ def group_of(text: str = DEFAULT_GROUP) -> WorkerGroup:
 
 @contextmanager
 def completing_hints(name: str, group: WorkerGroup) -> Iterator[None]:
-    """Complete the command for a reset in the errors of a connector, which does not know its group."""
+    """Add the connector's name and ``--group`` to any ``connect offsets NAME --reset`` in an error of the block.
+
+    A connector does not know its worker group, so it cannot write the whole command itself.
+    """
     text = group.name
     if group != WorkerGroup(text, *(f"{text}-{kind}" for kind in WorkerGroup._fields[1:])):
         text += f"={group.configs},{group.offsets},{group.status}"
@@ -168,9 +171,10 @@ def assign_slots(
 
 
 def _turn(slot: int) -> int:
-    """Return the rank of a slot in the order in which slots are filled: 0, 30, 15, 45 and so on.
+    """Return the rank of a slot in the order in which slots are filled: 0, 32, 16, 48 and so on.
 
-    A new worker gets the highest slots of another one, and so about half of its tasks.
+    This bit-reversed order spreads tasks evenly. A new worker takes a range of slots from another one, and so gets a
+    proportional share of its tasks.
     """
     return _TURNS[slot]
 

@@ -86,7 +86,7 @@ def check_storable(properties: Properties, stored: Properties) -> None:
 
 
 def _given(name: str, properties: Properties) -> dict[str, Any]:
-    """Return settings as a file has them. Raises ConfigError if one is wrong that all connectors have."""
+    """Convert properties to the settings that ``check_connector`` takes. Raises ConfigError."""
     use = full_class(use_of(properties))
     if properties.get("name", name) != name:
         raise ConfigError(f"the setting name is {properties['name']!r:.100}, and not {name}.")

@@ -44,7 +44,10 @@ class Status(NamedTuple):
 
 
 class Claim(NamedTuple):
-    """The slots that a worker has, and since when. After a crash others claim them later."""
+    """The slots that a worker has reported as its own, and when.
+
+    The claim of a crashed worker stays in the topic, so for each slot the latest claim counts.
+    """
 
     time_ms: int
     slots: frozenset[int]

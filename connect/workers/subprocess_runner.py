@@ -16,7 +16,7 @@ TIMEOUT_S = 60.0
 
 
 async def separately(function: Callable[P, T], *arguments: P.args, **named: P.kwargs) -> T:
-    """Call a function in a process of its own. Raises ConfigError if it does, dies, or takes too long."""
+    """Call a function in a process of its own. Raises ConfigError if the call raises it, dies, or hangs."""
     ours, theirs = PROCESSES.Pipe(duplex=False)
     process = PROCESSES.Process(target=_call, args=(theirs, function, arguments, named))
     await asyncio.to_thread(process.start)
@@ -31,10 +31,10 @@ async def separately(function: Callable[P, T], *arguments: P.args, **named: P.kw
         ours.close()
     if response.exception() is not None:
         raise ConfigError("the connector's code has ended its process, or hangs.")
-    found, problem = response.result()
+    result, problem = response.result()
     if problem is not None:
         raise ConfigError(problem[0], hint=problem[1])
-    return found  # type: ignore[no-any-return]
+    return result  # type: ignore[no-any-return]
 
 
 def _call(responses: Connection, function: Callable[..., Any], arguments: Any, named: Any) -> None:

@@ -69,7 +69,7 @@ class TopicReader:
 
 
 def replay(into: Replay, record: Any) -> None:
-    """Replay a record, if it is one of these topics."""
+    """Pass a record's key, JSON value and offset to ``into``. Skips one without a key, and logs an invalid one."""
     if record.key is None:
         return
     try:

@@ -104,7 +104,7 @@ class ConnectWorker:
         self._slots: set[int] = set()
         self.tasks: dict[ConnectorTaskId, TaskProcess] = {}
         self._stopping: dict[ConnectorTaskId, asyncio.Task[None]] = {}
-        self._seen: dict[ConnectorTaskId, int] = {}  # up to which offset the configs were considered for each task
+        self._seen: dict[ConnectorTaskId, int] = {}  # for each task, the config topic's end at the last reconciling
         # topics of running tasks that are in the status topic
         self._reported_topics: set[tuple[ConnectorTaskId, str]] = set()
         self._needs_reconcile, self._needs_report = asyncio.Event(), asyncio.Event()
@@ -148,7 +148,7 @@ class ConnectWorker:
 
     async def _run_membership(self) -> None:
         """Stay a member of the consumer group that assigns the slots."""
-        while not self.is_ready:  # noqa: ASYNC110 - twice at most
+        while not self.is_ready:  # noqa: ASYNC110
             await asyncio.sleep(0.02)
         while True:
             consumer = self._client.consumer(

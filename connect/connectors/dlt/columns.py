@@ -23,7 +23,7 @@ FRACTION = re.compile(r"[.,](\d*[1-9])")
 
 
 class DltCell(NamedTuple):
-    """A value that is no list or object, and where dlt puts it. It is ``parent[subscript]``."""
+    """A scalar in a row, with the table and column in which dlt stores it. Its value is ``parent[subscript]``."""
 
     table: str
     column: str
@@ -32,11 +32,14 @@ class DltCell(NamedTuple):
 
 
 class Inexact(Exception):
-    """A row would not be stored as it is. The message has no value of it."""
+    """dlt would change a value of a row. The message never quotes the value."""
 
 
 class DltColumns:
-    """The columns of a dataset. ``stored`` returns those that a table really has, since users may alter them."""
+    """The columns of a dataset, as dlt's schema has them.
+
+    ``stored`` returns the columns that a table has in the destination, which differ if a user has altered it.
+    """
 
     def __init__(self, schema: Schema, capabilities: Any, stored: Callable[[str], Mapping[str, DltColumn]]) -> None:
         self._schema, self._capabilities, self._stored = schema, capabilities, cache(stored)
@@ -55,7 +58,7 @@ class DltColumns:
         return str(self._nested(stream))
 
     def choose_types(self, stream: str, rows: Sequence[dict[str, Any]]) -> dict[str, DltColumn]:
-        """Return hints for the new columns of a table in which the type of the first value cannot hold the others."""
+        """Return type hints for a table's new columns in which the type of the first value cannot hold the others."""
         table, hints = self.table(stream), {}
         values: defaultdict[str, list[Any]] = defaultdict(list)
         for row in rows:
@@ -73,7 +76,10 @@ class DltColumns:
         return dict(hints)
 
     def check(self, stream: str, row: dict[str, Any], keys: Sequence[str]) -> None:
-        """Raise Inexact unless a row is stored with all its values. Booleans for text columns get JSON's spelling."""
+        """Raise Inexact if dlt would change a value of the row.
+
+        A boolean for a text column is replaced in the row by ``true`` or ``false``, as JSON spells it.
+        """
         if unusable := [name for name in keys if row[name] is None or isinstance(row[name], dict | list)]:
             raise Inexact(f"the key field {unusable[0]} is null, a list or an object")
         table = self.table(stream)
@@ -92,9 +98,9 @@ class DltColumns:
             column = self._column(cell.table, name, value)
         stored = self._stored(cell.table).get(name, {})
         is_numeric = column["data_type"] in (*NUMERIC, "text") and stored.get("data_type") in NUMERIC
-        for each in (column, stored) if is_numeric else (column,):
-            if not self._holds(each, value):
-                raise Inexact(f"the column {cell.table}.{name} ({each['data_type']}) would change the value")
+        for candidate in (column, stored) if is_numeric else (column,):
+            if not self._holds(candidate, value):
+                raise Inexact(f"the column {cell.table}.{name} ({candidate['data_type']}) would change the value")
         if column["data_type"] == "text" and isinstance(value, bool):
             cell.parent[cell.subscript] = str(value).lower()
 

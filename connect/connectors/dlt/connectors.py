@@ -82,7 +82,8 @@ class DltSink(Sink):
     async def open(self) -> None:
         self._command = _program("target")
         self._streams: set[str] = set()
-        self._refused: dict[tuple[Origin, bytes], str] = {}  # a run takes seconds, so it names all such records
+        # A run of dlt takes seconds, so one run reports all refused records, and the bisection needs no further one.
+        self._refused: dict[tuple[Origin, bytes], str] = {}
         self.batch_s, self.batch_records, self.batch_bytes = self.every_s, self.records, 64_000_000
 
     async def write(self, batch: Batch) -> None:
@@ -102,7 +103,9 @@ class DltSink(Sink):
                 hint="Rename one with a transform, such as RegexRouter.",
             )
         if report:
-            records = [record for some in by_topic(batch).values() for record in (None, *some)]  # as the lines
+            records = [
+                record for some in by_topic(batch).values() for record in (None, *some)
+            ]  # None for each SCHEMA line
             self._refused = {
                 (it.coordinates, it.value): reason for line, reason in report["refused"] if (it := records[line])
             }

@@ -29,13 +29,16 @@ _NUMBER = re.compile(
     r"(?P<whole>-?(?:0|[1-9][0-9]{0,18}))"
     r"|[+-]?(?=.*[.eE])(?:(?:0|[1-9][0-9]*)(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]{1,3})?"
 )
-"""Leading zeros, and a plus before a whole number, belong to postcodes and telephone numbers."""
+"""A number. It has no leading zeros, and an integer has no plus sign: those are postcodes and telephone numbers."""
 _CODE = re.compile(r"[0-9]+[eE][0-9]+")
-"""A cell such as 12E3 is a number only in a column with fractions. Programs print a point or a sign: 1.2E4, 4e+05."""
+"""A cell such as 12E3, which may be a product code. It counts as a number only in a column that has fractions.
+
+Programs that print an exponent add a point or a sign, as in 1.2E4 and 4e+05.
+"""
 _NOT_FINITE = frozenset(sign + name for sign in ("", "+", "-") for name in ("NaN", "nan", "inf", "Inf", "Infinity"))
 _DIGIT = re.compile(r"\d")
 _MISSORTED = re.compile(r"[+-]?[.,]?\d[\d.,]*(?:[eE][+-]?\d+)?|\d\d?[/.-]\d\d?[/.-]\d{2,4}(?: .*)?")
-"""Numbers in any notation, and dates that do not begin with the year."""
+"""Values that sort wrongly as text: numbers in any notation, and dates that do not begin with the year."""
 
 
 def type_of(cell: str) -> str:
@@ -116,7 +119,7 @@ class CellTypes:
             log.info("%s: these columns are read as numbers: %s. %s", file, ", ".join(names), remedy)
 
     def _agreed(self, file: str, column: str, kind: str, example: str) -> str:
-        """Return a column's type in view of the other files."""
+        """Return the widest type of a column in this file and earlier ones. Warns if only some have text in it."""
         earlier = self._known.setdefault(column, kind)
         if kind == TEXT != earlier:
             self._report(file, column, f"has numbers in another file, and the text {example[:40]!r} in this one")

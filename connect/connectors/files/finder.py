@@ -1,4 +1,8 @@
-"""Finds files, and recognizes them after they were renamed, copied, compressed, truncated or replaced."""
+"""Finds files, and recognizes them after they were renamed, copied, compressed, truncated or replaced.
+
+A source's unit is an inode. Its position has digests of the bytes that were read, so another file with the same content
+can continue it. A *rotation* is a file into which a log was moved or copied, such as ``app.log.1``.
+"""
 
 import bz2
 import fcntl
@@ -29,7 +33,7 @@ HEAD_BYTES, TAIL_BYTES = 256, 4096
 VERIFIED_BYTES = 8 << 20
 """Up to this position, the checksum of all bytes is compared after each change. Beyond it, only head and tail are."""
 FORMER_MAX = 4
-"""A position keeps this many positions of earlier contents of its inode, from which their copies continue."""
+"""When an inode gets new content, its position keeps this many earlier ones, at which rotated copies continue."""
 FS_IOC_GETVERSION = 0x80087601
 COMPRESSIONS: dict[str, Callable[[BinaryIO], Any]] = {"gzip": gzip.open, "bzip2": bz2.open, "xz": lzma.open}
 COMPRESSED = re.compile(r"\.(?:gz|bz2|xz)$")
@@ -148,6 +152,7 @@ def _origins(path: str) -> set[str]:
 
 
 def _has(path: str, file_offset: FileOffset, verified_bytes: int = VERIFIED_BYTES) -> bool:
+    """Return whether a file, after decompression, begins with the bytes that ``file_offset`` describes."""
     with suppress(OSError, Unreadable), open(path, "rb", buffering=0) as file, content_of(file) as content:
         return file_offset.fits(content, verified_bytes)
     return False
@@ -164,6 +169,7 @@ def _listed(directory: str) -> dict[str, os.stat_result]:
 
 
 def _is_log(position: StoredPosition) -> bool:
+    """Return whether a file seems to be a log: it is named so, or has grown and is no JSON document."""
     return bool(
         position["path"].endswith(".log") or (position["byte"] > position["size"] and "elements" not in position)
     )
@@ -275,9 +281,10 @@ class FileFinder:
     def _is_rotation(
         self, path: str, stat: os.stat_result, related: list[StoredPosition], displaced: list[StoredPosition]
     ) -> bool:
-        """Return whether a file outside the patterns is read. Its name alone is no evidence: wget also writes NAME.1.
+        """Return whether a file outside the patterns is a rotation of one that was read, and so must be read too.
 
-        ``related`` are the positions of the files of which it may be a rotation. Those ``displaced`` are not in place.
+        Its name alone is no evidence: wget also writes NAME.1. ``related`` are the positions of the files of which it
+        may be a rotation. ``displaced`` are those among them whose content is no longer under its original name.
         """
         unit = identity_of(stat)
         own = [self._positions[unit]] if unit in self._positions else []
@@ -311,7 +318,7 @@ class FileFinder:
         return None if path is None else Path(path)
 
     def origin(self, path: str) -> str:
-        """Return the name under which a new file was written."""
+        """Return the name that a file had before its rotation, or its own if it matches the patterns."""
         return path if path in self._matched else self._generations.get(path) or unrotated(path)
 
     def is_reused_inode(self, path: str, own: StoredPosition, generation: str | None) -> bool:
@@ -380,6 +387,6 @@ class FileFinder:
         return None if _has_copy(last) else last
 
     def is_rewritten(self, path: str, file: BinaryIO) -> bool:
-        """Return whether a file may become a longer copy of the one that had its name."""
+        """Return whether a file seems to be half rewritten: it begins like the one that was read, but is shorter."""
         size, head = size_of(file), FileOffset.at(file, HEAD_BYTES).head
         return any(each["path"] == path and each["byte"] > size and each["head"] == head for each in self._known())

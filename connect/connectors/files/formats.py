@@ -89,10 +89,10 @@ class FileParser:
             elif not UNDECODED.search(text := self.encoding.decode(chunk)):
                 values = lines(text.encode())
             else:
-                found = [self._line(each.removesuffix("\r")) for each in text.removesuffix("\n").split("\n")]
+                records = [self._line(each.removesuffix("\r")) for each in text.removesuffix("\n").split("\n")]
                 if is_json:
-                    found = [each if isinstance(each, Bad) else self._json(each.value) for each in found]
-                yield found, end
+                    records = [each if isinstance(each, Bad) else self._json(each.value) for each in records]
+                yield records, end
                 continue
             if is_json:
                 yield [self._json(value) for value in values if value.strip()], end
@@ -166,10 +166,10 @@ class FileParser:
 
     def _layout(self, dialect: Dialect) -> int | None:
         """Put the layout into the state, and return the byte at which the data begins."""
-        found = find_layout(self._text(0), dialect)
-        if found is None:
+        detected = find_layout(self._text(0), dialect)
+        if detected is None:
             return None
-        layout, count = found
+        layout, count = detected
         if any(map(UNDECODED.search, layout.columns)) or any("\0" in name for name in layout.columns):
             raise Unreadable(f"its header {self.encoding.refusal}")
         text = self._text(0)
@@ -196,7 +196,7 @@ class FileParser:
             self.state["types"] = self.cell_types.infer(self.name, (row for row, _ in sample if isinstance(row, dict)))
         rows = read_rows()
         while batch := list(islice(rows, RECORDS_AT_ONCE)):
-            if "types" in self.state:  # earlier positions keep theirs
+            if "types" in self.state:  # a copy, since positions that were yielded refer to the old one
                 self.state["types"] = dict(self.state["types"])
             begin = end = batch[-1][1]
             yield [self._row_record(row) for row, _ in batch if row is not None], end
@@ -252,7 +252,10 @@ class FileParser:
 
 
 def _decoded(line: bytes, key: str) -> Any:
-    """Return the value of a line. Numbers may have any size, and that of the field ``key`` keeps its value."""
+    """Decode a line of JSON.
+
+    The slower, exact decoder is used if a number is out of range, or a float might round the field ``key``.
+    """
     with suppress(msgspec.ValidationError):  # a number is out of range
         value = msgspec.json.decode(line)
         if not (key and isinstance(value, dict) and isinstance(value.get(key), float | list | dict)):

@@ -116,7 +116,11 @@ def _choose_layout(
 
 
 def _title_rows(rows: list[SampleRow]) -> int:
-    """Return the number of rows of a title: single cells, above names of which one heads a column of numbers."""
+    """Return how many rows of a title precede the header, or 0 if that is not certain.
+
+    A title row has only its first cell filled. The row after the title counts as the header only if it is full, has no
+    number, and one of its columns has only numbers below it.
+    """
     for count, row in enumerate(rows[:TITLE_ROWS_MAX]):
         if row.filled > 1 or (row.filled and not row.cells[0]):
             below = [each.cells for each in rows[count + 1 :] if each.filled]
@@ -134,11 +138,11 @@ def _separator(tables: dict[str, list[SampleRow]]) -> str:
     in_data = [each for each, rows in tables.items() if any(len(row.cells) > 1 for row in rows[1:])]
     if not in_header and not in_data:
         return next(iter(tables))
-    found = [each for each in in_header if each in in_data or not in_data]
-    if len(found) > 1:
-        found = [each for each in found if len({len(row.cells) for row in tables[each]}) == 1]
-    if len(found) == 1:
-        return found[0]
+    candidates = [each for each in in_header if each in in_data or not in_data]
+    if len(candidates) > 1:
+        candidates = [each for each in candidates if len({len(row.cells) for row in tables[each]}) == 1]
+    if len(candidates) == 1:
+        return candidates[0]
     if not in_header:
         raise Unreadable(
             f"its first row has one cell, but later rows contain {in_data[0]!r}. Set header_line if the first row is "

@@ -21,10 +21,10 @@ from ..parquet.options import NAME, Headers, Keys, ParquetOptions, Values, refus
 from ..rows import line_of
 
 STATE = ".ottla-connect.json"
-"""The state file. For each output file it has the committed size, the offset, and the id of the topic.
+"""The state file. For each output file it has ``[size, offset, topic id]`` as of the last complete write.
 
-Sizes belong to the files that are written, and offsets to the names of the partitions that are read. Routers make these
-differ.
+The size belongs to the file of that name. The offset belongs to the input partition that has this file name, whose
+records are in other files if a transform routes them.
 """
 NO_OFFSET = "-"
 """The topic id of a file that has only a size."""
@@ -191,6 +191,7 @@ class FileSink(Sink):
             return file.tell()
 
     def _note(self) -> None:
+        """Replace the state file atomically and durably. This commits a write."""
         new = self._directory / f"{STATE}.new"
         with new.open("wb") as file:
             file.write(msgspec.json.encode(self._complete))

@@ -119,7 +119,10 @@ class FileSource(Source):
             raise ConfigError(f"record_start is not a regular expression: {error}.") from None
 
     def _restore(self) -> None:
-        """Load the stored positions. A connector that has begun without types continues so, also in new files."""
+        """Load the stored positions, and decide whether types are inferred.
+
+        By default, a connector that has begun without inference keeps it off, so that its records do not change type.
+        """
         self._finder.restore(self.stored_positions)
         positions = [
             position for position in self.stored_positions if isinstance(position, dict) and "head" in position
@@ -237,8 +240,8 @@ class FileSource(Source):
             return {**new, **own, **inode}
         if not size_of(file):
             return None
-        found = self._finder.inherited(unit, path, file, is_packed=is_packed)
-        if found is None:
+        start = self._finder.inherited(unit, path, file, is_packed=is_packed)
+        if start is None:
             if self._age_s(stat) < text.QUIET_S and self._finder.is_rewritten(path, file):
                 return None
             if lost := self._finder.lost(path):
@@ -250,11 +253,11 @@ class FileSource(Source):
                 )
             if new["path"] != path:
                 log.info("%s is read as a rotation of %s.", path, new["path"])
-            found = FileOffset.at(file, 0)._asdict()
+            start = FileOffset.at(file, 0)._asdict()
         former = []
         if own is not None and "file" in own:
             former = [{name: value for name, value in own.items() if name != "former"}, *own.get("former", ())]
-        return {**new, **found, "file": unit, "inode_generation": generation, "former": former[:FORMER_MAX]}
+        return {**new, **start, "file": unit, "inode_generation": generation, "former": former[:FORMER_MAX]}
 
     def _read(
         self, unit: str, path: str, stat: os.stat_result, file: BinaryIO, own: StoredPosition | None, *, is_packed: bool

@@ -12,7 +12,7 @@ from ottla.common.text_files import MARKS
 CHUNK_BYTES = 1 << 18
 LINE_BYTES_MAX = 64 << 20
 HOLE_BYTES_MIN = 4
-"""Fewer NULs may be the beginning of a character in UTF-16 or UTF-32."""
+"""A file begins with a hole if it has this many NULs. Fewer may be part of a character in UTF-16 or UTF-32."""
 QUIET_S, GROWING_FACTOR = 5.0, 60
 """The default of ``last_line_s``, and its factor for a file that has grown since it was first read."""
 UNDECODED = re.compile("[\ud800-\udfff]")
@@ -105,7 +105,10 @@ def chunks(
 
 
 def _after_hole(file: BinaryIO) -> int:
-    """Return the byte after the NULs with which a truncated file begins if its writer has no O_APPEND, or 0."""
+    """Return the position after a file's leading NULs, or 0.
+
+    If a log is truncated while a writer without O_APPEND has it open, the next write leaves such a hole.
+    """
     if os.pread(file.fileno(), HOLE_BYTES_MIN, 0) != bytes(HOLE_BYTES_MIN):
         return 0
     end = 0

@@ -37,7 +37,7 @@ def leniently_decoded(body: bytes, *, allow_nan: bool) -> Any:
 
 
 def strict_json_error(value: Any) -> str | None:
-    """Return what only ``leniently_decoded`` accepts in a value, or None."""
+    """Return why a value from ``leniently_decoded`` cannot be written as strict JSON, or None."""
     pending = [value]
     while pending:
         each = pending.pop()
@@ -76,7 +76,7 @@ def find(document: Any, path: str) -> Any:
 
 
 def is_missing(document: Any, path: str) -> bool:
-    """Whether a path names a field that does not exist. One that is null does exist, as does the item of a list."""
+    """Whether a path names a field that does not exist. A null, or an index beyond a list's end, is not missing."""
     return _lookup(document, path.split(".") if path else []) is _MISSING
 
 

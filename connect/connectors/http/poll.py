@@ -123,10 +123,11 @@ class HttpPollSource(Source):
         self._due_s = asyncio.get_running_loop().time() + self.every_s
 
     async def _pages(self, position: Any) -> AsyncIterator[Items]:
-        """Read up to the last page.
+        """Request page after page, and yield the new items, up to the last page.
 
-        A position has the cursor or URL of the page to request, and the digests of its items that are written. If that
-        page links to an earlier one, ``back`` has the link. Text is a cursor without digests.
+        A position has ``page``, the cursor or URL to request next, and ``seen``, the digests of that page's items that
+        are already written. If the page links to an earlier one, ``back`` has that link. A position that is a plain
+        string is a cursor with nothing seen.
         """
         at, seen, back = self._resume_point(position)
         visited, empty = {at, back, None if self.cursor else self._stored(self._origin)}, 0

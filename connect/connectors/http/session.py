@@ -43,7 +43,7 @@ class Pause:
 
 
 PAUSES: dict[tuple[str, str], Pause] = {}
-"""By the name and URL of a connector. Each attempt after a failure has a new connector object."""
+"""The pauses by connector name and URL. They are global, since each restart creates a new connector object."""
 
 
 def check_url(url: str) -> None:
@@ -56,12 +56,18 @@ def check_url(url: str) -> None:
 
 
 def session(authorization: Secret, url: URL) -> ClientSession:
-    """Return a client that sends this header, or else the login of the URL. Its requests must have no login."""
+    """Return a client that sends ``authorization``, or else the login in ``url``.
+
+    The URLs of its requests must have no login, since aiohttp refuses one together with that header.
+    """
     return ClientSession(headers={"authorization": authorization.reveal()} if authorization.reveal() else _login(url))
 
 
 def _login(url: URL) -> dict[str, str]:
-    """Return the header for the user and password of a URL, with the bytes that it encodes. aiohttp sends Latin-1."""
+    """Return the Basic authorization header for the login in a URL, if it has one.
+
+    It has exactly the bytes that the URL encodes. aiohttp would encode the login as Latin-1.
+    """
     if url.raw_user is None and url.raw_password is None:
         return {}
     login = unquote_to_bytes(f"{url.raw_user or ''}:{url.raw_password or ''}")

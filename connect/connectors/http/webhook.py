@@ -39,7 +39,10 @@ HEADER_BYTES = 8
 """The most that a record needs for the lengths of one header."""
 SIGNATURE_AGE_MAX_S = 300
 PIECE_BYTES = 4096
-"""zlib copies the input after each member, so it gets a body in chunks."""
+"""A body is decompressed in pieces of this size.
+
+zlib copies the remaining input after each gzip member, which would take quadratic time for a body with many members.
+"""
 CODINGS = frozenset({"gzip", "x-gzip", "deflate", "br", "zstd"})
 """A body in one of these is decompressed. Any other is stored as it came, with its ``Content-Encoding``."""
 

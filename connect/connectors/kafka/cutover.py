@@ -87,7 +87,10 @@ def _errors_in(response: Any) -> list[KafkaError]:
 
 
 async def _from_coordinators(names: Iterable[str], ask: Callable[[list[str]], dict[str, Any]]) -> dict[str, Any]:
-    """Return ``results_of`` the requests for these names. librdkafka does not wait for a coordinator that loads."""
+    """Call ``ask`` for these groups, and return each one's result or KafkaException.
+
+    Requests are repeated while a coordinator is loading or moving, which librdkafka does not do itself.
+    """
     results: dict[str, Any] = {}
     pending = list(names)
     for attempt in range(COORDINATOR_TRIES):
@@ -103,22 +106,22 @@ async def groups_of(source: KafkaSource) -> dict[str, bool]:
     """Return the groups that may have offsets, and whether each is a consumer group. Raises OttlaError."""
     admin = await source.admin()
     try:
-        [found] = (
+        [listing] = (
             await _from_coordinators(
                 [""], lambda _: {"": admin.list_consumer_groups(request_timeout=RESPONSE_TIMEOUT_S)}
             )
         ).values()
-        if isinstance(found, KafkaException):
-            raise found
+        if isinstance(listing, KafkaException):
+            raise listing
         # Only this deprecated call lists share groups and streams groups. It shows neither their type nor members.
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
             every = await asyncio.to_thread(admin.list_groups, timeout=RESPONSE_TIMEOUT_S)
     except KafkaException as error:
         raise source.unreadable(error) from error
-    if found.errors:
-        raise OttlaError(f"not all groups of {source.servers} can be listed: {found.errors[0]}")
+    if listing.errors:
+        raise OttlaError(f"not all groups of {source.servers} can be listed: {listing.errors[0]}")
     others = {group.id: False for group in every if group.protocol_type in ("", "share", "streams")}
-    return others | {group.group_id: True for group in found.valid}
+    return others | {group.group_id: True for group in listing.valid}
 
 
 async def planned(
@@ -207,15 +210,17 @@ class _Planner:
                 futures |= self._admin.list_consumer_group_offsets(request, request_timeout=RESPONSE_TIMEOUT_S)
             return futures
 
-        found: dict[str, CommittedOffsets] = {}
+        committed: dict[str, CommittedOffsets] = {}
         for group, response in (await _from_coordinators(groups, ask)).items():
             partitions = getattr(response, "topic_partitions", ())
             error = next(iter(_errors_in(response)), None)
             if error is None or error.code() == KafkaError.GROUP_ID_NOT_FOUND:  # as for a share group
-                found[group] = {(each.topic, each.partition): each.offset for each in partitions if each.offset >= 0}
+                committed[group] = {
+                    (each.topic, each.partition): each.offset for each in partitions if each.offset >= 0
+                }
             else:
                 self._plan.refusals[group] = self._source.unreadable(KafkaException(error), group)
-        return found
+        return committed
 
     async def _check_groups(
         self, committed: dict[str, CommittedOffsets], listed: dict[str, bool], topics: Collection[str], are_named: bool
@@ -326,9 +331,9 @@ class _Planner:
             for at, log in logs.items()
         }
         for partitions in _in_parts({at: log.reached - begins[at] for at, log in logs.items()}):
-            found = await self._tails({at: logs[at] for at in partitions}, begins)
+            tails_by_partition = await self._tails({at: logs[at] for at in partitions}, begins)
             now = await self._positions()
-            for at, (tails, uncopied) in found.items():
+            for at, (tails, uncopied) in tails_by_partition.items():
                 log, name = logs[at], at[0]
                 if now.get(name, {}).get(str(at[1])) == log.copied:
                     self._pending.remove(at)
@@ -339,7 +344,11 @@ class _Planner:
                         self._partly_compared.add(name)
 
     async def _logs(self, positions: PartitionPositions) -> dict[KafkaPartition, _Log]:
-        """Return the offsets of the pending partitions. Those fail whose logs do not continue from the position."""
+        """Return the offsets in Kafka of the pending partitions.
+
+        A partition is reported as failed, and left out, if its leader is silent, or its log was truncated or has
+        diverged.
+        """
         partitions, logs = sorted(self._pending), {}
         starts, stables, ends = [
             await offsets_of(self._admin, partitions, which, RESPONSE_TIMEOUT_S) for which in ("start", "stable", "end")
@@ -396,7 +405,7 @@ class _Planner:
             self._fail([], ConfigError(f"{at} is copied only up to offset {log.reached} of {log.end}.", hint=WAIT))
 
     def _compare(self, partition: KafkaPartition, tails: LogTails, is_whole: bool) -> bool:
-        """Name the differences of a copy. Returns whether it has records that Kafka does not have."""
+        """Add notes on how a copy differs from Kafka's records. Returns whether it has records that Kafka lacks."""
         if not self._compares:
             return False
         at, lacking = "{}-{}".format(*partition), tails.lacking(is_whole)
@@ -417,11 +426,12 @@ class _Planner:
     def _translate(
         self, partition: KafkaPartition, log: _Log, tails: LogTails, uncopied: int | None, has_others: bool
     ) -> None:
+        """Add each group's offset in the copy to the plan, or refuse the group if it might skip records."""
         plan, (name, number) = self._plan, partition
         at, here = f"{name}-{number}", self._source.target_topic(name)
         for group, committed in self._readers.get(partition, {}).items():
             offset = log.nearest(committed)
-            found, is_equal = tails.translated(offset)
+            copy_offset, is_equal = tails.translated(offset)
             if committed < log.start:
                 plan.notes.append(
                     f"{group} has not read the offsets {committed} to {log.start - 1} of {at}, now deleted."
@@ -433,12 +443,12 @@ class _Planner:
                 error = ConfigError(message, hint=WAIT)
             elif self._compares and (has_others or not is_equal):
                 error = ConfigError(
-                    f"the copy of {at} differs from Kafka's records, so {group} may skip some at offset {found}.",
+                    f"the copy of {at} differs from Kafka's records, so {group} may skip some at offset {copy_offset}.",
                     hint="It lacks records, or has those of another producer. Choose an offset that skips nothing "
                     "unread, and set it with: ottla group seek",
                 )
             else:
-                plan.offsets.setdefault(group, {})[here, number] = found
+                plan.offsets.setdefault(group, {})[here, number] = copy_offset
                 continue
             plan.refusals.setdefault(group, error)
 

@@ -28,9 +28,10 @@ COPY_ID = "copy"
 RECREATED = "recreated"
 """Is true if the copy begins with the records of an earlier topic of that name."""
 LAST = "last"
-"""By partition, the offset and the checksum of the last copied record, and the position to which they belong.
+"""The key of ``[offset, checksum, next offset]`` of each partition's last copied record.
 
-An earlier release keeps this entry while it advances, so it counts only if that position is still the partition's.
+An earlier release advances the position without updating this entry. So it counts only while its next offset is still
+the partition's.
 """
 READ_MS = "read_ms"
 """For a compacted topic, a time at which the copy had begun or had caught up. Kafka keeps each tombstone that the copy
@@ -76,14 +77,14 @@ def diverged(
         last = _last_record(positions.get(name, {}), number)
         if last is not None and last[0] in log and (end := positions[name][str(number)]) <= log.stop:
             expected[name, number], ranges[name, number] = last, range(last[0], end)
-    found: dict[KafkaPartition, list[tuple[int, int]]] = {partition: [] for partition in expected}
+    actual: dict[KafkaPartition, list[tuple[int, int]]] = {partition: [] for partition in expected}
 
     def note(partition: KafkaPartition, message: Any) -> bool:
-        found[partition].append((message.offset(), _checksum(message)))
-        return len(found[partition]) < 2
+        actual[partition].append((message.offset(), _checksum(message)))
+        return len(actual[partition]) < 2
 
     scan(reader, ranges, note)
-    return [at for at, records in found.items() if records != [expected[at]] and (records or at[0] not in compacted)]
+    return [at for at, records in actual.items() if records != [expected[at]] and (records or at[0] not in compacted)]
 
 
 def with_gaps(reader: Callable[[], Consumer], ranges: Ranges) -> list[KafkaPartition]:

@@ -218,7 +218,7 @@ class _Reading:
         positions: PartitionPositions,
     ) -> None:
         self._source, self._admin, self._client, self._consumer = source, admin, client, consumer
-        self._positions = positions  # is replaced and never changed, because positions refer to it
+        self._positions = positions  # never changed in place, because yielded items refer to it
         self._assigned: dict[str, int] = {}  # the number of partitions of each topic
         self._configs: dict[str, dict[str, str]] = {}  # of the topics in Kafka, at the last refresh
         self._behind: set[KafkaPartition] = set()  # those with a record since their last end-of-partition event
@@ -271,7 +271,10 @@ class _Reading:
         return {at[0] for at in self._behind if self._positions[at[0]][str(at[1])] < self._ends.get(at, 0)}
 
     def _note_time(self, names: set[str]) -> None:
-        """Note that topics have caught up. This costs a transaction, so it is done ten times in their retention."""
+        """Store in the positions that these compacted topics have caught up now. See READ_MS.
+
+        Each update costs a transaction, so it is made only after a tenth of the topic's ``delete.retention.ms``.
+        """
         now_ms = round((time.time() - PING_S) * 1000)
         self._positions = self._positions | {
             name: self._positions[name] | {READ_MS: now_ms}
@@ -381,8 +384,8 @@ class _Reading:
         """Raise ConfigError if Kafka was truncated, or may have removed tombstones, while the source did not read."""
         source, now_ms = self._source, time.time() * 1000
         compacted = {name for name in positions if is_compacted(self._configs[name])}
-        if found := await asyncio.to_thread(diverged, source.reader, positions, logs, compacted):
-            raise source.divergence(found[0])
+        if divergent := await asyncio.to_thread(diverged, source.reader, positions, logs, compacted):
+            raise source.divergence(divergent[0])
         late = {name for name in compacted if now_ms - positions[name].get(READ_MS, now_ms) > self._tombstones_ms(name)}
         unread = {
             (name, number): range(offset, logs[name, number].stop)
@@ -417,10 +420,10 @@ class _Reading:
     async def _has_lost_copy(self, client: Client, name: str, position: dict[str, Any]) -> bool:
         """Return whether a topic's copy was deleted. Raises ConfigError if another one has records already."""
         here = self._source.target_topic(name)
-        found = await copy_id(client, here)
-        if found is None:
+        current_id = await copy_id(client, here)
+        if current_id is None:
             return True
-        if position.get(COPY_ID, found) == found:
+        if position.get(COPY_ID, current_id) == current_id:
             return False
         async with client.consumer(here) as consumer:
             async for _ in consumer.read_to_end():

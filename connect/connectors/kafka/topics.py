@@ -88,18 +88,18 @@ async def configs_of(kafka: admin.AdminClient, names: Iterable[str]) -> dict[str
     """Return the own settings of those topics that exist, and the values of ``INHERITED`` and of the timestamp type."""
     if not (request := [exports.ConfigResource(exports.ConfigResource.Type.TOPIC, name) for name in names]):
         return {}
-    own, found = exports.ConfigSource.DYNAMIC_TOPIC_CONFIG.value, {}
+    own, configs = exports.ConfigSource.DYNAMIC_TOPIC_CONFIG.value, {}
     responses = await results_of(kafka.describe_configs(request, request_timeout=RESPONSE_TIMEOUT_S))
     for resource, response in responses.items():
         if not isinstance(response, KafkaException):
-            found[resource.name] = {
+            configs[resource.name] = {
                 each.name: each.value
                 for each in response.values()
                 if each.value is not None and (each.source == own or each.name in (*INHERITED, TIMESTAMP_TYPE))
             }
         elif response.args[0].code() != KafkaError.UNKNOWN_TOPIC_OR_PART:
             raise response
-    return found
+    return configs
 
 
 def is_compacted(config: Mapping[str, str | None]) -> bool:
@@ -108,7 +108,7 @@ def is_compacted(config: Mapping[str, str | None]) -> bool:
 
 
 def deferred(config: dict[str, str]) -> dict[str, str]:
-    """Return the settings that would replace or refuse the timestamps of copied records. They fit after a cutover."""
+    """Return the settings that a copy must not get before the cutover: they would replace or refuse old timestamps."""
     found = {name: config[name] for name in AGE_LIMITS if config.get(name, NO_LIMIT) != NO_LIMIT}
     return found | ({TIMESTAMP_TYPE: "LogAppendTime"} if config.get(TIMESTAMP_TYPE) == "LogAppendTime" else {})
 

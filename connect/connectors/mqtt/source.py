@@ -66,7 +66,10 @@ class MqttSource(Source):
         self._unconfirmed: deque[tuple[int, MQTTMessage]] = deque()
 
     async def _connect(self, client: str, subscribed: list[str] | None, *, clean: bool = False) -> None:
-        """Connect. The broker keeps messages for a client with a name. ``subscribed`` is None for a new session."""
+        """Connect as ``client``. With a client id, the session is persistent, unless ``clean`` is set.
+
+        ``subscribed`` are the filters that the stored session has, or None if no session is expected.
+        """
         self._subscribed, self._requested_filters = subscribed, list[str]()
         self._is_persistent = bool(client) and not clean
         address = urlsplit(self.url.reveal())
@@ -174,6 +177,7 @@ class MqttSource(Source):
         if not isinstance(position, dict | None):  # a position of an earlier release, whose filters are not known
             position = {"number": position, "client": self.client, "filters": []}
         client = self.client
+        # The user has not set ``client``, so only the class has it.
         if "client" not in vars(self):
             client = position["client"] if position else _own_client(self.connector_name)
         await self._connect(client, position["filters"] if position and position["client"] == client else None)

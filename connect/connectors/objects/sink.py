@@ -183,8 +183,8 @@ class ObjectSink(Sink):
         pattern = re.compile("".join(re.escape(each) if each else "[0-9]" for each in same))
         folder, last = lowest[: same.index(None)].rpartition("/")[0], ""
         try:
-            async for found in obstore.list(self._bucket.client(), folder or None):
-                paths = (each["path"] for each in found)
+            async for page in obstore.list(self._bucket.client(), folder or None):
+                paths = (each["path"] for each in page)
                 last = max([last, *(path for path in paths if path < name and pattern.fullmatch(path))])
             end = await self._end_of(last, origin) if last else 0
         except LIBRARY_ERRORS as error:
@@ -240,7 +240,8 @@ class ObjectSink(Sink):
 
     async def _put(self, name: str, data: bytes, origin: str, end: int) -> int:
         """Write an object. Returns the offset after its last record, or after that of the object that exists."""
-        # Some stores ignore the condition of a write. If the lookup fails, as without the right to list, that decides.
+        # Look first, since some stores ignore the condition of a write. If the object is missing, or the lookup is
+        # refused, the conditional write decides.
         with suppress(*LIBRARY_ERRORS):
             return await self._end_of(name, origin)
         try:

@@ -60,8 +60,8 @@ class OutboxTable(ABC):
             f"WHERE id <= ({last}) AND (SELECT batch {claimed}) IS NULL",
             is_claim=True,
         )
-        found = await self._execute(f"SELECT batch, relay {claimed}")
-        return BatchClaim(*found[0]) if found else None
+        claims = await self._execute(f"SELECT batch, relay {claimed}")
+        return BatchClaim(*claims[0]) if claims else None
 
     async def rows(self, batch: int) -> tuple[list[Any], bool]:
         """Return the rows of a batch in order, and whether they reach a limit, so that more may be waiting."""

@@ -56,7 +56,10 @@ def with_rows(
 
 
 def _with_open_decimals(declared: FieldType) -> FieldType:
-    """Let the values decide the size of decimals whose declared precision would leave no room for a larger scale."""
+    """Replace each decimal that has the default precision by one whose size is inferred from its values.
+
+    The default precision would use all digits, so the column could never get a larger scale.
+    """
     if declared.has_default_precision:
         return replace(types.OPEN_DECIMAL, takes_text=True)
     return declared.with_fields(_with_open_decimals)
@@ -98,7 +101,10 @@ def _evolved_columns(
 
 
 def _groups(values: Sequence[Any], declared: FieldType, present: Sequence[FieldType]) -> list[list[Any]]:
-    """Divide the values of a field into those that should share a column. Numbers are first, and so get its name."""
+    """Divide a field's values by their types, so that each group can go into one column.
+
+    Numbers come first, so that in a new field they get the plain name, and other types a variant.
+    """
     values = [value for value in values if value is not None]
     if declared.kind != "null" or not values:
         return [values]

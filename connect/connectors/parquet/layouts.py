@@ -106,7 +106,10 @@ class TopicConverter:
         return found
 
     def _convert(self, layout: TableLayout, partitions: Sequence[Columns], is_new: bool) -> ConvertedTopic:
-        """Inference is slow, so after the first batch it sees only misfits, and one record of each schema."""
+        """Convert records, and grow the layout until they fit.
+
+        Inference is slow. So once a layout is stored, it sees only the records that do not fit, and one of each schema.
+        """
         if is_new:
             layout = self._grown(layout, partitions)
         converted = self.rows(layout, partitions)
@@ -143,7 +146,10 @@ class TopicConverter:
         return any(map(self._registry.schema, schema_ids(keys)))
 
     async def _key_kind(self, topic: str, keys: set[bytes]) -> KeyKind:
-        """Return what the first keys of a topic are. For ``schema``, a key that has one decides the type."""
+        """Infer from the first keys of a topic whether they are text, bytes, or have a schema.
+
+        Without keys the result is ``schema``, which leaves the type of the column open.
+        """
         if not keys or self._has_schema(list(keys)):
             return "schema"
         try:

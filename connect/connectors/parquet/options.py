@@ -17,7 +17,7 @@ Headers = Literal["text", "bytes"]
 
 NAME = "{topic}/{partition}/{offset}.parquet"
 OWN_FOLDER = "_ottla"
-"""Has all that is no Parquet file. pyarrow and Spark ignore names that begin with an underscore."""
+"""The folder for schema objects and temporary files. pyarrow and Spark ignore names that begin with an underscore."""
 COLUMN_SETTINGS = ("columns", "values", "keys", "headers")
 PART_BYTES_MAX = 255
 """The limit of file systems for each part of a path."""

@@ -91,8 +91,8 @@ class ParquetSink(TypedSink):
                 stored = await self._schemas.newest(topic)
                 converted = await self._converter.convert(stored.layout, partitions)
             self._warn_of_columns(topic, converted)
-            for records, each in zip(partitions, converted.partitions, strict=True):
-                await self._append(records, each, origins[records.topic, records.partition])
+            for records, rows in zip(partitions, converted.partitions, strict=True):
+                await self._append(records, rows, origins[records.topic, records.partition])
         # Transforms may spread a partition over several chains, and the end of one implies nothing about the others.
         return {key: self._ends.get(key, 0) for key in origins} if batch.read is None else batch.ends
 
@@ -202,7 +202,7 @@ class ParquetSink(TypedSink):
         return found.end
 
     async def _check_inherited(self, name: str, found: CoveredRange, topic_id: str, first: int) -> None:
-        """Raise ConfigError unless the topic continues a file that has another id."""
+        """Raise ConfigError for a file with another topic id, unless a restored or promoted topic continues it."""
         origin = await final_origin(self._client.cluster, found.topic, topic_id)
         # Files never change, so the last one of an idle partition may have the id of the origin's own origin. It is
         # passed only if none of the records to write would count as written.

@@ -41,9 +41,10 @@ class CopyBatch(NamedTuple):
 
 
 class BulkCopy:
-    """Writes rows with COPY.
+    """The sink's fast path, which writes rows with COPY.
 
-    ``are_new`` is true unless a recent row existed already, in which case the next ones may exist, too.
+    COPY directly into the table is fastest, but fails if a row exists. After such a conflict, the next PAUSE batches
+    are upserted through a temporary table. After any other failure, they take the general path.
     """
 
     def __init__(self, database: psycopg.AsyncConnection[Any]) -> None:
@@ -56,7 +57,7 @@ class BulkCopy:
         return not self._exist
 
     def exist(self) -> None:
-        """Record that a row existed already."""
+        """Note that a COPY has met an existing row, so that the next batches are upserted."""
         self._exist = PAUSE
 
     def fail(self) -> None:
@@ -218,6 +219,7 @@ def _lines(values: Sequence[Any], columns: Sequence[Column], is_typed: bool) -> 
 
 
 def _drops_zeros(rows: Sequence[Sequence[Any]], columns: Sequence[Column]) -> bool:
+    """Whether a numeric column gets a string such as "01067", which it would not return as it was written."""
     numeric = (index for index, column in enumerate(columns) if column.type == "numeric")
     return any(NUMERIC_CODE.search(b",".join([row[index] for row in rows])) for index in numeric)
 

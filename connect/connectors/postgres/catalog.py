@@ -61,7 +61,7 @@ class CatalogTable(msgspec.Struct, frozen=True, array_like=True):
     is_logged: bool
     identity: str  # relreplident
     file: int  # changes with TRUNCATE, VACUUM FULL, and an ALTER that rewrites the rows
-    toast: int  # its TOAST table, or 0. Of these three, only the ALTER gives it another one.
+    toast: int  # the OID of its TOAST table, or 0. A rewriting ALTER changes it; TRUNCATE and VACUUM FULL do not.
     parents: tuple[tuple[int, int], ...]  # each with the transaction that has attached this table
     began_attached: bool  # created by CREATE TABLE ... PARTITION OF and never unlogged, so the WAL has all its rows
     is_owned: bool
@@ -167,7 +167,11 @@ UNION ALL SELECT 2, s.oid::int8 + d.xmin::text::int8, NULL, false, up.oid FROM u
 JOIN pg_depend d ON d.classid = 'pg_class'::regclass AND d.objid = up.oid AND d.refclassid = 'pg_namespace'::regclass
 JOIN pg_publication_namespace s ON s.pnnspid = d.refobjid AND s.pnpubid = p.oid
 """
-"""The dependency of a table on its schema is written again when it moves to another schema, or back."""
+"""Finds a table's membership through FOR TABLES IN SCHEMA.
+
+The id includes the xmin of the table's dependency on its schema, so it changes if the table leaves the schema and
+returns.
+"""
 _TYPE = """
 SELECT typname, typtype, typbasetype::int8, typtypmod,
     CASE WHEN typoutput = 'array_out'::regproc THEN typelem::int8 END, typdelim, format_type(oid, %s),

@@ -45,7 +45,10 @@ log = logging.getLogger("ottla.connect")
 TOGETHER_MIN = 16
 """Fewer successive rows are sent as single records."""
 OBSOLETE_MAX, ANY_ROW = 100_000, ("", "")
-"""If more keys may be obsolete, or after a restart, any row counts as such."""
+"""The keys of rows that sinks may lack are tracked, up to OBSOLETE_MAX.
+
+Beyond that, or after a restart has lost them, the entry ANY_ROW stands for all rows.
+"""
 INSERT, UPDATE = b"IU"
 
 
@@ -209,11 +212,12 @@ class ChangeDecoder:
         return Checkpoint(self.committed, self._count, self.states, bool(self._obsolete))
 
     def receive(self, messages: deque[bytes], starts: Sequence[bytes], pause_at: int | None) -> Relation | None:
-        """Decode messages up to a commit at or after ``pause_at``, or up to a relation. Return that for ``bind``.
+        """Decode messages, and add their records to ``produced``.
 
-        ``starts`` ends with the LSNs of the messages.
+        It stops after a commit at or beyond ``pause_at``, or at a Relation message, which it returns for ``bind``.
+        ``starts`` has the LSN of each message that was received; its last entries belong to ``messages``.
         """
-        fast, found = self._fast, None
+        fast, relation = self._fast, None
         while messages:
             data = messages.popleft()
             binding = fast.get(data[1:5]) if data[0] in (INSERT, UPDATE) else None
@@ -236,14 +240,14 @@ class ChangeDecoder:
                 if pause_at is not None and message.end >= pause_at:
                     break
             elif isinstance(message, Relation):
-                found = message
+                relation = message
                 break
             elif message is not None:
                 self._end_run()
                 self._lsn = int.from_bytes(starts[-len(messages) - 1], "big")
                 self._change(message)
         self._end_run()
-        return found
+        return relation
 
     # --- tables ------------------------------------------------------------------------------------------------------
 
@@ -376,7 +380,7 @@ class ChangeDecoder:
         self._count += 1
 
     def _released_count(self, message: RowMessage | TruncateMessage) -> int:
-        """Return how many records a message was when positions counted records."""
+        """Return how many records an earlier release made of a message. Its positions count records, not changes."""
         if isinstance(message, TruncateMessage):
             return len(message.relations)
         old, new, relation = message.old, message.new, self._relations[message.relation]

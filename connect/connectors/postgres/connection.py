@@ -126,6 +126,6 @@ class SourceConnection:
         await self.connection.close()
 
     def abort(self) -> None:
-        """End the connection. A request to cancel the statement would wait for the server, too."""
+        """Shut the socket down, so that a waiting statement fails. A cancel request would wait for the server."""
         with suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(self.connection.fileno())) as copy:
             copy.shutdown(socket.SHUT_RDWR)

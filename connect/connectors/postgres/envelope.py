@@ -249,8 +249,8 @@ def _array(token: re.Pattern[str], encode: Encoder, text: str) -> Any:
     if not text.startswith("{"):
         return text
     open_lists: list[list[Any]] = [[]]
-    for found in token.finditer(text):
-        brace, quoted, bare = found.groups()
+    for match in token.finditer(text):
+        brace, quoted, bare = match.groups()
         if brace == "{":
             open_lists.append([])
             open_lists[-2].append(open_lists[-1])

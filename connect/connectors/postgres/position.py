@@ -36,7 +36,10 @@ UNSENT, EXCLUDED = "....", "----"
 
 
 class RelationStorage(NamedTuple):
-    """Where a table, or one of its partitions, has its rows. All is 0 if only the WAL has shown the partition."""
+    """The storage of a table or partition, whose changes reveal a rewrite or a new attachment.
+
+    All fields are 0 for a partition that the WAL has shown, but the catalog not yet.
+    """
 
     attachment: int = 0
     file: int = 0
@@ -150,7 +153,10 @@ class PositionCodec:
 
 
 def _encoded(tables: Mapping[str, TableState]) -> dict[str, Any]:
-    """Return tables as JSON. ``copied`` has True for each one that is copied, or the last key of its copy."""
+    """Return the states of tables as JSON.
+
+    ``copied`` has True for each table whose snapshot is complete, or the last key of a snapshot in progress.
+    """
     copied = {
         name: state.after or True for name, state in tables.items() if state.oid and (state.after or not state.copies)
     }
@@ -186,7 +192,7 @@ def origin_of(position: Mapping[str, Any], slot: str) -> SlotIdentity:
 
 
 def checkpoint_of(position: Mapping[str, Any], tables: Mapping[str, SourceTable]) -> Checkpoint:
-    """Read a stored position. If it has no definitions, those of the published ``tables`` stand in."""
+    """Read a stored position. One of an earlier release has no table states, so they are derived from ``tables``."""
     if "tables" in position:
         states = msgspec.convert(position["tables"], dict[str, TableState], str_keys=True)
     else:
@@ -318,7 +324,7 @@ def _rewritten(old: TableState, new: TableState) -> list[tuple[RelationStorage, 
 
 
 def renamed_exclusion(old: TableState, table: SourceTable, *, is_renamed: bool) -> str | None:
-    """Return a column that ``exclude_columns`` has named until it, or its table, was renamed. It must not be sent."""
+    """Return a column that was excluded, but would now be sent because it or its table was renamed. Else None."""
     pairs = _pairs(old.columns)
     for column in table.columns:
         name, kind = pairs[column.number - 1] if column.number <= len(pairs) else ("", "")
@@ -334,6 +340,7 @@ def _row_loss_reason(
     rewritten: list[tuple[RelationStorage, RelationStorage]],
     publication: Publication,
 ) -> str:
+    """Return why rows may have been removed without a record in the WAL, or ""."""
     for oid, was in old.partitions.items():
         if oid not in new.partitions or was.attachment not in (0, new.partitions[oid].attachment):
             return "a partition was detached or dropped"
@@ -361,6 +368,7 @@ def _key_change_reason(old: TableState, new: TableState, table: SourceTable, is_
 
 
 def _value_change_reason(old: TableState, new: TableState, table: SourceTable, is_rewritten: bool) -> str:
+    """Return why existing rows may have other values without a record in the WAL, or ""."""
     before, after = _pairs(old.columns), _pairs(new.columns)
     filled = {name for partition in table.partitions for name in partition.table.filled}
     has_lost_one = (UNSENT, UNSENT) in after[len(before) :]  # it was added and dropped, and its name is unknown

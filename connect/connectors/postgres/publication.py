@@ -42,16 +42,16 @@ def named_slot(connector: str) -> str:
 
 async def read_publication(session: SourceConnection, name: str, comment: str) -> Publication:
     """Describe a publication. ``comment`` is the one that this source gives its own."""
-    found = await session.row(
+    described = await session.row(
         "SELECT to_jsonb(p), obj_description(oid, 'pg_publication'), pg_has_role(pubowner, 'USAGE'), "
         "xmin::text::int8 "
         "FROM pg_publication p WHERE pubname = %s",
         name,
     )
     is_18 = session.version >= 180_000
-    if found is None:
+    if described is None:
         return Publication(name, is_ours=True, has_generated=is_18)
-    row, has, is_owned, version = found
+    row, has, is_owned, version = described
     is_ours = is_owned and has == comment
     omitted = tuple(operation for operation in OPERATIONS if not row[f"pub{operation}"])
     return Publication(name, is_ours, True, has, row["pubviaroot"], row.get("pubgencols") == "s", omitted, version)
@@ -78,9 +78,10 @@ async def mark_publication(session: SourceConnection, name: str, comment: str, *
 async def publish(
     session: SourceConnection, name: str, tables: Mapping[str, SourceTable], kept: Collection[int]
 ) -> bool:
-    """Make the source's own publication have ``tables``, and of others only ``kept``. Return whether it has changed.
+    """Add ``tables`` to the source's own publication, and drop all others except the OIDs in ``kept``.
 
-    Raises Blocked. A table is dropped in a transaction of its own, since the application may depend on that.
+    Returns whether it has changed. Raises Blocked. Drops come first, and each is committed separately, because the
+    application's UPDATE and DELETE fail while a table without a replica identity is published.
     """
     statement = (
         "SELECT prrelid::int8, prrelid::regclass::text FROM pg_publication_rel r JOIN pg_publication p "

@@ -56,7 +56,7 @@ class RowFormat:
         return key_of([row[name] for name in self.key_names])
 
     def written(self, rows: Sequence[PlainRow], indexes: Sequence[int]) -> EncodedRows:
-        """Return the records of whole rows. ``indexes`` has the index in a row of each column."""
+        """Encode rows that have all their columns. ``indexes`` says where in a row each of the table's columns is."""
         every = list(zip(*rows, strict=True))
         columns = {name: every[index] for name, index in zip(self._kinds, indexes, strict=True)}
         forms, shown, nulls = list[bytes](), list[Sequence[bytes]](), dict[int, list[str]]()

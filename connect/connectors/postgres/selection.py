@@ -75,7 +75,7 @@ class TableSelection:
         """Return the chosen tables by name. Children by inheritance are tables of their own."""
         children = _children(catalog)
         named: dict[tuple[str, ...], CatalogTable] = {(each.schema, each.name): each for each in catalog.values()}
-        found: dict[str, SourceTable] = {}
+        chosen: dict[str, SourceTable] = {}
         for pattern in self.patterns:
             if pattern.names is not None:
                 left = [named[pattern.names]] if pattern.names in named else []
@@ -85,10 +85,10 @@ class TableSelection:
                 entry = left.pop(0)
                 if any(each.matches(entry.schema, entry.name) for each in self.excluded_tables):
                     continue
-                if str(entry) not in found:
-                    found[str(entry)] = self.table(entry, catalog, children)
+                if str(entry) not in chosen:
+                    chosen[str(entry)] = self.table(entry, catalog, children)
                 left += [child for child in children[entry.oid] if not child.is_partition]
-        return found
+        return chosen
 
     def table(
         self, entry: CatalogTable, catalog: Mapping[int, CatalogTable], children: Mapping[int, list[CatalogTable]]
@@ -97,12 +97,12 @@ class TableSelection:
         key = () if entry.key is None else entry.key.columns
         listed = None if entry.member is None or entry.member.is_by_ancestor else entry.member.columns
         lineage = [entry]
-        for each in lineage:
-            lineage += [catalog[parent] for parent, _ in each.parents if parent in catalog]
+        for ancestor in lineage:
+            lineage += [catalog[parent] for parent, _ in ancestor.parents if parent in catalog]
         excluded = frozenset(
             column.number
             for column in entry.columns
-            if any(self.excludes(each.schema, each.name, column.name) for each in lineage)
+            if any(self.excludes(ancestor.schema, ancestor.name, column.name) for ancestor in lineage)
         )
         columns = tuple(
             column
@@ -230,7 +230,9 @@ def _of_publication(table: SourceTable, publication: Publication) -> Iterator[Ta
     elif not set(table.key) <= set(table.columns):
         yield TableProblem(f"the column list of {table} in the publication {name} lacks a column of the primary key.")
     elif entry.kind == "p" and not publication.is_via_root:
-        for each in (partition.table for partition in table.partitions):
-            if each.member is not None and (each.member.columns or each.member.has_filter):
-                reason = f"the publication {name} has a column list or row filter for {each}, a partition of {table}."
+        for relation in (partition.table for partition in table.partitions):
+            if relation.member is not None and (relation.member.columns or relation.member.has_filter):
+                reason = (
+                    f"the publication {name} has a column list or row filter for {relation}, a partition of {table}."
+                )
                 yield TableProblem(reason, f"Give it for {table}, with publish_via_partition_root.")

@@ -19,7 +19,10 @@ from .connection import connected
 from .tables import PostgresTables
 
 SETTINGS = b"SET client_encoding = UTF8; SET extra_float_digits = 1; SET jit = off"
-"""A value that is read as text and written again stays the same. Compiling would take longer than the statements."""
+"""The session's settings. With them, a value that is read as text and written again stays the same.
+
+JIT compilation is off, because it would take longer than the statements.
+"""
 RETRY_S = 1.0
 """Pending changes are tried again after this time, since another sink may write the rows that they refer to."""
 _PART = r'"(?:[^"]|"")+"'

@@ -110,7 +110,7 @@ class SnapshotChunk:
         self._changed: set[bytes] = set()
 
     def changed(self, keys: Iterable[bytes], transaction: int) -> None:
-        """Note changes. Rows of this chunk that are older are left out."""
+        """Drop the rows with these keys, unless the chunk's snapshot has seen the transaction that changed them."""
         if not self._snapshot.sees(transaction):
             if self._keys is None:
                 self._keys = frozenset(self._rows.keys)
@@ -199,13 +199,13 @@ class SnapshotReader:
                 sql.SQL(", ").join(aliases),
             )
             try:
-                found = await self._session.rows(
+                documents = await self._session.rows(
                     sql.SQL(_LIMITED).format(fields=sql.SQL("doc"), rows=inner, limit=BYTES)
                 )
             except psycopg.DataError as error:  # the key has another type now
                 raise TableChanged(f"the migration of {table}") from error
-        self._adapt(table, [doc or "" for (doc,) in found], is_chunk=False)
-        return [doc and dict(zip(names, msgspec.json.decode(doc), strict=True)) for (doc,) in found]
+        self._adapt(table, [doc or "" for (doc,) in documents], is_chunk=False)
+        return [doc and dict(zip(names, msgspec.json.decode(doc), strict=True)) for (doc,) in documents]
 
     @asynccontextmanager
     async def _locked(self, table: SourceTable, *, is_unchanged: bool = False) -> AsyncIterator[SourceTable]:
@@ -333,9 +333,9 @@ class SnapshotReader:
         return size
 
     def _document(self, table: SourceTable) -> tuple[sql.Composable, sql.Composable]:
-        """Return the expression of a row, and what FROM needs for it.
+        """Return the SQL expression that encodes a row as JSON, and the addition to FROM that it needs.
 
-        The server writes JSON faster, with the values of ``json_value``.
+        The server encodes faster than Python. Columns are cast so that it writes the same values as ``json_value``.
         """
         if self._as_texts:
             texts = sql.SQL(", ").join(map(self._text, table.columns))

@@ -208,12 +208,15 @@ class PostgresSource(Source):
     async def _adopt_publication(
         self, context: SourceContext, catalog_snapshot: CatalogSnapshot, origin: SlotIdentity
     ) -> None:
-        """Mark the publication of a source that began before positions had an origin as its own."""
+        """Mark the publication as the source's own, if an earlier release has created it without that comment."""
         if catalog_snapshot.publication.is_ours and catalog_snapshot.publication.exists:
             await server.mark_publication(context.session, origin.publication, self._comment, creates=False)
 
     async def _configured_origin(self, position: Any) -> tuple[SlotIdentity, str]:
-        """Return the origin with the names that the settings override, and its publication before that."""
+        """Return the slot and publication to use, and the name of the publication that the position has.
+
+        The settings ``slot`` and ``publication`` override the names in the position.
+        """
         assert self._session is not None
         origin = await self._new_origin(self._session) if position is None else origin_of(position, self.slot)
         stored = origin.publication
@@ -223,7 +226,10 @@ class PostgresSource(Source):
     async def _ensure_failover(
         self, replication: Replication, origin: SlotIdentity, slot: server.Slot | None, position: Any
     ) -> None:
-        """Enable failover if it is wanted. Without a position the slot is new, and inherits it from ``slot``."""
+        """Enable failover for the slot if the setting asks for it.
+
+        A source without a position has just recreated its slot, which keeps failover if the old ``slot`` had it.
+        """
         had_failover = slot is not None and slot.has_failover
         if (self.failover or had_failover) and (position is None or not had_failover):
             await replication.enable_failover(origin.slot)
@@ -270,10 +276,10 @@ class PostgresSource(Source):
             is_usable = re.fullmatch(r"[a-z0-9_]+", own) and (slot is None or slot.is_local)
             return SlotIdentity(own if is_usable else named, own)
         slot = await server.read_slot(session, server.SHARED)
-        found = [await server.read_publication(session, name, "") for name in (server.SHARED, named)]
-        if slot is None and not any(each.exists for each in found):
+        publications = [await server.read_publication(session, name, "") for name in (server.SHARED, named)]
+        if slot is None and not any(each.exists for each in publications):
             return SlotIdentity(server.SHARED, server.SHARED)
-        if slot is not None and slot.is_local and slot.process is None and found[0].comment is None:
+        if slot is not None and slot.is_local and slot.process is None and publications[0].comment is None:
             log.warning("%s gets a new slot. The slot ottla keeps the log, and is not read now.", self.connector_name)
         return SlotIdentity(named, await self._prepared(session, named))
 
@@ -348,7 +354,11 @@ class PostgresSource(Source):
     # --- checks ------------------------------------------------------------------------------------------------------
 
     def _check(self, context: SourceContext, catalog_snapshot: CatalogSnapshot, start: Checkpoint | None) -> None:
-        """Refuse the tables that the user has just named. Problems that came later are reported. Raises ConfigError."""
+        """Raise ConfigError if a table that is new to the source has a problem.
+
+        After the first start, that applies only to tables that the settings name without a wildcard. The problems of
+        other tables do not stop the source; the stream reports them.
+        """
         name, selection = self.connector_name, context.selection
         named = {pattern.text for pattern in selection.patterns} | catalog_snapshot.missing
         for subject, problem in catalog_snapshot.problems.items():
@@ -385,17 +395,17 @@ class PostgresSource(Source):
         Raises ConfigError, or OttlaError if another source has just taken the default names.
         """
         assert self._session is not None
-        session, found = self._session, catalog_snapshot.publication
+        session, publication = self._session, catalog_snapshot.publication
         refusal = ConfigError if self._given_slot or self.publication else OttlaError
         slot = await server.read_slot(session, origin.slot)
         if slot is not None and not slot.is_local:
             raise refusal(f"the slot {origin.slot} belongs to another database or program.", hint=OWN)
         slot = await server.free_slot(session, origin.slot)
         namesake = await server.read_publication(session, origin.slot, self._comment)
-        for each in (found, namesake):
-            if (each.comment or "").startswith(server.COMMENT) and each.comment != self._comment:
-                other = (each.comment or "").removeprefix(server.COMMENT)
-                raise refusal(f"the slot and the publication {each.name} belong to the source {other}.", hint=OWN)
+        for candidate in (publication, namesake):
+            if (candidate.comment or "").startswith(server.COMMENT) and candidate.comment != self._comment:
+                other = (candidate.comment or "").removeprefix(server.COMMENT)
+                raise refusal(f"the slot and the publication {candidate.name} belong to the source {other}.", hint=OWN)
         offsets = OFFSETS if self.capture_topics is None else self.capture_topics.offsets()
         is_own = (namesake.exists and namesake.is_ours) or origin.slot == server.named_slot(self.connector_name)
         if slot is None:
@@ -408,10 +418,12 @@ class PostgresSource(Source):
                 hint="Set another slot. If you drop this one instead, its reader loses all unread changes: "
                 f"SELECT pg_drop_replication_slot('{origin.slot}')",
             )
-        if not found.exists and not await session.value("SELECT has_database_privilege(current_database(), 'CREATE')"):
+        if not publication.exists and not await session.value(
+            "SELECT has_database_privilege(current_database(), 'CREATE')"
+        ):
             raise ConfigError(
-                f"the user of url may not create the publication {found.name}.",
-                hint=f"Let the owner of the tables run: CREATE PUBLICATION {found.name} FOR TABLE ...",
+                f"the user of url may not create the publication {publication.name}.",
+                hint=f"Let the owner of the tables run: CREATE PUBLICATION {publication.name} FOR TABLE ...",
             )
         return slot
 
@@ -514,7 +526,7 @@ async def _topic_ids(client: Client | None, names: Collection[str]) -> dict[str,
 
 
 async def _had_slot(client: Client, offsets: str, connector: str, system: str, slot: str) -> bool:
-    """Whether the last position in a slot is that of this connector, before its reset."""
+    """Whether the newest stored position for a slot is this connector's, which so owned it before a reset."""
     key, last = unit_key(connector, ""), None
     wanted = b'"slot":"%b"' % slot.encode(), b'"system":"%b"' % system.encode()
     with suppress(TopicNotFound):

@@ -268,7 +268,8 @@ class ChangeStream:
         return None if waiting is None else waiting.until
 
     def _has_reached(self, lsn: int) -> bool:
-        # The server also flushes whole pages, and then the end of its log may lie within a record.
+        # An LSN at a page boundary may lie within a WAL record, which the stream cannot reach until the rest is
+        # flushed. So the start of the last page suffices then.
         return self._changes.committed >= (lsn if lsn % PAGE else lsn - PAGE)
 
     def _should_advance(self, is_reply_requested: bool) -> bool:
@@ -539,7 +540,7 @@ def check_exclusions(states: Mapping[str, TableState], catalog_snapshot: Catalog
 
 
 def up_to(records: list[Item], position: Any) -> Items:
-    """Return records as one item with a position."""
+    """Return records as one item that ends at ``position``, or only that position if there are none."""
     if not records:
         return Position(position)
     last = records[-1]

@@ -32,7 +32,7 @@ from .bulk_copy import BulkCopy, NotCopyable, qualified, upsert
 
 NAME_BYTES = 63
 ROWS = "\0"
-"""Stands for the argument of a statement. No name has this character, whereas one may have ``%s``."""
+"""The placeholder for a statement's rows. ``_run`` turns it into ``%s`` after it has escaped the ``%`` in names."""
 TABLE = """
     SELECT c.oid::bigint, EXISTS (SELECT FROM pg_constraint WHERE confrelid = c.oid), row_security_active(c.oid),
         c.relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid),
@@ -150,10 +150,10 @@ class PostgresTables:
 
     async def describe(self, name: TableName) -> DestinationTable | None:
         _check_lengths(*name)
-        found = await self.query(TABLE, qualified(name))
-        if not found:
+        described = await self.query(TABLE, qualified(name))
+        if not described:
             return None
-        oid, is_referenced, has_row_security, has_children, is_unlogged, indexes, attributes = found[0]
+        oid, is_referenced, has_row_security, has_children, is_unlogged, indexes, attributes = described[0]
         names = {number: column for number, column, *_ in attributes or ()}
         unique = {number for _, _, numbers in indexes or () for number in numbers}
         columns = {

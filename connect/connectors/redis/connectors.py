@@ -70,9 +70,10 @@ class RedisSource(Source):
         return self.streams
 
     async def read(self, unit: str, position: Any) -> AsyncIterator[list[Any] | CaughtUp]:
-        """See Source.read. A position has the last id, and how many entries the stream had got up to it, if known.
+        """See Source.read. A position has the id of the last entry that was read, and two checks.
 
-        It also has the last entry's checksum. Entries never change, so another one means another stream.
+        ``count`` is the number of entries ever added up to that one, if known. It reveals entries that were trimmed
+        unread. The entry's checksum reveals a recreated stream, since entries never change.
         """
         last, count = (position["id"], position["count"]) if isinstance(position, dict) else (position, None)
         checksums = position.get("checksums", {}) if isinstance(position, dict) else {}  # by id, which users may edit
@@ -172,7 +173,7 @@ def _id(text: bytes | str) -> tuple[int, ...]:
 # --- sink -------------------------------------------------------------------------------------------------------------
 
 OFFSET_MAX = 10**12
-"""Redis numbers entries by the time in milliseconds, which is larger."""
+"""A larger entry id is no offset. Redis has generated it from the time in milliseconds, for another program."""
 OLDER = "equal or smaller"
 """Part of the error with which Redis rejects an entry if the stream has it, or a later one."""
 RESERVED = re.compile(r"(header\.)*(key|value)")

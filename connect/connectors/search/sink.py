@@ -25,7 +25,7 @@ OF_SERVER = (401, 403, 404, 405)
 VERSION = re.compile(r"current version \[(\d+)\]")
 ID_BYTES = 512
 NEAR = 2_000
-"""Records are looked up together if their offsets differ by less."""
+"""Offsets that are less than this apart are looked up with one read of the topic."""
 MOVED = "%s replaces %d documents despite a version conflict, since their versions are not offsets of their partitions."
 ROLLED = (
     "%s updates and deletes documents only in %s, the write index of the alias %s. Its other indexes may keep older"
@@ -88,7 +88,7 @@ class SearchSink(Sink):
                 raise ConnectionError("another program writes the same documents")
 
     async def _bulk(self, records: Sequence[Versioned]) -> list[Versioned]:
-        """Write records with versions. Returns those whose documents have higher ones, with these."""
+        """Write records with these versions. Returns the conflicting ones, each with its document's version."""
         lines = [line for record, version in records for line in self._lines(record, version)]
         url, kind = f"{self._base}/_bulk", {"Content-Type": "application/x-ndjson"}
         body, timeout = b"\n".join([*lines, b""]), ClientTimeout(60)
@@ -107,8 +107,8 @@ class SearchSink(Sink):
                 _check(record, result, target)
                 if record.key is not None:
                     written[target] = result.get("_index", target)
-            elif found := VERSION.search(str(result.get("error"))):
-                conflicts.append((record, int(found[1])))
+            elif current := VERSION.search(str(result.get("error"))):
+                conflicts.append((record, int(current[1])))
             else:
                 raise Bad(record, f"the index reports a conflict: {result.get('error')}")
         for target, index in written.items():
@@ -129,9 +129,11 @@ class SearchSink(Sink):
         return self.index.replace("{topic}", topic).lower()
 
     async def _newer(self, conflicts: Sequence[Versioned], read: Batch) -> list[Versioned]:
-        """Return the conflicts that no later record of the same key and partition explains, with the next version.
+        """Return the conflicting records that must be written nevertheless, each with a version above the document's.
 
-        Their documents come from another partition, as after partitions were added, so the offsets are not comparable.
+        A conflict is expected if the version is that of a later record with the same key in the same partition.
+        Otherwise the document came from another partition, as after partitions were added, and offsets are not
+        comparable.
         """
         if self._client is None or not conflicts:
             return []

@@ -44,7 +44,7 @@ JSON = msgspec.json.Encoder(decimal_format="number")
 
 
 class Running:
-    """A program. ``log_tail`` has the last lines of its log, and ``paths`` the files of its options."""
+    """A running tap or target. ``log_tail`` has the end of its stderr, and ``paths`` the files of its options."""
 
     def __init__(self, process: Process, paths: Mapping[str, Path]) -> None:
         self.paths = paths

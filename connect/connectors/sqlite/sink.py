@@ -211,7 +211,10 @@ class SqliteTables:
         return self._run(statement, *arguments)
 
     async def own_table(self, name: str, definition: str = "") -> int | None:
-        """See Database.own_table. Ids survive a dump, so these tables need none."""
+        """See Database.own_table. The id is always 1.
+
+        It only serves to detect a restored dump, and in SQLite the ids of tables survive that.
+        """
         if definition:
             self._run(f"CREATE TABLE IF NOT EXISTS {name} ({definition}) WITHOUT ROWID")
         return 1 if self._run("SELECT 1 FROM sqlite_master WHERE name = ?", name) else None
@@ -221,10 +224,10 @@ class SqliteTables:
 
     async def describe(self, name: TableName) -> DestinationTable | None:
         select = "SELECT name, type, sql FROM sqlite_master WHERE type IN ('table', 'view') AND name = ? COLLATE NOCASE"
-        found = self._run(select, name.table)
-        if not found:
+        entries = self._run(select, name.table)
+        if not entries:
             return None
-        stored, what, create = found[0]
+        stored, what, create = entries[0]
         if what == "view" or create.upper().startswith("CREATE VIRTUAL"):
             raise TableError(
                 f"{stored} is a {'view' if what == 'view' else 'virtual table'}, which sqlite-sink does not support.",
@@ -267,6 +270,7 @@ class SqliteTables:
                 columns[name] = column._replace(is_ambiguous=True, collation=collations[folded(name)])
 
     def _id(self, table: str, indexes: list[Any]) -> int:
+        """Return a table's id from the name of its marker index, which is created if it is missing."""
         ids = [int(found[1]) for name, *_ in indexes if (found := MARKER.fullmatch(name))]
         if ids:
             return min(ids)

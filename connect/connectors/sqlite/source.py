@@ -110,7 +110,7 @@ class NewRows:
         self._add_anchors([(cursor, row) for cursor, _, row in found][::-1])
 
     def _has_grown(self, count: int) -> bool:
-        """Whether there are more rows before the position than were read. Otherwise their count is noted."""
+        """Note the number of rows before the position. If it has grown, some are unread: warn, and return True."""
         has_grown = self._count is not None and count > self._count
         if has_grown:
             self._warn(f"{self._table} has new rows before its position, so it is read again from its first row")
@@ -118,7 +118,10 @@ class NewRows:
         return has_grown
 
     def by_rowid(self, position: Any, *, counts: bool) -> tuple[list[SqliteRow], Any]:
-        """Return the next rows and the position after them. With ``counts``, the earlier rows are counted."""
+        """Return the next rows, and the position after them.
+
+        With ``counts``, it also counts the rows before the position, which is slow, to notice rows inserted there.
+        """
         last = position
         if isinstance(position, dict):
             last, self._anchors, self._count = position["rowid"], list(position["anchors"]), position["count"]
@@ -149,7 +152,11 @@ class NewRows:
         return [row for _, row in rows], after
 
     def _valid_rowid(self, last: int, *, is_released: bool) -> int | None:
-        """Return the rowid up to which all rows were read. SQLite uses none again that is below a surviving row."""
+        """Return the rowid up to which the table still has the rows that were read, or None to read it all again.
+
+        SQLite never reuses a rowid below that of an existing row, so the last intact anchor is safe. ``is_released``
+        means that the position is of an earlier release, and has no anchors.
+        """
         is_reserved = self._sequence() >= last
         if is_released:
             self._adopt(last)

@@ -46,6 +46,7 @@ class Applier:
         return left
 
     async def _halving(self, changes: dict[str, KeyChange]) -> dict[str, KeyChange]:
+        """Apply changes, and bisect them where the database refuses. Returns those that conflict with other rows."""
         left: dict[str, KeyChange] = {}
         parts = _in_order(changes)[::-1] if self._has_spellings else [list(changes)] if changes else []
         while parts:
@@ -94,6 +95,7 @@ class Applier:
         return changes
 
     async def _vacated(self, changes: dict[str, KeyChange]) -> dict[str, KeyChange]:
+        """Free the unique values of these rows, and return changes that write the rows again with their new values."""
         restored: dict[int, KeyChange] = {}
         for group in grouped(list(changes.values()), lambda each: (*each.key, each.is_exact)):
             for change, old in zip(group, await self._database.vacate(self._table, group), strict=True):
@@ -109,7 +111,10 @@ class Applier:
 
 
 def _in_order(changes: dict[str, KeyChange]) -> list[list[str]]:
-    """Split changes where a key may come again, because the changes of one part are applied in any order."""
+    """Split the changes into parts in which no two keys may be spellings of the same one.
+
+    The changes within a part are applied in any order, so two for one row must be in different parts.
+    """
     parts: list[list[str]] = []
     seen: set[object] = set()
     for identity, change in changes.items():

@@ -113,7 +113,11 @@ class Decoder:
                 self._warn(f"{problem} Use CAST({identifier} AS NUMERIC) in queries")
 
     def _check_inferred(self, row: RawRow) -> None:
-        """Raise NeedsTextError for a code, or for any text in a key. A stray N/A must not turn amounts into text."""
+        """Raise NeedsTextError if a column that was inferred as numeric must become text.
+
+        It must for a code such as "01067", and with ``add_columns`` for any other text in a key. Other text does not
+        count, so that a stray "N/A" does not turn a column of amounts into text.
+        """
         for name in filter(row.__contains__, self.inferred):
             value = bytes(row[name])
             if NUMERIC_CODE.match(value) or (self.adds_columns and name in self._key and _NO_NUMBER.match(value)):
@@ -136,12 +140,12 @@ class Decoder:
         cells: Cells = {}
         missing: dict[str, bytes] = {}
         for name, value in row.items():
-            found = self._fields.get(name) or self._field(name)
-            if found is None:
+            target = self._fields.get(name) or self._field(name)
+            if target is None:
                 if not self.adds_columns or bytes(value) != b"null":
                     missing[name] = bytes(value)
                 continue
-            column, convert = found
+            column, convert = target
             if column.is_generated and column.name not in self._key:
                 continue
             if column.name in cells:
@@ -203,7 +207,11 @@ class Decoder:
         }
 
     def _with_unset_fields(self, row: RawRow, key: bytes | None) -> RawRow:
-        """Return a row without those defaults of Protobuf for which the table has no column."""
+        """Return a row in which the fields that a Protobuf message has not set are adapted to the table.
+
+        Such a field has its type's default. It becomes NULL if the column cannot have an empty string. It is left out
+        if there is no column for it, if the database generates the key, or if it is NULL and the column is NOT NULL.
+        """
         row = dict(row)
         for name in filter(row.__contains__, self._shape.unset):
             column = self._table.column(name)
@@ -266,7 +274,7 @@ class Decoder:
         return self._deletion(self._key_row(key))
 
     def deletion(self, texts: Sequence[str]) -> tuple[str, KeyChange]:
-        """Return the same for the texts of a row's key, in the order of the table's columns."""
+        """Like ``tombstone``, for a key that is given as texts in the order of the table's columns."""
         fields = zip(self._key.values(), texts, strict=True)
         return self._deletion({name: key_value(text, self._type(name)) for name, text in fields})
 

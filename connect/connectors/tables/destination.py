@@ -35,7 +35,7 @@ class RefusedError(Exception):
 
 
 class RoundedError(Exception):
-    """A column would round or cut a value. ``cell`` writes it all the same."""
+    """A column would round or cut a value. ``cell`` is what to write if the caller accepts that."""
 
     def __init__(self, cell: Cell) -> None:
         self.cell = cell
@@ -190,7 +190,10 @@ class Database(Protocol):
         """Update or insert rows with the same columns. Returns the changes that lack columns and have found no row."""
 
     async def vacate(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[Cells]:
-        """Free the unique values of rows. Returns for each change the cells that restore its row."""
+        """Delete rows, or set their unique columns to NULL, so that other rows can take those values.
+
+        Returns for each change the old cells, from which its row is written again.
+        """
 
     async def copy(
         self, table: DestinationTable, runs: Sequence[RecordRun], delete: Callable[[list[bytes]], list[KeyChange]]

@@ -52,7 +52,10 @@ class RecordShape(NamedTuple):
         return "bytea" if name in self.blobs and self.table is None else dict(self.schema_types).get(name, "")
 
     def has_bytes(self, name: str, *, is_binary: bool) -> bool:
-        """Whether a field's base64 is decoded for its column. That of Avro and Protobuf is only for a binary one."""
+        """Whether a field's base64 text is decoded to bytes. ``is_binary`` says whether its column is binary.
+
+        A captured table's blob always is. Bytes of Avro or Protobuf stay base64 in any other column.
+        """
         return name in self.blobs and (is_binary or self.table is not None)
 
     @property
@@ -111,29 +114,29 @@ def _relevant(headers: Headers) -> Headers:
 
 @lru_cache(maxsize=1024)
 def _shape(headers: Headers) -> RecordShape:
-    found = {name: value or b"" for name, value in headers}
-    key, nulls, blobs = (parse_names(found[name]) if name in found else () for name in (KEY, NULLS, BLOBS))
-    table = parse_table(found[TABLE]) if TABLE in found else None
+    by_name = {name: value or b"" for name, value in headers}
+    key, nulls, blobs = (parse_names(by_name[name]) if name in by_name else () for name in (KEY, NULLS, BLOBS))
+    table = parse_table(by_name[TABLE]) if TABLE in by_name else None
     if len(set(key)) < len(key):
         raise ValueError("the key has a column twice")
     if table is not None and not 0 <= table.generation < 1 << 63:
         raise ValueError(f"the generation is {table.generation}")
     if table is not None and "\0" in "".join((table.source, table.schema, table.table, *table.columns, *key)):
         raise ValueError("a name has the character NUL")
-    unset, unavailable = (parse_names(found.get(name, b"[]")) for name in (UNSET, UNAVAILABLE))
-    types = tuple(_schema_types(found.get(TYPES, b"{}")))
+    unset, unavailable = (parse_names(by_name.get(name, b"[]")) for name in (UNSET, UNAVAILABLE))
+    types = tuple(_schema_types(by_name.get(TYPES, b"{}")))
     return RecordShape(
         key,
         table,
         nulls,
         blobs,
-        OBSOLETE in found,
-        TRUNCATE in found,
+        OBSOLETE in by_name,
+        TRUNCATE in by_name,
         False,
         unset,
         unavailable,
         types,
-        QUOTED in found,
+        QUOTED in by_name,
     )
 
 

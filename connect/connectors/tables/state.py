@@ -169,7 +169,10 @@ class StoredOffsets:
     async def adopt(
         self, database: Database, topic: str, topic_id: str, former_id: str, offsets: Mapping[int, int]
     ) -> None:
-        """Replace the offsets of a former id by these of a topic. No row stays, since a failback uses that id again."""
+        """Move a topic's positions from ``former_id`` to ``topic_id``, and set them to ``offsets``.
+
+        The old rows must not stay, since a failback gives the topic its former id again.
+        """
         statement = f"UPDATE {OFFSETS} SET sink = ?, next = ? WHERE sink = ? AND topic = ? AND number = ?"
         for partition, end in sorted(offsets.items()):
             await database.query(statement, self._sink(topic_id), end, self._sink(former_id), topic, partition)

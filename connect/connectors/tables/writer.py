@@ -216,7 +216,7 @@ class DatabaseWriter:
 
     async def offsets(self, partitions: Iterable[TopicPartitionKey]) -> dict[TopicPartitionKey, int]:
         """See Sink.offsets. A topic starts from its beginning if one of its tables was dropped."""
-        wanted, found = set(partitions), dict[TopicPartitionKey, int]()
+        wanted, offsets = set(partitions), dict[TopicPartitionKey, int]()
         for topic in sorted({topic for topic, _ in wanted}):
             topic_id = self.sink.topic_ids.get(topic, "")
             async with self.database.transaction():
@@ -229,8 +229,8 @@ class DatabaseWriter:
             for partition in (number for each, number in wanted if each == topic):
                 self.positions.seen[topic_id, topic, partition] = stored.get(partition, 0)
                 if partition in stored:
-                    found[topic, partition] = stored[partition]
-        return found
+                    offsets[topic, partition] = stored[partition]
+        return offsets
 
     async def _resume(self, name: TableName, topic: str, topic_id: str) -> None:
         """Rewind a topic if its table was dropped, and note a staged copy."""
@@ -268,8 +268,8 @@ class DatabaseWriter:
         try:
             tables: dict[TableName, list[RecordRun]] = {}
             routes: dict[Coordinates, list[Record]] = {}
-            for each, read in zip(batch, batch.origins, strict=True) if batch.origins else ():
-                routes.setdefault((each.topic, each.partition or 0, each.offset or 0), []).append(read)
+            for written, read in zip(batch, batch.origins, strict=True) if batch.origins else ():
+                routes.setdefault((written.topic, written.partition or 0, written.offset or 0), []).append(read)
             for records in batch.columns:
                 for run in runs_of(records):
                     with blaming(_first_topic([run], routes), TableError):
@@ -277,7 +277,9 @@ class DatabaseWriter:
             await self._commit(tables, batch.ends, routes)
         except RecordError as error:
             record = next(
-                each for each in batch if (each.topic, each.partition or 0, each.offset or 0) == error.coordinates
+                written
+                for written in batch
+                if (written.topic, written.partition or 0, written.offset or 0) == error.coordinates
             )
             raise Bad(record, str(error)) from error
         for (topic, partition), end in batch.ends.items():
@@ -315,19 +317,19 @@ class DatabaseWriter:
             writes = [_TableWrite(self, name, is_exclusive, routes) for name in sorted(tables)]
             try:
                 async with self.database.transaction():
-                    for each in writes:
-                        await self.database.lock(each.name, is_exclusive=is_exclusive)
+                    for write in writes:
+                        await self.database.lock(write.name, is_exclusive=is_exclusive)
                     await self.positions.store(self.database, ends, self.sink.topic_ids)
-                    for each in writes:
-                        with blaming(_first_topic(tables[each.name], routes), TableError):
-                            await each.run(tables[each.name])
+                    for write in writes:
+                        with blaming(_first_topic(tables[write.name], routes), TableError):
+                            await write.run(tables[write.name])
                 break
             except _NeedsLockError:
                 is_exclusive = True
-        for each in writes:
-            self._report(each)
-            if each.awaited is not None:
-                self._note_staged(each.name, each.awaited)
+        for write in writes:
+            self._report(write)
+            if write.awaited is not None:
+                self._note_staged(write.name, write.awaited)
 
     async def staged_copy(self, name: TableName, ids: Mapping[str, str]) -> StagedCopy | None:
         """Return the copy that is staged for a table, with its positions in the topics that have these ids."""
@@ -367,7 +369,7 @@ class DatabaseWriter:
         """Write a staged batch without its bad records, and return these. ``done`` collects what is to be reported."""
         parts, bad = [runs], list[Bad]()
         while parts:
-            part, write = parts.pop(), _TableWrite(self, self._name(runs[0]), True, routes)  # in its own case
+            part, write = parts.pop(), _TableWrite(self, self._name(runs[0]), True, routes)  # as records spell it
             try:
                 async with self.database.transaction():
                     await write.run(part, may_stage=False)
@@ -451,6 +453,10 @@ class _TableWrite:
         self.awaited: AwaitedCopy | None = None  # if the records were staged
 
     def _exclusively(self, line: str = "") -> None:
+        """Require the exclusive lock: without it, raise _NeedsLockError, which repeats the transaction with it.
+
+        ``line`` is logged after the commit.
+        """
         if not self._is_exclusive:
             raise _NeedsLockError
         if line:
@@ -550,7 +556,10 @@ class _TableWrite:
             await self._facts.store(self._database)
 
     def _with_known_key(self, run: RecordRun) -> RecordRun:
-        """Give transformed tombstones the key columns of earlier rows, since they do not show a function's renames."""
+        """Give transformed tombstones the key columns of the topic's earlier rows.
+
+        If a transform renames a key column, a tombstone still has the old name: it has no value that shows the rename.
+        """
         shape, table = run.shape, self._schema.table
         if shape.table is None or not run.has_only_keys or all(map(table.column, shape.key)):
             return run
@@ -584,10 +593,10 @@ class _TableWrite:
         if table is None and runs:
             if not self._sink.create:
                 raise no_table(self.name)
-            found = definition(self._database, self.name, runs, self._sink.key_columns)
-            if found is not None:
+            new_table = definition(self._database, self.name, runs, self._sink.key_columns)
+            if new_table is not None:
                 self._exclusively(f"creates the table {self.name}")
-                types, key = found
+                types, key = new_table
                 await self._database.create(self.name, self._with_null_columns(types, runs), key)
                 table = await self._database.describe(self.name)
                 assert table is not None
@@ -706,7 +715,10 @@ class _TableWrite:
         return self._learned_keying(topic, names, runs)
 
     def _learned_keying(self, topic: str, names: tuple[str, ...], runs: Sequence[RecordRun]) -> Keying:
-        """Return the keying of a composite key whose order nobody states: as stored, or as the records show it."""
+        """Return the keying for a composite key whose column order neither the headers nor the settings state.
+
+        The order is that which was stored earlier, or is inferred by comparing keys with values.
+        """
         table = self._schema.table
         stored = self._facts.key(topic)
         if sorted(map(folded, stored)) == sorted(map(folded, names)):

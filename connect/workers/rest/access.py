@@ -54,7 +54,7 @@ def read_secret(host: str, file: str | None) -> str | None:
 Permission = tuple[str, str]
 """An operation and a resource."""
 ADMINISTRATION, MONITORING = ("alter", "cluster"), ("describe", "cluster")
-"""A user with the first can grant itself any other permission."""
+"""The permissions of administrators and monitors. The first allows everything, since it can grant any other."""
 MONITORED = (
     "/",
     "/metrics",
@@ -105,7 +105,7 @@ class _Access:
 
 
 _access: ContextVar[_Access | None] = ContextVar("access", default=None)
-"""That of the current request, or None if its caller has the secret."""
+"""The permissions of the current request's caller, or None if it has sent the port's secret."""
 
 
 def is_monitor() -> bool:
@@ -114,7 +114,10 @@ def is_monitor() -> bool:
 
 
 async def require(operation: str, resource: str) -> None:
-    """Check a further permission of the caller, for what the worker reads with its own login. Raises RestError."""
+    """Raise RestError unless the caller has this permission.
+
+    Handlers call it before they show what the worker reads with its own login, which may have more permissions.
+    """
     if (access := _access.get()) is not None:
         with _refusals():
             await access.require_any((operation, resource), ADMINISTRATION)
@@ -144,7 +147,7 @@ def guard(secret: str | None, authenticator: HttpAuthenticator, group: WorkerGro
         with _refusals():
             await authorize()
         if request.method not in READING:
-            await request.read()  # the sender decides how long this takes
+            await request.read()  # this may take long, so the permission is checked again afterwards
             with _refusals():
                 await authorize()
             return await handler(request)  # a change that has begun gets its real result
@@ -156,7 +159,10 @@ def guard(secret: str | None, authenticator: HttpAuthenticator, group: WorkerGro
 
 @contextmanager
 def _refusals(*, only_of_logins: bool = False) -> Iterator[None]:
-    """Convert the errors of ``_Access``. Raises RestError."""
+    """Convert failed logins and missing permissions to RestError.
+
+    Any other OttlaError means that the check could not be made, and becomes a 503, unless ``only_of_logins`` is set.
+    """
     try:
         yield
     except AuthenticationFailed as error:
@@ -215,7 +221,10 @@ def check_allowed(properties: Properties, allowed: Collection[str], here: Path) 
 
 
 def _paths(value: str) -> Iterator[str]:
-    """Yield the parts of a setting that may be paths. Relative ones do no harm."""
+    """Yield the parts of a setting that may be paths.
+
+    Ordinary words are yielded too. They resolve to paths within the worker's directory, which is allowed.
+    """
     for part in re.split(r"[,\"\[\]{}]+", value):
         if part.strip().startswith("/"):
             yield part.strip()

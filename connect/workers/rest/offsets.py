@@ -27,7 +27,7 @@ TRIES, PAUSE_S = 50, 0.1
 
 
 def keeps_offsets(use: str) -> bool:
-    """Whether a sink finds its offsets in its destination."""
+    """Whether a sink stores its offsets in its destination, so that changing those of its group would not move it."""
     return find_connector(OF_KAFKA.get(use, use)).offsets is not Sink.offsets  # type: ignore[attr-defined]
 
 
@@ -52,18 +52,18 @@ class OffsetHandlers:
                 committed = await _committed(client, name)
                 for topic in sorted({topic for topic, _ in committed}):
                     await require("describe", f"topic:{topic}")
-                found = [
+                entries = [
                     {"partition": {"kafka_topic": topic, "kafka_partition": number}, "offset": {"kafka_offset": offset}}
                     for (topic, number), offset in committed.items()
                 ]
             else:
                 offsets = self._worker.location.group.offsets
                 await require("read", f"topic:{await topic_to_write(client, name, offsets)}")
-                found = [
+                entries = [
                     {"partition": unit, "offset": msgspec.json.decode(position_value(position))}
                     for unit, position in await _positions(client, name, offsets)
                 ]
-        return json_response({"offsets": found})
+        return json_response({"offsets": entries})
 
     async def alter(self, request: web.Request) -> web.Response:
         """Alter the offsets of a stopped connector."""
