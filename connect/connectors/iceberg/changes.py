@@ -77,9 +77,10 @@ class TopicRows:
     rows: pa.Table = None
     partitions: list[int] = field(default_factory=list)  # of each row
     offsets: list[int] = field(default_factory=list)
-    times_ms: list[int] = field(default_factory=list)  # only for upserts, like ``effects``
+    times_ms: list[int] = field(default_factory=list)  # only for upserts, like the next two
     effects: list[RowEffect] = field(default_factory=list)
-    record_keys: list[bytes | None] = field(default_factory=list)  # only for upserts by the setting ``keys``
+    record_keys: list[bytes | None] = field(default_factory=list)
+    is_captured: bool = False  # whether a source has partitioned the records by the table's key
     rounded: dict[str, str] = field(default_factory=dict)  # columns with rounded values, and those with the exact ones
     replaces_all: bool = False
     may_rewrite: bool = True  # whether a column may get a type that needs a rewrite of the table
@@ -276,18 +277,34 @@ class _UpsertConversion:
         if state.key_columns:  # otherwise the table has never had a row
             parts += (self._deletions(run) for run in _joined(runs) if None in run.records.values)
         result.rows = pa.concat_tables([conformed(rows, schema) for rows in parts] or [schema.empty_table()])
-        if any(run.shape.key for run in runs):  # a source has partitioned them by the table's key
-            result.record_keys = []
+        result.is_captured = any(run.shape.key for run in runs)
         for name in state.key or ():
-            column = state.column_of(name)
-            reason = f"its key field {name} is missing, null, or of another type than the column"
-            variants = [other.name for other in state.layout.columns if other.field == name and other is not column]
-            if column and (variants := [variant for variant in variants if variant in schema.names]):
-                result.rows = _with_equal_keys(result.rows, column.name, variants)
-                reason += f'. For keys of any type, write a new table with columns = {{{name} = "string"}}'
-            result.refuse_nulls(column.name if column else "", reason)
-            if name in self._settings.keys and not result.position.offsets:
-                self._check_given_key(name, reason)
+            self._complete_key(name)
+
+    def _complete_key(self, name: str) -> None:
+        """Give a key column the values of its variants that it can hold, and refuse the records that leave it null."""
+        result, state = self._result, self._result.state
+        column, reason = (
+            state.column_of(name),
+            f"its key field {name} is missing, null, or of another type than the column",
+        )
+        others = (other.name for other in state.layout.columns if other.field == name and other is not column)
+        if column and (variants := [other for other in others if other in result.rows.column_names]):
+            result.rows = _with_equal_keys(result.rows, column.name, variants)
+            self._forget([variant for variant in variants if variant not in state.names])
+            reason += f'. For keys of any type, write a new table with columns = {{{name} = "string"}}'
+        result.refuse_nulls(column.name if column else "", reason)
+        if name in self._settings.keys and not result.position.offsets:
+            self._check_given_key(name, reason)
+
+    def _forget(self, columns: Sequence[str]) -> None:
+        """Leave new columns out of the table."""
+        result, layout = self._result, self._result.state.layout
+        kept = tuple(column for column in layout.columns if column.name not in columns)
+        result.rows, result.state = (
+            result.rows.drop_columns(columns),
+            replace(result.state, layout=replace(layout, columns=kept)),
+        )
 
     def _check_given_key(self, name: str, reason: str) -> None:
         """Raises ConfigError if a mistake in the settings would make dead letters of a whole topic."""

@@ -78,13 +78,18 @@ def _reduced(batch: TopicRows, rows: pa.Table, key: Sequence[str]) -> tuple[pa.T
     """Return the last row of each key, its effect on the stored row, and its index in the batch."""
     identities = _identities(rows, key).dictionary_encode().indices.to_pylist()
     effects, rest = list(batch.effects), rows[REST].to_pylist()
+    has_spellings = any(pa.types.is_decimal(rows[name].type) for name in key)
     last: dict[int, int] = {}
     donors: dict[str, list[int]] = {}  # for a column, the row from which each row has its value
     for index in _record_order(batch):
         effect, earlier = effects[index], last.get(identities[index])
+        if earlier is not None and not _have_order(batch, earlier, index):
+            if not batch.is_captured:
+                raise _unordered(batch, key)
+            # A key that changes from 2.50 to 2.5 is a tombstone and a row in two partitions. The row came last.
+            if effect.deletes and has_spellings:
+                continue
         last[identities[index]] = index
-        if earlier is not None and batch.record_keys and not _have_order(batch, earlier, index):
-            raise _unordered(batch, key)
         if earlier is None or not effect.keeps:
             continue
         before = effects[earlier]
@@ -109,7 +114,7 @@ class Upsert:
     def __init__(self, batch: TopicRows, plan: SchemaPlan) -> None:
         self._batch, self._key = batch, [column.name for column in plan.state.key_columns]
         self._rows, self._effects, indexes = _reduced(batch, conformed(batch.rows, plan.arrow), self._key)
-        may_be_anywhere = batch.record_keys and len(batch.position.offsets) > 1
+        may_be_anywhere = not batch.is_captured and len(batch.position.offsets) > 1
         self._keyless = {row for row, at in enumerate(indexes) if may_be_anywhere and batch.record_keys[at] is None}
         self._identities = _identities(self._rows, self._key)
         self._keeps_any = any(effect.keeps for effect in self._effects)

@@ -12,7 +12,7 @@ from ottla.connect.connectors.iceberg import data_files, maintenance
 from ottla.connect.connectors.iceberg.manifests import live_entries
 from ottla.connect.connectors.iceberg.position_deletes import PositionDeletes
 from ottla.connect.typed_sink import BadRecords
-from tests.connect.lake import lake  # noqa: F401
+from tests.connect.lake import captured, lake  # noqa: F401
 
 # ruff: noqa: F811
 
@@ -126,6 +126,18 @@ async def test_a_key_may_come_as_the_text_of_its_number(lake):
     sink = await filled(lake)
     await sink.write(lake.batch({"id": "7", "v": 1}, {"id": "400", "v": 2}))
     assert [row for row in lake.rows("id", "v") if row[1]] == [(7, 1), (400, 2)]
+    assert list(lake.types()) == ["id", "v", "kept"]
     with pytest.raises(BadRecords) as raised:
         await sink.write(lake.batch({"id": "007"}, {"id": "8"}, {"id": "A-1"}))
     assert ['columns = {id = "string"}' in str(bad) for bad in raised.value.bad] == [True, True]
+
+
+@pytest.mark.parametrize("is_row_first", [False, True])
+async def test_a_key_that_changes_only_its_scale_keeps_its_row(lake, is_row_first):
+    sink, headers = lake.sink(), captured({"id": "numeric", "v": "text"})
+    await sink.write(lake.batch(b'{"id": 2.50, "v": "old"}', key=b"2.50", headers=headers))
+    change = [(None, b"2.50", headers, 0), (b'{"id": 2.5, "v": "new"}', b"2.5", headers, 1)]
+    await sink.write(Batch(lake.record(*each) for each in (change[::-1] if is_row_first else change)))
+    assert lake.rows("v") == [("new",)]
+    await sink.write(lake.batch(None, key=b"2.5", headers=headers, partition=1))
+    assert lake.rows("v") == []
