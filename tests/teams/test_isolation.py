@@ -31,6 +31,7 @@ from tests.broker.kafka.examples import example as kafka_example
 from tests.broker.kafka.kio_bytes import frame_of, request_class
 from tests.broker.security.sample_requests import example
 from tests.cli.command_names import commands_with, without_row
+from tests.polling import until
 
 from .shared_cluster import Shared, shared
 
@@ -97,6 +98,17 @@ async def work(shared: Shared, team: str) -> None:
             await transaction.send(of(team, "@jobs"), MARKERS[team].encode(), MARKERS[team].encode())
         async with client.queue(of(team, "@jobs"), group=of(team, "@workers")) as queue:
             await (await anext(aiter(queue))).reject(MARKERS[team])
+
+        # The node writes the dead letter and ends the transaction after it has responded.
+        async def is_settled() -> bool:
+            letters, admin = of(team, "dlq.@jobs"), client.admin
+            return (
+                any(each.name == letters for each in await admin.list_topics(current=True))
+                and (await admin.describe_topic(letters)).partitions[0].end_offset == 1
+                and all(each.state == "CompleteCommit" for each in (await admin.list_transactions()).transactions)
+            )
+
+        await until(is_settled)
 
 
 def state_of_b(shared: Shared) -> object:
