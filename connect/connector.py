@@ -87,9 +87,13 @@ class Source(Connector):
         """Remove what the other system keeps for this source, such as a replication slot.
 
         Called without ``open``, after the connector was removed from the workers. Return True if its positions are of
-        no use without this.
+        no use without this. It is not called for a source that has never stored a position in its worker group.
         """
         return False
+
+    def shares_resources(self, position: Any) -> bool:
+        """Return whether ``remove`` may harm a source of the same name that has this position in another group."""
+        return True
 
     async def held_back(self) -> int | None:
         """Return how many bytes the other system retains for this source, such as WAL. Called without ``open``."""

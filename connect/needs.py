@@ -46,13 +46,15 @@ async def check_connectors(client: Client, connectors: Sequence[tuple[Configured
             raise
 
 
-async def check_may_reset(client: Client, name: str, group: WorkerGroup) -> None:
-    """Raise NotAuthorized if the client cannot delete the positions of a connector."""
-    offsets = await topic_to_write(client, name, group.offsets)
-    needs = [Need("read", "topic", offsets), Need("write", "topic", offsets)]
-    needs += [Need("create", "topic", offsets)] if offsets != group.offsets else []  # they may have to move first
-    needs.append(Need("write", "transactional-id", f"{group.name}-{name}"))
-    await require_all(client.cluster, f"a reset of {name}", needs)
+async def check_may_reset(client: Client, name: str, *groups: WorkerGroup) -> None:
+    """Raise NotAuthorized if the client cannot change the positions of a connector in these groups."""
+    needs: list[Need] = []
+    for group in groups:
+        offsets = await topic_to_write(client, name, group.offsets)
+        needs += [Need("read", "topic", offsets), Need("write", "topic", offsets)]
+        needs += [Need("create", "topic", offsets)] if offsets != group.offsets else []  # they may have to move first
+        needs.append(Need("write", "transactional-id", f"{group.name}-{name}"))
+    await require_all(client.cluster, f"a {'reset' if len(groups) == 1 else 'move'} of {name}", needs)
 
 
 def connector_needs(each: Configured, offsets: str, transactional_id: str) -> Iterator[Need]:

@@ -190,7 +190,7 @@ def connect_app() -> typer.Typer:
     )(_settings)
     app.command(
         "offsets",
-        help="Show the offsets of a source, or reset them.",
+        help="Show the offsets of a source, reset them, or move them to another group.",
         epilog=examples("ottla connect offsets logs", "ottla connect offsets logs --reset"),
     )(_offsets)
     app.command(
@@ -268,14 +268,24 @@ def _offsets(
     reset: Annotated[
         bool, typer.Option("--reset", help="Delete the offsets, so that everything is read again.")
     ] = False,
+    move_from: Annotated[
+        str | None,
+        typer.Option(
+            "--move-from", metavar="GROUP", help="Move the offsets from this group, and stop the source there."
+        ),
+    ] = None,
     group: Group = DEFAULT_GROUP,
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,
     output: OutputOption = Output.table,
 ) -> None:
-    from .run import reset_offsets, show_offsets
+    from .run import move_offsets, reset_offsets, show_offsets
 
-    if reset:
+    if reset and move_from is not None:
+        raise typer.BadParameter("give either --reset or --move-from.")
+    if move_from is not None:
+        move_offsets(name, servers, move_from, group, yes=yes)
+    elif reset:
         reset_offsets(name, servers, group, yes=yes)
     else:
         show_offsets(name, servers, group, output)

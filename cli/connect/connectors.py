@@ -175,6 +175,8 @@ def _print(each: ConnectorOverview, lag: int | None, output: Output) -> None:
     if tasks:
         show_table(tasks, ("task", "state", "worker", "error"))
     for number, task in each.tasks.items():
+        for line in task.advice:
+            print(visible(line))
         if task.waiting:
             print(visible(f"Task {number} is waiting for {task.waiting.removesuffix('.')}."))
 
@@ -286,7 +288,8 @@ def remove(name: str, servers: str, group: str, *, yes: bool) -> None:
     """Remove a connector."""
     confirm(
         f"Remove the connector {name} with its settings? What it has written stays. A replication slot or MQTT session "
-        f"is dropped, and what waits there is lost; {in_group('stop', group)} keeps it.",
+        f"is dropped, and what waits there is lost; {in_group('stop', group)} keeps it. It also stays if another "
+        "worker group may use it, or the source has stored no position in this one.",
         yes,
     )
     _change(name, lambda configs: removed(name, configs.connectors[name]), servers, group)

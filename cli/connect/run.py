@@ -15,10 +15,16 @@ from ottla.connect.preview import preview
 from ottla.connect.run import run as run_connectors
 from ottla.connect.secrets import errors_without_secrets, hide, log_to_stderr
 from ottla.connect.settings import SettingDescription, describe_settings
-from ottla.connect.tasks.offset_store import begin_anew, forget_positions, read_positions
-from ottla.connect.tasks.other_groups import group_with_positions
+from ottla.connect.tasks.offset_store import (
+    begin_anew,
+    forget_positions,
+    move_to_group,
+    read_positions,
+    records_in_group,
+)
+from ottla.connect.tasks.other_groups import group_with_positions, has_left
 from ottla.connect.workers.configs import ConfigRecords, Configs, restarted
-from ottla.connect.workers.groups import DEFAULT_GROUP, group_of
+from ottla.connect.workers.groups import DEFAULT_GROUP, WorkerGroup, completing_hints, group_of
 from ottla.connect.workers.overview import change
 
 from ..options import confirm
@@ -78,27 +84,46 @@ def reset_offsets(name: str, servers: str, group: str, *, yes: bool) -> None:
     """Delete the positions of a source, so that it starts from the beginning. Raises NotFound."""
     worker_group = group_of(group)
     with_client(servers, lambda client: check_may_reset(client, name, worker_group))
-    other = None
+    done = None
     if not (positions := _stored(name, servers, group)):
-        other = with_client(servers, lambda client: group_with_positions(client, name, worker_group.offsets))
-    if other is None:
+        if other := with_client(servers, lambda client: group_with_positions(client, name, worker_group.offsets)):
+            done = f"Its positions in the worker group {other} are unchanged."
+        elif has_left(name, with_client(servers, lambda client: records_in_group(client, name, worker_group.offsets))):
+            done = "The positions that were moved away are unchanged."
+    reset = forget_positions if done is None else begin_anew
+    if done is None:
         found = counted(len(positions or _found(name, servers, group)), "position")
         question, done = f"Delete {found} of {name} for good?", f"Forgot {found}."
     else:
         question = f"Begin {name} anew in the worker group {worker_group.name}?"
-        done = f"Its positions in the worker group {other} are unchanged."
     confirm(f"{question} It then writes again all that its origin still has.", yes)
-    reset = forget_positions if other is None else begin_anew
     with_client(servers, lambda client: reset(client, name, worker_group.name, worker_group.offsets))
+    later = "" if _restart(name, servers, worker_group) else " at its next start. If it runs now, restart it"
+    eprint(f"{done} {name} starts from the beginning{later}.")
+
+
+def move_offsets(name: str, servers: str, old_group: str, group: str, *, yes: bool) -> None:
+    """Move the positions of a source to another worker group. It is then refused in the old one."""
+    old, new = group_of(old_group), group_of(group)
+    with_client(servers, lambda client: check_may_reset(client, name, old, new))
+    confirm(f"Stop {name} in the worker group {old.name}, and move its positions to {new.name}?", yes)
+    with completing_hints(name, new):
+        count = with_client(
+            servers, lambda client: move_to_group(client, name, (old.name, old.offsets), (new.name, new.offsets))
+        )
+    later = "" if _restart(name, servers, new) else " at its next start"
+    eprint(f"Moved {counted(count, 'position')}. {name} continues in the worker group {new.name}{later}.")
+
+
+def _restart(name: str, servers: str, group: WorkerGroup) -> bool:
+    """Restart a connector if the workers of the group have it, and return whether they do."""
 
     def restart(configs: Configs) -> ConfigRecords:
         return restarted(name, include_tasks=True, only_failed=False) if name in configs.connectors else {}
 
-    in_worker = False
     with advised(servers), suppress(NotAuthorized):  # `ottla connect run` needs no permission on the workers' topics
-        in_worker = run_async(change(servers, worker_group, restart)) >= 0
-    later = "" if in_worker else " at its next start. If it runs now, restart it"
-    eprint(f"{done} {name} starts from the beginning{later}.")
+        return run_async(change(servers, group, restart)) >= 0
+    return False
 
 
 def _stored(name: str, servers: str, group: str) -> list[tuple[Any, Any]]:

@@ -49,6 +49,7 @@ from ottla.common.dead_letters import connector_topic
 from ..model import Bad, Headers, Record, Records
 from .encoding import encoded, headers_error, position_value, unit_key
 from .offsets_topic import (
+    MOVED,
     Copies,
     move_positions,
     newest,
@@ -57,7 +58,7 @@ from .offsets_topic import (
     read_positions as read_positions,
     topic_to_write,
 )
-from .other_groups import ANEW, check_first_start
+from .other_groups import ANEW, LEFT, check_first_start, has_left, moved_away
 
 log = logging.getLogger("ottla.connect")
 
@@ -242,6 +243,8 @@ class ClusterOffsetStore:
             if (limit := await raise_dead_letter_limit(self._client, dead_letters)) is not None:
                 self.limits[dead_letters] = limit
         self.partitions = copies = await read_copies(client, name, self.offsets) if copies is None else copies
+        if has_left(name, copies):
+            raise await moved_away(client, name, self.group, self.group_offsets)
         if not copies:  # not even a tombstone, which a reset leaves
             await check_first_start(client, name, self.group, self.group_offsets, self.outputs)
         return {unit_key("", unit): position for unit, position in positions_in(newest(copies))}
@@ -311,7 +314,40 @@ async def begin_anew(client: Client, name: str, group: str, topic: str) -> None:
     This writes a tombstone, so that ``check_first_start`` no longer takes the source for a new one.
     """
     await prepare_offsets(client, name, topic)
-    await change_positions(client, name, {unit_key(name, ANEW): None}, group, topic)
+    await change_positions(client, name, {unit_key(name, ANEW): None, unit_key(name, LEFT): None}, group, topic)
+
+
+async def records_in_group(client: Client, name: str, topic: str) -> Copies:
+    """Return the last records of a source in a group, including tombstones. They show that it has run there."""
+    try:
+        copies = await read_copies(client, name, await topic_to_write(client, name, topic))
+    except TopicNotFound:
+        return {}
+    copies.pop(MOVED, None)
+    return copies
+
+
+async def move_to_group(client: Client, name: str, old: tuple[str, str], new: tuple[str, str]) -> int:
+    """Move the positions of a source in one transaction, and return their number. It is fenced in both groups.
+
+    ``old`` and ``new`` are the name and the offsets topic of a worker group. Raises ConfigError.
+    """
+    (old_group, old_topic), (new_group, new_topic) = old, new
+    if await stored_positions(client, name, new_topic):
+        raise ConfigError(
+            f"{name} has positions in the worker group {new_group} already.",
+            hint=f"To replace them, first delete them: ottla connect offsets {name} --reset",
+        )
+    if not await stored_positions(client, name, old_topic, waits=False):
+        raise ConfigError(f"{name} has no positions in the worker group {old_group}.")
+    async with client.transaction(f"{new_group}-{name}"):
+        await prepare_offsets(client, name, new_topic)
+    async with client.transaction(f"{old_group}-{name}") as transaction:
+        found = {unit_key(name, unit): position for unit, position in await read_positions(client, name, old_topic)}
+        left = unit_key(name, LEFT)
+        await _write_positions(client, transaction, name, {**found, left: None}, new_topic)
+        await _write_positions(client, transaction, name, {**dict.fromkeys(found), left: {"position": None}}, old_topic)
+    return len(found)
 
 
 async def change_positions(
@@ -322,18 +358,24 @@ async def change_positions(
     A running source is fenced.
     """
     async with client.transaction(f"{group}-{name}") as transaction:
-        copies: Copies = {}
-        if await topic_to_write(client, name, topic) != topic:
-            topic = await prepare_offsets(client, name, topic)
-            copies = await move_positions(client, name, transaction)
-        elif positions is None:
+        await _write_positions(client, transaction, name, positions, topic)
+
+
+async def _write_positions(
+    client: Client, transaction: Transaction[bytes, bytes], name: str, positions: Mapping[bytes, Any] | None, topic: str
+) -> None:
+    copies: Copies = {}
+    if await topic_to_write(client, name, topic) != topic:
+        topic = await prepare_offsets(client, name, topic)
+        copies = await move_positions(client, name, transaction)
+    elif positions is None:
+        copies = await read_copies(client, name, topic)
+    else:
+        with suppress(TopicNotFound):
             copies = await read_copies(client, name, topic)
-        else:
-            with suppress(TopicNotFound):
-                copies = await read_copies(client, name, topic)
-        if positions is None:
-            positions = {key: None for key, each in copies.items() if any(value for _, value in each.values())}
-        for key, position in positions.items():
-            value = None if position is None else position_value(position)
-            for partition in copies.get(key) or (None,):
-                await transaction.send(topic, value, key=key, partition=partition)
+    if positions is None:
+        positions = {key: None for key, each in copies.items() if any(value for _, value in each.values())}
+    for key, position in positions.items():
+        value = None if position is None else position_value(position)
+        for partition in copies.get(key) or (None,):
+            await transaction.send(topic, value, key=key, partition=partition)

@@ -1,36 +1,52 @@
 """Keeps a source from writing everything again only because it is started in another worker group.
 
-Groups have separate positions, and may have unrelated connectors of the same name. So positions are never taken over.
+Groups have separate positions, and may have unrelated connectors of the same name. So positions move only on request.
 A start is refused if the source is new in its group, has positions in another, and its topics have records.
+It is also refused in a group from which its positions were moved.
 """
 
-from collections.abc import Collection
+from collections.abc import AsyncIterator, Collection
 from contextlib import suppress
 from fnmatch import fnmatchcase
+from shlex import quote
+from typing import Any
 
 from ottla.client import Client, ConfigError, NotAuthorized, TopicNotFound
-from ottla.common.connect_topics import OFFSETS_TOPIC
+from ottla.common.connect_topics import OFFSETS_TOPIC, own_offsets_topic
 
-from .offsets_topic import has_positions, newest, read_copies
+from .encoding import unit_key
+from .offsets_topic import Copies, has_positions, newest, positions_in, read_copies, read_positions
 
 SUFFIX = "-offsets"
 ANEW = {"begins": "anew"}
 """A dummy unit. ``begin_anew`` writes a tombstone for it, so that the source no longer counts as new in its group."""
+LEFT = {"moved": "to another group"}
+"""A dummy unit of a source that was moved away. Its position is null: it is not listed, but outlasts compaction."""
+
+
+def has_left(name: str, copies: Copies) -> bool:
+    """Return whether a source was moved away from the group that has these records."""
+    return unit_key(name, LEFT) in newest(copies)
+
+
+async def positions_elsewhere(client: Client, name: str, offsets: str) -> AsyncIterator[tuple[str, list[Any]]]:
+    """Yield each group in which the user can see positions of a source, with them, except the group of ``offsets``."""
+    with suppress(NotAuthorized, TopicNotFound):
+        if offsets not in (OFFSETS_TOPIC, own_offsets_topic(name)) and await has_positions(client, name):
+            found = await read_positions(client, name, waits=False)
+            yield OFFSETS_TOPIC.removesuffix(SUFFIX), [position for _, position in found]
+    for topic in sorted(each.name for each in await client.admin.list_topics(current=True)):
+        if topic.endswith(SUFFIX) and topic not in (offsets, OFFSETS_TOPIC, own_offsets_topic(name)):
+            with suppress(NotAuthorized, TopicNotFound):
+                if await _may_be_compacted(client, topic) and (
+                    found := positions_in(newest(await read_copies(client, name, topic, waits=False)))
+                ):
+                    yield topic.removesuffix(SUFFIX), [position for _, position in found]
 
 
 async def group_with_positions(client: Client, name: str, offsets: str) -> str | None:
     """Return a group in which the user can see positions of a source, and whose offsets topic is not ``offsets``."""
-    with suppress(NotAuthorized, TopicNotFound):
-        if offsets != OFFSETS_TOPIC and await has_positions(client, name):
-            return OFFSETS_TOPIC.removesuffix(SUFFIX)
-    for topic in sorted(each.name for each in await client.admin.list_topics(current=True)):
-        if topic.endswith(SUFFIX) and topic not in (offsets, OFFSETS_TOPIC):
-            with suppress(NotAuthorized, TopicNotFound):
-                if await _may_be_compacted(client, topic) and newest(
-                    await read_copies(client, name, topic, waits=False)
-                ):
-                    return topic.removesuffix(SUFFIX)
-    return None
+    return next(iter([group async for group, _ in positions_elsewhere(client, name, offsets)]), None)
 
 
 async def _may_be_compacted(client: Client, topic: str) -> bool:
@@ -61,11 +77,24 @@ async def check_first_start(client: Client, name: str, group: str, offsets: str,
             return
     if (other := await group_with_positions(client, name, offsets)) is None:
         return
-    hint = f"To continue at those positions, run or apply it with --group {other}\n"
-    if offsets != OFFSETS_TOPIC:
-        topics = f"{group}-configs,{other}{SUFFIX},{group}-status"
-        hint += f"Or stop it there, and let all connectors of this group use that topic: --group {group}={topics}\n"
+    here = f"its present offsets topic {offsets}" if other == group else group
     raise ConfigError(
-        f"{name} has positions in the worker group {other}, and none in {group}, so it would write everything again.",
-        hint=f"{hint}To begin anew, and write all records again: ottla connect offsets {name} --reset",
+        f"{name} has positions in the worker group {other}, and none in {here}, so it would write everything again.",
+        hint=_remedies(name, other),
+    )
+
+
+async def moved_away(client: Client, name: str, group: str, offsets: str) -> ConfigError:
+    """Return the error for the start of a source in the group that it has left."""
+    other = await group_with_positions(client, name, offsets) or "GROUP"
+    return ConfigError(
+        f"the positions of {name} were moved out of the worker group {group}.", hint=_remedies(name, other)
+    )
+
+
+def _remedies(name: str, other: str) -> str:
+    return (
+        f"To continue here, and stop it there: ottla connect offsets {name} --move-from {quote(other)}\n"
+        f"Or leave it where its positions are, with --group {other}\n"
+        f"To begin anew, and write all records again: ottla connect offsets {name} --reset"
     )

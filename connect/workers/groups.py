@@ -50,7 +50,7 @@ def group_of(text: str = DEFAULT_GROUP) -> WorkerGroup:
 
 @contextmanager
 def completing_hints(name: str, group: WorkerGroup) -> Iterator[None]:
-    """Add the connector's name and ``--group`` to any ``connect offsets NAME --reset`` in an error of the block.
+    """Add the connector's name and ``--group`` to any ``connect offsets NAME --reset`` or ``--move-from`` in an error.
 
     A connector does not know its worker group, so it cannot write the whole command itself.
     """
@@ -61,9 +61,8 @@ def completing_hints(name: str, group: WorkerGroup) -> Iterator[None]:
     flag = "" if is_implied else f" --group {quote(text)}"
 
     def completed(advice: str) -> str:
-        return re.sub(
-            rf"(?<=connect offsets )(NAME|{re.escape(name)}) --reset", lambda _: f"{name} --reset{flag}", advice
-        )
+        command = rf"(?<=connect offsets )(?:NAME|{re.escape(name)}) (--reset|--move-from \S+)"
+        return re.sub(command, lambda found: f"{name} {found[1]}{flag}", advice)
 
     try:
         yield

@@ -42,6 +42,12 @@ class Status(NamedTuple):
         last_frame = max((number for number, line in enumerate(lines) if line.startswith('  File "')), default=-1)
         return next((line for line in lines[last_frame + 1 :] if line and not line[0].isspace()), "")
 
+    @property
+    def advice(self) -> list[str]:
+        """The lines after the summary, if the error is a message without a traceback."""
+        trace = (self.trace or "").strip("\n")
+        return [] if '  File "' in trace else trace.splitlines()[1:]
+
 
 class Claim(NamedTuple):
     """The slots that a worker has reported as its own, and when.

@@ -27,13 +27,16 @@ from ..run import make_task
 from ..secrets import hide, log_to_stderr
 from ..tasks.calls import call
 from ..tasks.dead_letters import dead_letter_topic
-from ..tasks.offset_store import ClusterOffsetStore, forget_positions, stored_positions
+from ..tasks.offset_store import ClusterOffsetStore, forget_positions, records_in_group, stored_positions
+from ..tasks.other_groups import has_left, positions_elsewhere
 from ..tasks.sink_task import SinkTask
 from ..tasks.source_task import SourceTask
 from ..tasks.supervisor import code_of, is_invalid_topic, notes_of
 from ..topic_selection import is_pattern
 from .groups import WorkerGroup, completing_hints
 from .properties import Properties, checked
+
+log = logging.getLogger("ottla.connect")
 
 SAMPLE_S, REPORT_S = 0.05, 1.0
 TRACE_MAX = 20_000
@@ -146,11 +149,27 @@ def _group_of(spec: TaskSpec) -> WorkerGroup:
 async def _remove(client: Client, connector: Configured, spec: TaskSpec) -> None:
     """Release a source's resources in the other system."""
     source = connector.make()
-    if not isinstance(source, Source):
+    if not isinstance(source, Source) or type(source).remove is Source.remove:
         return
     source.stored_positions = await stored_positions(client, spec.name, spec.offsets)
-    if await call(source.remove):
+    if reason := await _reason_to_keep(client, source, spec):
+        log.warning(
+            "%s %s, so what the other system keeps for it, such as a replication slot, stays.", spec.name, reason
+        )
+    elif await call(source.remove):
         await forget_positions(client, spec.name, spec.group, spec.offsets)
+
+
+async def _reason_to_keep(client: Client, source: Source, spec: TaskSpec) -> str:
+    """Return why a source's resources may be those of its namesake in another group, or nothing."""
+    async for group, positions in positions_elsewhere(client, spec.name, spec.offsets):
+        if any(map(source.shares_resources, positions)):
+            return f"has positions in the worker group {group}"
+    if not source.stored_positions:  # the user may not see all groups. The tombstones of a reset show that it ran here
+        copies = await records_in_group(client, spec.name, spec.offsets)
+        if not copies or has_left(spec.name, copies):
+            return f"has no positions in the worker group {spec.group}"
+    return ""
 
 
 def listen(channel: socket.socket, stop: Callable[[], object]) -> None:

@@ -5,27 +5,40 @@ import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 
 from ottla.broker.http import connect_topics
-from ottla.client import ConfigError, NotAuthorized, OttlaError
+from ottla.client import ConfigError, Fenced, NotAuthorized, OttlaError
 from ottla.client.captured_tables import CapturedTable
 from ottla.client.spi.cluster import check_permission
 from ottla.client.spi.connect_topics import positions_through_node, store_through_node
 from ottla.client.table_headers import TableHeader
+from ottla.connect import Source
 from ottla.connect.capture.registry import TableRegistry
 from ottla.connect.capture.topics import CaptureTopics
 from ottla.connect.configuration import Configured, check_connector
 from ottla.connect.needs import check_connectors
 from ottla.connect.run import run
-from ottla.connect.tasks.offset_store import ClusterOffsetStore, forget_positions, read_positions
+from ottla.connect.tasks.encoding import unit_key
+from ottla.connect.tasks.offset_store import (
+    ClusterOffsetStore,
+    begin_anew,
+    change_positions,
+    forget_positions,
+    move_to_group,
+    read_positions,
+)
+from ottla.connect.tasks.supervisor import ConnectorStatus
 from ottla.connect.workers.groups import create_topics, group_of
 from ottla.connect.workers.rest.access import _refusals
 from ottla.connect.workers.rest.problems import RestError
 from ottla.connect.workers.start import run_worker
+from ottla.connect.workers.statuses import Status
+from ottla.connect.workers.task_program import TaskSpec, _remove
 from ottla.mirror.settings import MirrorSettings
 from ottla.streams import App
 from ottla.streams.tools.dead_letters import retry
@@ -109,9 +122,70 @@ async def test_a_team_is_told_how_its_workers_continue_at_the_positions_of_the_d
             await outputs.drain()
         with pytest.raises(ConfigError, match="positions in the worker group connect") as refused:
             await ClusterOffsetStore(team, "ops.x", "ops.w", "ops.w-offsets").positions()
-        group = group_of(refused.value.hint.split("--group ")[2].split()[0])
-        await create_topics(team, group)
+        await create_topics(team, group := group_of("ops.w"))
+        move = refused.value.hint.splitlines()[0].partition("ottla ")[2] + " --group ops.w --yes"
+        assert await shared.command("ops", move) == 0
         assert list((await ClusterOffsetStore(team, "ops.x", group.name, group.offsets).positions()).values()) == [1]
+        assert await shared.command("ops", move) != 0  # it has positions there
+        with pytest.raises(Fenced):  # noqa: PT012
+            async with store.begin() as outputs:
+                outputs.store("a", 2)
+                await outputs.drain()
+    async with shared.client("ops") as team:
+        with shared.login("ops"), pytest.raises(ConfigError, match="moved out of") as refused:
+            await run([lines_source("ops.x", Path("none"))], shared.servers)
+        assert await shared.command("ops", refused.value.hint.splitlines()[0].partition("ottla ")[2] + " --yes") == 0
+        assert list((await ClusterOffsetStore(team, "ops.x").positions()).values()) == [1]
+    with shared.login("ops"), pytest.raises(ConfigError, match=r"--move-from connect --group ops\.w\n") as refused:
+        await run([lines_source("ops.x", Path("none"))], shared.servers, group=group)
+    assert Status(ConnectorStatus.FAILED, "", "", str(refused.value)).advice[-1].endswith("--reset --group ops.w")
+    assert await shared.command("ops", "connect offsets ops.x --reset --group ops.w --yes") == 0
+    async with shared.client("ops") as team:
+        assert await ClusterOffsetStore(team, "ops.x", group.name, group.offsets).positions() == {}
+
+
+class Slotted(Source):
+    removals: ClassVar[list[str]] = []
+
+    async def remove(self) -> bool:
+        self.removals.append("dropped")
+        return True
+
+
+async def test_a_removal_leaves_what_another_group_may_use(shared: Shared) -> None:
+    async def removals(group: str) -> int:
+        spec = TaskSpec("slotted", 0, {}, "", group, f"{group}-offsets", {}, is_removed=True)
+        await _remove(admin, Mock(make=Slotted), spec)
+        return len(Slotted.removals)
+
+    async with shared.client() as admin:
+        for group in ("one", "two"):
+            await create_topics(admin, group_of(group))
+        assert await removals("two") == 0  # its namesake may be in a group that the user cannot see
+        await change_positions(admin, "slotted", {unit_key("slotted", ""): 1}, "one", "one-offsets")
+        await begin_anew(admin, "slotted", "two", "two-offsets")
+        assert await removals("two") == 0
+        await move_to_group(admin, "slotted", ("one", "one-offsets"), ("two", "two-offsets"))
+        assert await removals("one") == 0
+        await forget_positions(admin, "slotted", "two", "two-offsets")
+        assert await removals("one") == 0
+        assert await removals("two") == 1
+
+
+async def test_postgres_does_not_recreate_the_slot_of_another_group(shared: Shared) -> None:
+    source = check_connector("db", {"use": "postgres-source", "url": "postgresql://", "tables": ["t"]}).make()
+    position = {"lsn": "0/1", "slot": "s", "publication": "s", "system": "7"}
+    async with shared.client() as admin:
+        source.attach(admin)
+        await create_topics(admin, group_of("old"))
+        await change_positions(admin, "db", {unit_key("db", ""): position}, "old", "old-offsets")
+        for other in (("old-offsets", "7", "s"), ("new-offsets", "8", "s"), ("new-offsets", "7", "t")):
+            await source._check_other_groups(*other)
+        with pytest.raises(ConfigError, match="--move-from old"):
+            await source._check_other_groups("new-offsets", "7", "s")
+    source.stored_positions = [position]
+    assert source.shares_resources(position)
+    assert not source.shares_resources({**position, "system": "8"})
 
 
 @pytest.mark.parametrize(("user", "first", "second"), [("up", "connect", "up.w"), ("down", "down.w", "connect")])

@@ -18,6 +18,7 @@ from ...model import Item, Items, Position, Waiting
 from ...secrets import Secret
 from ...tasks.encoding import unit_key
 from ...tasks.offset_store import OFFSETS
+from ...tasks.other_groups import positions_elsewhere
 from . import publication as server
 from .catalog import NamePattern, TypeCache, any_of, read_tables
 from .changes import ChangeDecoder, OutputSettings, TableWriter
@@ -143,6 +144,10 @@ class PostgresSource(Source):
                 if found.is_ours or (origin.upgraded and not origin.system):
                     await server.drop_publication(session, origin.publication)
         return True
+
+    def shares_resources(self, position: Any) -> bool:
+        own = [origin_of(each, self.slot) for each in self.stored_positions if "lsn" in each]
+        return not own or _names_slot(position, own[0].system, own[0].slot)
 
     async def held_back(self) -> int | None:
         async with aclosing(await self._connect()) as session:
@@ -407,6 +412,7 @@ class PostgresSource(Source):
                 other = (candidate.comment or "").removeprefix(server.COMMENT)
                 raise refusal(f"the slot and the publication {candidate.name} belong to the source {other}.", hint=OWN)
         offsets = OFFSETS if self.capture_topics is None else self.capture_topics.offsets()
+        await self._check_other_groups(offsets, system, origin.slot, exists=slot is not None)
         is_own = (namesake.exists and namesake.is_ours) or origin.slot == server.named_slot(self.connector_name)
         if slot is None:
             await server.check_free_slots(session)
@@ -426,6 +432,19 @@ class PostgresSource(Source):
                 hint=f"Let the owner of the tables run: CREATE PUBLICATION {publication.name} FOR TABLE ...",
             )
         return slot
+
+    async def _check_other_groups(self, offsets: str, system: str, slot: str, *, exists: bool = True) -> None:
+        """Raise ConfigError if this source's namesake in another worker group needs a slot that would be recreated."""
+        if self._client is None or not exists:
+            return
+        name = self.connector_name
+        async for group, positions in positions_elsewhere(self._client, name, offsets):
+            if any(_names_slot(each, system, slot) for each in positions):
+                raise ConfigError(
+                    f"{name} in the worker group {group} uses the slot {slot}.",
+                    hint=f"To continue here, and stop it there: ottla connect offsets {name} --move-from {group}\n"
+                    "To run both, set another slot and publication.",
+                )
 
     async def _replicate(self) -> Replication:
         """Open the connection for changes. Raises ConfigError if the user may not replicate."""
@@ -479,6 +498,14 @@ class PostgresSource(Source):
         creating.result()
         if has_waited:
             yield Waiting("")
+
+
+def _names_slot(position: Any, system: str, slot: str) -> bool:
+    """Return whether a position may be in this slot. One of an earlier release names neither slot nor server."""
+    if not isinstance(position, dict) or "lsn" not in position:
+        return False
+    origin = origin_of(position, slot)
+    return origin.slot == slot and (not system or origin.system in ("", system))
 
 
 def _has_run_before(slot: server.Slot | None, catalog_snapshot: CatalogSnapshot) -> bool:
