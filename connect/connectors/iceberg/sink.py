@@ -169,7 +169,7 @@ class IcebergWriter(TypedSink):
             problem = f"the table {name_of(table)} has format version {table.format_version}."
             raise ConfigError(problem, hint="The sink writes version 2. Give it another table.")
         locations.check_catalog(table, self._settings.moved_from)
-        uuid, sequence_number = table.metadata.table_uuid, table.metadata.last_sequence_number
+        uuid, sequence_number = table.metadata.table_uuid, table.metadata.next_sequence_number()
         if uuid not in self._checked or sequence_number < self._checked[uuid]:  # only a restore takes that back
             with destination_errors(f"the table {name_of(table)} cannot be loaded"):
                 locations.check_is_newest(table)
