@@ -40,6 +40,12 @@ CONFIG = {"cleanup.policy": "compact", "max.message.bytes": 16 << 20}
 """An entry lists all tasks of its worker, and 10,000 of them exceed the default size."""
 
 
+async def create_registry(client: Client, topic: str) -> None:
+    """Create the topic of a worker registry, unless it exists."""
+    with contextlib.suppress(TopicExists):
+        await client.admin.create_topic(topic, partitions=1, config=CONFIG)
+
+
 class Announcer:
     """Writes the entry that ``describe`` returns whenever it changes.
 
@@ -67,8 +73,7 @@ class Announcer:
         entry = self._describe()
         topic = entry.app + SUFFIX
         try:
-            with contextlib.suppress(TopicExists):
-                await self._client.admin.create_topic(topic, partitions=1, config=CONFIG)
+            await create_registry(self._client, topic)
             async with self._client.producer(linger_ms=0) as producer:
                 for name, meaning in self._stores.items():
                     await producer.send(topic, msgspec.json.encode(meaning), key=STORE + name.encode())

@@ -5,13 +5,13 @@ several do so at once, the first entry counts, and a worker that has chosen anot
 """
 
 import asyncio
-import contextlib
 import logging
 
-from ottla.client import Client, OttlaError, TopicExists
+from ottla.client import Client, OttlaError
 
 from ..errors import StepFailed
 from ..steps.output_formats import OutputFormats, combined
+from .announcer import create_registry
 from .entries import OUTPUT_FORMAT, SUFFIX
 from .reader import read_snapshot
 
@@ -73,8 +73,7 @@ class FormatRecorder:
 
     async def _write(self, formats: dict[str, str]) -> None:
         topic = self._app + SUFFIX
-        with contextlib.suppress(TopicExists):
-            await self._client.admin.create_topic(topic, partitions=1, config={"cleanup.policy": "compact"})
+        await create_registry(self._client, topic)
         async with self._client.producer(linger_ms=0) as producer:
             for name, format_name in formats.items():
                 await producer.send(topic, format_name.encode(), key=OUTPUT_FORMAT + name.encode())

@@ -18,6 +18,7 @@ from ottla.common.streams_topics import CHANGELOG_SUFFIX, REPARTITION_SUFFIX
 
 from ..dsl.topology import Topology
 from ..errors import START_OVER
+from ..registry.announcer import create_registry
 from ..registry.entries import STORE, SUFFIX
 from ..registry.formats import WRITE_S
 from ..registry.reader import WorkerRegistry, read_snapshot
@@ -66,8 +67,7 @@ async def record_formats(client: Client, graph: Topology, registry: WorkerRegist
     topic = graph.app + SUFFIX
     try:
         async with asyncio.timeout(WRITE_S):
-            with contextlib.suppress(TopicExists):
-                await client.admin.create_topic(topic, partitions=1, config={"cleanup.policy": "compact"})
+            await create_registry(client, topic)
             async with client.producer(linger_ms=0) as producer:
                 for name, present in updates.items():
                     await producer.send(topic, msgspec.json.encode(present), key=STORE + name.encode())

@@ -53,6 +53,8 @@ async def test_two_releases_share_the_work(
         changes = {(change.what, change.name): change.change for change in await plan(client, old)}
         assert changes[("input", "returns")] == changes[("output", "return-counts")] == UNUSED
         assert changes[("input", "orders")] == STAYS
+        config = {entry.name: entry.value for entry in await client.admin.topic_config("shop-roster")}
+        assert config["max.message.bytes"] == str(16 << 20), "the entry of a worker with many tasks must fit"
         await stopped(first, second)
 
 
