@@ -433,7 +433,10 @@ def _in_worker(assignor: Any, worker: CallbackThread) -> Any:
     if isinstance(assignor, str) or not callable(getattr(assignor, "assign", None)):
         return assignor
     assign = worker.wrapped(assignor.assign)
-    return SimpleNamespace(name=assignor.name, cooperative=assignor.cooperative, assign=assign)
+    # The membership calls these without awaiting them, so they run on the event loop.
+    methods = ("user_data", "wants_rebalance", "leaves")
+    optional = {name: getattr(assignor, name) for name in methods if hasattr(assignor, name)}
+    return SimpleNamespace(name=assignor.name, cooperative=assignor.cooperative, assign=assign, **optional)
 
 
 __all__ = [

@@ -9,6 +9,7 @@ import pytest
 from ottla.client.errors import OttlaError
 from ottla.client.group.classic_membership import ClassicMembership
 from ottla.client.sync import GroupConsumer, connect
+from ottla.client.testing import cluster
 from ottla.log.model import TopicPartition
 from tests.client.consumers import SECONDS_MAX, fill, take_away
 from tests.client.fake_broker import FakeCluster
@@ -170,3 +171,24 @@ async def test_an_assignor_of_ones_own_may_be_awaited() -> None:
         protocol_name="mine", members=[SimpleNamespace(member_id="m", metadata=b"", group_instance_id=None)]
     )
     assert [one.member_id for one in await member._assign(joined)] == ["m"]
+
+
+def test_the_optional_methods_of_an_assignor_are_called() -> None:
+    sent = []
+
+    class Mine:
+        name, cooperative = "mine", False
+
+        def user_data(self) -> bytes:
+            return b"rack 7"
+
+        def assign(self, members: Any, partitions: Any) -> Any:
+            sent.extend(subscription.user_data for subscription in members.values())
+            return dict.fromkeys(members, frozenset({KEY}))
+
+    options = {"protocol": "classic", "assignors": [Mine()]}
+    with cluster(nodes=1, offsets_topic_num_partitions=1) as servers, connect(servers) as client:
+        client.admin.create_topic("t", partitions=1)
+        with client.consumer("t", group="g", **options) as consumer:
+            wait_until(lambda: consumer.assignment)
+    assert set(sent) == {b"rack 7"}
