@@ -16,7 +16,10 @@ def described(batch: Batch, table: str) -> Iterator[str]:
             yield f"delete all rows from {table}"
             continue
         key = record.key.decode("utf-8", "backslashreplace") if record.key else "-"
-        yield f"delete {key} from {table}" if record.value is None else f"upsert {key}: {record.value.decode()}"
+        if record.value is None:
+            yield f"delete {key} from {table}"
+        else:
+            yield f"upsert {key}: {record.value.decode('utf-8', 'backslashreplace')}"
 
 
 def key_of(values: list[str | None]) -> str:

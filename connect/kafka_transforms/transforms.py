@@ -3,6 +3,7 @@
 import difflib
 import re
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any
@@ -203,14 +204,16 @@ def replace_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform
 
 
 def mask_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
-    """Replace the values of fields by an empty one of the same type, or by a text."""
+    """Replace the values of fields by ``replacement`` if that has their type, and otherwise by an empty value."""
     names, replacement = options.texts("fields"), options.text("replacement", "")
     options.text("replace.null.with.default", "true")
 
     def masked(value: Any) -> Any:
-        if value is None or not replacement or not isinstance(value, str | int | float):
-            return None if value is None else type(value)()
-        return type(value)(replacement)
+        if replacement and type(value) in (str, int, float, Decimal):
+            # An error would put the record, unmasked, among the dead letters.
+            with suppress(ValueError, ArithmeticError):
+                return type(value)(replacement)
+        return type(value)()
 
     return part.changed(lambda fields, _: fields | {name: masked(fields[name]) for name in names if name in fields})
 

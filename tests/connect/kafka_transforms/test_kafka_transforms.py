@@ -75,6 +75,10 @@ def test_records() -> None:
     assert changed("Filter", record()) is None
     assert changed("SetSchemaMetadata$Value", record(), schema__name="s") == record()
     assert changed("InsertField$Value", Record("t", None, b"k"), static__field="a").value is None, "a tombstone stays"
+    mixed = {"fraction": 1.5, "integer": 2, "flag": True, "none": None}
+    for replacement, number in (("9", 9), ("***", 0)):
+        masked = changed("MaskField$Value", record(mixed), fields=",".join(mixed), replacement=replacement)
+        assert masked.value == {"fraction": number, "integer": number, "flag": False, "none": None}
     with pytest.raises(Bad, match="the value is no JSON object"):
         changed("MaskField$Value", Record("t", b"text"), fields="a")
     with pytest.raises(Bad, match="is no int32"):
