@@ -22,10 +22,11 @@ from sqlalchemy.orm import Session
 
 from ottla.client import ConfigError
 
-from .catalog import CATALOG_FILE, address_of
+from .catalog import CATALOG_FILE, address_of, destination_errors
 from .commits import send
 from .state import CATALOG, CREATED, name_of
 
+_DENIED = re.compile(r"(ACCESS|PERMISSION)_DENIED|\b403\b")  # pyarrow gives a store's refusal only as text
 _METADATA_FILE = re.compile(r"v?(\d+)(-[0-9a-f-]{36})?(\.gz)?\.metadata\.json")
 OWN_WAREHOUSE = "For a test, give the sink an empty warehouse and catalog: it then writes the topics from their start."
 
@@ -52,11 +53,15 @@ def _version_of(location: str) -> int | None:
 
 def metadata_files(io: FileIO, directory: str) -> list[MetadataFile]:
     """Return the metadata files in a directory, the newest first. Without the permission to list it, there are none."""
-    with suppress(OSError):
-        names = ((entry.base_name, _version_of(entry.base_name)) for entry in listed(io, directory)[1])
-        files = (MetadataFile(version, f"{directory}/{name}") for name, version in names if version is not None)
-        return sorted(files, reverse=True)
-    return []
+    try:
+        entries = listed(io, directory)[1]
+    except OSError as error:
+        if isinstance(error, PermissionError) or _DENIED.search(str(error)):
+            return []
+        raise  # the checks that rely on the list would pass by mistake
+    names = ((entry.base_name, _version_of(entry.base_name)) for entry in entries)
+    files = (MetadataFile(version, f"{directory}/{name}") for name, version in names if version is not None)
+    return sorted(files, reverse=True)
 
 
 def _is_of(table: Table, file: MetadataFile) -> bool:
@@ -118,7 +123,8 @@ def newest_metadata(catalog: Catalog, name: str, error: Exception) -> MetadataFi
             missing = session.scalar(select(IcebergTables.metadata_location).filter_by(**row))
     else:
         missing = metadata_named_by(error)
-    files = metadata_files(catalog._load_file_io(location=missing), missing.rpartition("/")[0]) if missing else []
+    with destination_errors(f"the metadata of the table {name} cannot be listed"):
+        files = metadata_files(catalog._load_file_io(location=missing), missing.rpartition("/")[0]) if missing else []
     return files[0] if files else None
 
 

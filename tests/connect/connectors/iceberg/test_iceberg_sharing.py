@@ -17,7 +17,7 @@ from pyiceberg.types import StringType
 
 from ottla.client import ConfigError
 from ottla.connect import Batch, DestinationError
-from ottla.connect.connectors.iceberg import expiry, sink as sink_module
+from ottla.connect.connectors.iceberg import expiry, locations, sink as sink_module
 from ottla.connect.connectors.iceberg.expiry import DAY_S
 from tests.connect.lake import captured, lake  # noqa: F401
 
@@ -197,6 +197,15 @@ async def test_a_catalog_that_has_moved_needs_the_setting_once(lake):
         await lake.sink(catalog=moved).write(batch)
     await lake.sink(catalog=moved, moved_from=json.loads(raised.value.hint.rpartition(" = ")[2][:-1])).write(batch)
     assert await lake.sink(catalog=moved).write(lake.batch({"id": 2})) == {("t", 0): 3}
+
+
+async def test_a_listing_that_fails_is_not_taken_for_an_empty_one(lake, monkeypatch):
+    await write_each(lake, lake.sink(), [0])
+    monkeypatch.setattr(locations, "listed", Mock(side_effect=OSError("AWS Error SLOW_DOWN during ListObjectsV2")))
+    with pytest.raises(DestinationError, match="SLOW_DOWN"):
+        await lake.sink().offsets([("t", 0)])
+    monkeypatch.setattr(locations, "listed", Mock(side_effect=OSError("AWS Error ACCESS_DENIED during ListObjectsV2")))
+    assert await lake.sink().offsets([("t", 0)]) == {("t", 0): 1}
 
 
 def back_up(source, target):
