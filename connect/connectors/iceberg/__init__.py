@@ -6,6 +6,7 @@
 ``catalog``           opens a catalog and its warehouse
 ``locations``         gives a table its own directory, and recognizes a copied catalog
 ``time_columns``      the dates and timestamps that ``partition_by`` implies for text
+``idle_tables``       finds captured tables whose columns have changed without a record
 ``state``             what the sink stores in a table: its offsets, and the definition of the columns
 ``migrations``        how that definition follows a captured table
 ``changes``           converts the records of a topic to rows

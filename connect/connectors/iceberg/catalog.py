@@ -45,7 +45,7 @@ _KEYS_EXAMPLE = 'credentials = "access_key_id=${env:KEY_ID} secret_access_key=${
 
 @dataclass(frozen=True)
 class CatalogAccess:
-    """The settings of ``iceberg-sink`` with these names. Secrets are resolved."""
+    """The settings of ``iceberg-sink`` that are needed to open a catalog, with their secrets resolved."""
 
     warehouse: str
     catalog: str = field(default="", repr=False)
@@ -85,7 +85,7 @@ def open_catalog(access: CatalogAccess, *, create: bool = False) -> Catalog:
 
 
 def address_of(catalog: Catalog) -> str:
-    """Return what distinguishes a catalog from its copies. It has no credentials."""
+    """Return a catalog's path, or its host and path without credentials. A copy of the catalog has another address."""
     url = urlsplit(catalog.properties["uri"])
     if url.scheme == "sqlite":
         return str(Path(url.path[1:]).resolve())
@@ -150,7 +150,7 @@ def _database_url(catalog: str, location: str, *, create: bool) -> str:
 
 
 def _check_login(properties: Mapping[str, str]) -> None:
-    """Without keys, the S3 client would query the cloud's metadata service."""
+    """Raise ConfigError if no login for S3 is configured. The client would query the cloud's metadata service then."""
     has_keys = "s3.access-key-id" in properties and "s3.secret-access-key" in properties
     if not has_keys and _CLOUD_LOGIN not in properties and properties.get("s3.anonymous") != "true":
         hint = f"Write {_KEYS_EXAMPLE}, or cloud_login = true on a machine of the cloud."
@@ -199,7 +199,7 @@ class WarehouseIO(PyArrowFileIO):
 
 @lru_cache(maxsize=8)
 def _s3_access(properties: frozenset[tuple[str, str]]) -> PyArrowFileIO:
-    """Keep connections open, although each load of a table creates a WarehouseIO."""
+    """Return a shared S3 client. Each load of a table creates a WarehouseIO, which would otherwise connect again."""
     return PyArrowFileIO(dict(properties))
 
 

@@ -62,10 +62,11 @@ class RowEffect(NamedTuple):
 
     deletes: bool = False
     keeps: frozenset[str] = frozenset()
-    """The columns whose fields the record lacks."""
+    """The columns that keep their stored values, because the record lacks their fields."""
     needs_row: bool = False
     """Whether the source has left out values, because it expects that the table has them."""
     is_obsolete: bool = False
+    """Whether a later change has removed the row in the source. The record may update a row, but inserts none."""
 
 
 @dataclass
@@ -81,7 +82,7 @@ class TopicRows:
     effects: list[RowEffect] = field(default_factory=list)
     record_keys: list[bytes | None] = field(default_factory=list)
     is_captured: bool = False  # whether a source has partitioned the records by the table's key
-    rounded: dict[str, str] = field(default_factory=dict)  # columns with rounded values, and those with the exact ones
+    rounded: dict[str, str] = field(default_factory=dict)  # for a rounded column, the variant with its exact values
     replaces_all: bool = False
     may_rewrite: bool = True  # whether a column may get a type that needs a rewrite of the table
     bad: dict[tuple[int, int], str] = field(default_factory=dict)  # the reasons, by partition and offset
@@ -96,7 +97,7 @@ class TopicRows:
                 self.bad.setdefault((self.partitions[index], self.offsets[index]), reason)
 
     def note(self, records: Columns, converted: ConvertedBatch) -> Columns:
-        """Account for converted records, and return those that have made rows."""
+        """Note the offsets of converted records and the reasons of bad ones. Returns the records that became rows."""
         failed = {error.offset: f"the value makes no row: {error.__cause__}" for error in converted.errors}
         self.bad |= {(records.partition, offset): reason for offset, reason in failed.items()}
         records = _only(records, [offset not in failed for offset in records.offsets]) if failed else records
@@ -105,7 +106,10 @@ class TopicRows:
         return records
 
     def round_decimals(self) -> None:
-        """Give a decimal column the rounded values of its variants with a higher scale. A null would spoil sums."""
+        """Fill the nulls of each decimal column with rounded values from its variants, so that sums include those rows.
+
+        A variant is a further column for the values of a field that do not fit its first column.
+        """
         columns = [column for column in self.state.layout.columns if column.type.kind == "decimal"]
         first = {column.field: column.name for column in reversed(columns) if column not in self.state.key_columns}
         for variant in columns:
@@ -121,14 +125,17 @@ class TopicRows:
                 self.rounded[name] = variant.name
 
     def converter_rule(self) -> MayWiden | None:
-        """Return which wider types the columns may get, or None for all."""
+        """Return the test of whether a column may be widened to a type, or None if any wider type is allowed."""
         return None if self.may_rewrite else keeps_files
 
 
 async def convert_topic(
     settings: IcebergSettings, registry: SchemaCache, result: TopicRows, partitions: Sequence[Columns]
 ) -> TopicRows:
-    """Complete ``result``, which has the stored state, with records whose schemas are known. Raises ConfigError."""
+    """Convert records into ``result``, which starts with the table's stored state, and return it. Raises ConfigError.
+
+    ``registry`` must already have the schemas of the records.
+    """
     stored_key, topic = result.state.key, result.position.topic
     may_upsert = settings.mode == "auto" and settings.values == "fields"
     upserts = may_upsert and bool(settings.keys or stored_key or any(map(_names_key, partitions)))
@@ -168,7 +175,7 @@ def _only(records: Columns, mask: Sequence[bool]) -> Columns:
 
 
 class _FieldConverter(TopicConverter):
-    """Converts only the fields of values, since an upserted row has no columns about its record."""
+    """Converts only the fields of values. An upserted row has no columns for its record's offset and the like."""
 
     def rows(self, layout: TableLayout, partitions: Sequence[Columns]) -> list[ConvertedBatch]:
         selected = [*(column.name for column in layout.columns if column.type.kind != "null"), REST]
@@ -205,7 +212,10 @@ class _UpsertConversion:
         await call(self._collect, converted, runs)
 
     def _converter(self) -> _FieldConverter:
-        """The setting ``columns`` applies to all topics, and must not give each captured table all these columns."""
+        """Return a converter. Of the setting ``columns``, a captured table gets only the columns that it declares.
+
+        The setting applies to all topics, so each table would otherwise get the columns of the others.
+        """
         state, options = self._result.state, self._settings.conversion_options()
         takes_all = state.is_transformed or not state.declared
         columns = {name: kind for name, kind in options.columns.items() if takes_all or name in state.declared}
@@ -216,7 +226,8 @@ class _UpsertConversion:
     # --- generations and keys -----------------------------------------------------------------------------------------
 
     def _runs(self, records: Columns) -> Iterator[RecordRun]:
-        records = records._replace(timestamps_ms=list(accumulate(records.timestamps_ms, max)))  # in offset order
+        # Rows are ordered by timestamp later. The running maximum makes that agree with the order of offsets.
+        records = records._replace(timestamps_ms=list(accumulate(records.timestamps_ms, max)))
         begin = 0
         for _, equal in groupby(records.headers):
             part = records.part(slice(begin, begin := begin + len(list(equal))))
@@ -229,7 +240,7 @@ class _UpsertConversion:
                 self._result.bad |= {(part.partition, offset): str(error) for offset in part.offsets}
 
     def _current_runs(self, partitions: Sequence[Columns]) -> list[RecordRun]:
-        """Begin new generations, and return the records that none has superseded."""
+        """Note the generations that these records begin, and return the runs that no later generation supersedes."""
         result, runs = self._result, [run for records in partitions for run in self._runs(records)]
         if any(map(_is_transformed, runs)):
             result.state = replace(result.state, is_transformed=True)
@@ -255,7 +266,10 @@ class _UpsertConversion:
         return kept
 
     def _choose_key(self, runs: Sequence[RecordRun], *, is_empty: bool) -> None:
-        """Rows name the key. A tombstone may have the names from before a transform."""
+        """Take the key from the records' headers, the settings or the table. Raises ConfigError if it has changed.
+
+        The headers of tombstones are ignored, because they may have the names from before a transform.
+        """
         state = self._result.state
         named = [run.shape.key for run in runs if run.shape.key and _shows_key(run)]
         given = () if self._result.position.facts and state.key else tuple(self._settings.keys)
@@ -282,7 +296,7 @@ class _UpsertConversion:
             self._complete_key(name)
 
     def _complete_key(self, name: str) -> None:
-        """Give a key column the values of its variants that it can hold, and refuse the records that leave it null."""
+        """Fill a key column from its variants where possible, and mark the records as bad that leave it null."""
         result, state = self._result, self._result.state
         column, reason = (
             state.column_of(name),
@@ -317,7 +331,7 @@ class _UpsertConversion:
             raise ConfigError(f"{problem} Their fields are {fields:.300}.", hint=hint)
 
     def _convert_columns(self, columns: Sequence[TableColumn], records: Columns) -> ConvertedBatch:
-        """Convert some fields, also between text and numbers."""
+        """Convert only these columns. Their types count as given, so text and numbers are converted into each other."""
         given = tuple(replace(column, is_given=True) for column in columns)
         layout, names = replace(self._result.state.layout, columns=given), [column.name for column in columns]
         return RowConverter(layout, self._registry.schema, names, FORM).convert(records)
@@ -340,7 +354,10 @@ class _UpsertConversion:
         return rows
 
     def _rest(self, shape: RecordShape, texts: Sequence[str | None]) -> Iterator[bytes | None]:
-        """Yield ``_rest`` without the columns that were dropped since. Count the rows that no new copy replaces."""
+        """Yield each row's ``_rest`` without the fields that a migration has dropped since.
+
+        A row counts as unfit, unless only its fields with a changed type remain: the source will copy those again.
+        """
         state = self._result.state
         is_former = shape.types != state.declared and digest(shape.types) in state.former
         ignored = {UNCHANGED_FIELDS, *(shape.types.keys() - state.declared.keys() if is_former else ())}
@@ -431,7 +448,10 @@ def _row_count(runs: Sequence[RecordRun]) -> int:
 
 
 def _joined(runs: Sequence[RecordRun]) -> list[RecordRun]:
-    """Join the rows and tombstones that can be converted together, since each record may have other headers."""
+    """Join the runs of a partition that can be converted together, and leave out TRUNCATE records.
+
+    Each record may have other headers, and so be a run of its own.
+    """
     joined: dict[object, RecordRun] = {}
     for shape, records in runs:
         if not shape.is_truncate:
@@ -449,8 +469,8 @@ def _with_values(run: RecordRun) -> RecordRun:
 
 
 def _field_names(value: bytes | None) -> tuple[str, ...] | None:
-    """Return the fields of a value that makes a row, or None if it has a schema, and so all of them."""
-    if not value or not value[0]:
+    """Return the field names of a JSON value, or None for a value with a schema, which has all fields."""
+    if not value or not value[0]:  # the registry's wire format begins with a zero byte
         return None
     try:
         return tuple(decode_row(value))

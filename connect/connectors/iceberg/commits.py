@@ -1,8 +1,8 @@
 """Commits files, a schema and the sink's state as one snapshot, unless the table has changed since it was loaded.
 
 pyiceberg's transactions repeat a refused commit on top of the newer snapshot, which would write a batch twice. They
-also delete its manifests, although a refusal may answer a proxy's repetition of a commit that has succeeded. So each
-commit is sent once, here.
+also delete a refused commit's manifests. But if a proxy has retried the request, the first attempt may have succeeded,
+and the table needs them. So this module sends each commit itself, and only once.
 
 All functions raise CommitFailedException if another writer was first. After any error, the commit may have succeeded.
 """
@@ -36,7 +36,7 @@ def commit(files: DataFiles, position: TablePosition, *, merges_manifests: bool,
 
 
 def commit_position(table: Table, position: TablePosition) -> None:
-    """Commit a snapshot that has another position, and the same rows."""
+    """Commit a snapshot that changes only the position, and no rows."""
     snapshot = _next_snapshot(table, table.schema(), (), (), position, merges=False, keeps_rows=False)
     _commit_snapshot(table, snapshot, table.schema(), table.properties.get(DEFINITION, "{}"), (), ())
 
@@ -60,7 +60,7 @@ def publish(copy: TableCopy, position: TablePosition) -> Table:
 def send(
     table: Table, updates: Sequence[update.TableUpdate], requirements: Sequence[update.TableRequirement] = ()
 ) -> Table:
-    """Send a commit for a table as readers see it, and return the table that the sink writes next."""
+    """Commit updates to a published table. Returns the updated table, or its ``TableCopy`` while one is being built."""
     try:
         table._do_commit((*updates,), (update.AssertTableUUID(uuid=table.metadata.table_uuid), *requirements))
     except (ValueError, BadRequestError) as error:
@@ -93,7 +93,7 @@ def _next_snapshot(
     only_appends = not removed and all(file.content == DataFileContent.DATA for file in added)
     operation = Operation.APPEND if only_appends else Operation.OVERWRITE
     summary = Summary(operation, **metrics.to_dict(), **{POSITION: as_text(position)})
-    summary = update_snapshot_summaries(summary, parent.summary if parent else None)  # it refuses REPLACE
+    summary = update_snapshot_summaries(summary, parent.summary if parent else None)  # this refuses REPLACE
     manifests = NextManifests(table, schema, marked_uuid(table))
     fields = {
         "snapshot-id": manifests.snapshot_id,
@@ -136,7 +136,7 @@ def _commit_snapshot(
 
 
 def _files_sequence(table: Table, removed: Sequence[DataFile]) -> int:
-    """Return the highest data sequence number of the data files that stay."""
+    """Return the highest sequence number among the table's data files, apart from ``removed``."""
     gone = set(removed)
     staying = (entry for entry in live_entries(table, ManifestContent.DATA) if entry.data_file not in gone)
     return max((entry.sequence_number or 0 for entry in staying), default=0)

@@ -18,14 +18,17 @@ BRANCH, COPY = "ottla_copy", "ottla.copy"
 
 
 class CopyState(msgspec.Struct, frozen=True):
-    """The columns of a copy. Without a ``schema_id`` it has not changed them, and follows the table's schema."""
+    """The column definition of a copy. ``schema_id`` is None if the copy uses the published table's schema."""
 
     definition: str
     schema_id: int | None = None
 
 
 class TableCopy(Table):
-    """A table as its copy will leave it. ``published`` is what readers see. Without the branch, both are equal."""
+    """A view of a table as it will be once its copy is published.
+
+    ``published`` is the table that readers see. Until the branch exists, both have the same content.
+    """
 
     def __init__(self, published: Table) -> None:
         metadata, head = published.metadata, published.metadata.refs.get(BRANCH)

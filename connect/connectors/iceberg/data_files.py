@@ -32,7 +32,7 @@ REWRITTEN_BYTES = 64 << 10
 """A changed file of up to this size is rewritten, which costs about as much as a delete file."""
 MERGE_MODE, MERGE_ON_READ = "write.merge.mode", "merge-on-read"
 FILE_PROPERTIES = {"write.parquet.dict-size-bytes": str(128 << 10), MERGE_MODE: MERGE_ON_READ}
-"""With the default size of 2 MB, unique columns such as keys get dictionaries, which cost time and space."""
+"""Properties of new tables. With the default dictionary size of 2 MB, even unique columns would get dictionaries."""
 
 
 def is_merge_on_read(table: Table) -> bool:
@@ -114,7 +114,7 @@ class DataFiles:
         return pa.concat_tables(parts)
 
     def is_rewritten(self, entry: ManifestEntry, changed_rows: int) -> bool:
-        """Whether a change of so many rows replaces their file, instead of writing position deletes."""
+        """Whether changing this many rows of a file rewrites it, instead of writing position deletes."""
         file = entry.data_file
         if not is_merge_on_read(self.table) or file.file_size_in_bytes <= REWRITTEN_BYTES:
             return True
@@ -152,14 +152,14 @@ class DataFiles:
         self.added += executor.map(lambda each: write_deletes(table, marked_uuid(table), *each), deleted)
 
     def write(self, rows: pa.Table) -> None:
-        """Add rows. ``finish`` must follow."""
+        """Buffer rows, and write them once they fill a file. ``finish`` writes the rest."""
         if len(rows):
             self._buffer.append(rows)
             self._buffered_bytes += rows.nbytes
             self.flush(self.target_bytes)
 
     def flush(self, bytes_min: int = 0) -> None:
-        """Write the added rows, if they have at least this size."""
+        """Write the buffered rows, if they have at least this size."""
         if not self._buffer or self._buffered_bytes < bytes_min:
             return
         rows = pa.concat_tables(self._buffer)
@@ -179,6 +179,7 @@ class DataFiles:
             part = rows.slice(start, rows_per_file)
             # pyiceberg converts each batch on its own, and fails on slices of nested lists.
             batches = [pa.concat_batches(part.to_batches())]
+            # The task id becomes a part of the file's name, where ``memory_bytes`` reads it.
             task = WriteTask(marked_uuid(self.table), part.nbytes, self.plan.schema, batches, partition_key=partition)
             for file in write_file(self.table.io, self.metadata, iter([task])):
                 file.spec_id = self.metadata.default_spec_id

@@ -27,9 +27,9 @@ DAY_S = 86_400
 SNAPSHOT_AGE_S, SNAPSHOTS_MAX = DAY_S, 200
 """Each commit reads and writes the list of all snapshots, so their number is limited too."""
 EXPIRED_PART = 20
-"""A commit expires at least this part of the snapshots, so that few batches need a second commit."""
+"""Expiry waits until over 1 / EXPIRED_PART of the snapshots are due, so that few batches need a second commit."""
 COPIES_MAX, HISTORY_BYTES_MIN = 10, 32 << 20
-"""Snapshots keep replaced files of up to so many times the table's size, or of this size if that is more."""
+"""Old snapshots may keep replaced files of COPIES_MAX times the table's size, or HISTORY_BYTES_MIN if that is more."""
 SHORT_HISTORY = (
     f"commits replace so many files that snapshots expire early, beyond {COPIES_MAX} times the table's size. "
     "To keep them, set the table property write.merge.mode = merge-on-read, or history.expire.max-snapshot-age-ms."
@@ -38,7 +38,7 @@ _MIN_KEPT, _MAX_AGE, _MAX_REF_AGE = "min-snapshots-to-keep", "max-snapshot-age-m
 
 
 class _HasNoOtherRefs(update.ValidatableTableRequirement):
-    """Fails if a branch or tag was created. REST catalogs know no such requirement, but SQL catalogs check it here."""
+    """Fails if a branch or tag was created. Only for SQL catalogs, whose requirements are checked in this process."""
 
     type: Literal["ottla-refs"] = "ottla-refs"
     names: frozenset[str]
@@ -56,7 +56,8 @@ def expire(table: Table, now_s: float) -> None:
     ended, expired = _expired(table.refresh(), now_s * 1000)  # somebody may have tagged a snapshot meanwhile
     refs = table.metadata.refs
     updates: list[update.TableUpdate] = [update.RemoveSnapshotRefUpdate.model_validate({"ref-name": n}) for n in ended]
-    # Java's REST catalog before 1.9 takes only one snapshot in each update, and pyiceberg copies all for each.
+    # Java's REST catalog before 1.9 takes only one snapshot in each update. SQL catalogs get a single update, because
+    # pyiceberg copies all snapshots for each one.
     is_rest = isinstance(table.catalog, RestCatalog)
     for ids in [[each] for each in expired] if is_rest else filter(None, [expired]):
         updates.append(update.RemoveSnapshotsUpdate.model_validate({"snapshot-ids": ids}))
@@ -99,7 +100,7 @@ def _retained(table: Table, branch: SnapshotRef, line: list[Snapshot], now_ms: f
     """Return how many of a branch's snapshots stay. ``line`` has them, the newest first."""
     age_ms = _stated(table, branch, _MAX_AGE)
     oldest_ms = now_ms - (age_ms or SNAPSHOT_AGE_S * 1000)
-    # The first one beyond the age was current at that time, so time travel needs it.
+    # The newest snapshot before ``oldest_ms`` was the current one at that time, so time travel needs it.
     count = next((rank for rank, each in enumerate(line, 1) if each.timestamp_ms < oldest_ms), len(line))
     if not age_ms:
         count = min(count, SNAPSHOTS_MAX)
@@ -109,7 +110,10 @@ def _retained(table: Table, branch: SnapshotRef, line: list[Snapshot], now_ms: f
 
 
 def _stated(table: Table, ref: SnapshotRef | None, name: str) -> int | None:
-    """Return a value of the retention policy. Raises DestinationError, since no default is safe for a mistyped one."""
+    """Return a retention setting of the reference, or else of the table, or None if neither has it.
+
+    Raises DestinationError for an invalid value: a default could expire snapshots that the owner meant to keep.
+    """
     if ref is not None and (own := getattr(ref, name.replace("-", "_"))) is not None:
         return int(own)
     if (text := table.properties.get(f"history.expire.{name}")) is None:
@@ -126,7 +130,7 @@ def _is_limited_by_size(table: Table) -> bool:
 
 
 def _within_size(table: Table, line: list[Snapshot]) -> Iterator[Snapshot]:
-    """Yield the newest snapshots, up to the one that crosses the limit of the size."""
+    """Yield snapshots, the newest first, up to the first one that keeps more replaced files than the limit allows."""
     # The largest snapshot counts, so that a TRUNCATE or a large DELETE does not expire the rows before it.
     largest = max((summarized(each, TOTAL_FILE_SIZE) for each in table.snapshots()), default=0)
     spare_bytes = max(COPIES_MAX * largest, HISTORY_BYTES_MIN)
@@ -138,9 +142,12 @@ def _within_size(table: Table, line: list[Snapshot]) -> Iterator[Snapshot]:
 
 
 def has_many_copies(table: Table) -> bool:
-    """Whether size limits the history. Expiry keeps the snapshot that has crossed the limit, so this stays true."""
+    """Whether the history is cut short by the size of its replaced files.
+
+    This stays true after an expiry, because that keeps the snapshot which has crossed the limit.
+    """
     line = ancestors(table, table.metadata.current_snapshot_id)
-    # With the oldest snapshot twice, a history that has just reached the limit is cut too.
+    # The oldest snapshot is repeated, so that there is one to leave out if the history ends exactly at the limit.
     return _is_limited_by_size(table) and sum(1 for _ in _within_size(table, line + line[-1:])) <= len(line) > 0
 
 

@@ -14,7 +14,7 @@ from ...capture.registry import TableRegistry
 
 
 class IdleTables:
-    """Calls ``follow`` with a definition and its timestamp, once whenever its table has become idle."""
+    """Calls ``follow`` with a table's definition and its timestamp, once each time that the table becomes idle."""
 
     def __init__(self, registry: TableRegistry, follow: Callable[[CapturedTable, int], Awaitable[None]]) -> None:
         self._registry, self._follow = registry, follow
@@ -22,12 +22,12 @@ class IdleTables:
         self._followed: dict[str, tuple[CapturedTable, int]] = {}
 
     async def check(self, topic_ids: Mapping[str, str], batches: Counter[str]) -> None:
-        """Run a round. ``batches`` counts the batches that the sink has got for each topic."""
+        """Run one round. A table is idle if its definition and its count in ``batches`` are those of the last round."""
         await self._registry.refresh(topic_ids)
         for topic, topic_id in topic_ids.items():
             for table in (await self._registry.current_tables(topic, topic_id))[-1:]:
                 previous, current = self._previous.pop(topic, None), (table, batches[topic])
-                # After a failure ``_previous`` lacks the topic, so the next round reaches the topics behind it.
+                # If ``follow`` raises, the next round skips this topic, so that it cannot block the later ones.
                 if previous == current != self._followed.get(topic):
                     await self._follow(table, self._registry.written_ms[topic, *table.origin])
                     self._followed[topic] = current

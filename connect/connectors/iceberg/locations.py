@@ -83,7 +83,11 @@ def check_catalog(table: Table, moved_from: str) -> None:
 
 
 def _released_owner(table: Table) -> str | None:
-    """Return the catalog of a table of 0.3.0, which names none, if both are in a directory with its own catalog."""
+    """Infer the catalog that owns a table of release 0.3.0, which did not store it.
+
+    That is possible only with the default catalog of a directory: the owner is the nearest ``catalog.db`` above the
+    table's files. Returns None in all other cases.
+    """
     warehouse = table.catalog.properties.get("warehouse")
     if CREATED not in table.properties or f"file://{address_of(table.catalog)}" != f"{warehouse}/{CATALOG_FILE}":
         return None
@@ -92,9 +96,9 @@ def _released_owner(table: Table) -> str | None:
 
 
 def check_is_newest(table: Table) -> None:
-    """Raise ConfigError if the table's history has gone on without this catalog.
+    """Raise ConfigError if the table has newer metadata files than the catalog knows, as after a catalog's restore.
 
-    A refused commit leaves a metadata file behind, but only one version ahead.
+    A file that is only one version ahead does not count, because a refused commit leaves such a file behind.
     """
     files = metadata_files(table.io, table.metadata_location.rpartition("/")[0])
     for is_fresh in (False, True):  # another task may have committed since the table was loaded
@@ -110,12 +114,15 @@ def check_is_newest(table: Table) -> None:
 
 
 def metadata_named_by(error: Exception) -> str | None:
-    """Return the file that a REST catalog cannot find. Java's answers with 404 then, as for a table that it lacks."""
+    """Return the metadata file that an error names, if any.
+
+    Java's REST catalog answers 404 both for an unknown table and for a missing file, so only the message tells which.
+    """
     return found[0] if (found := re.search(r"(\w+:)?/.*\.metadata\.json", str(error))) else None
 
 
 def newest_metadata(catalog: Catalog, name: str, error: Exception) -> MetadataFile | None:
-    """Return the newest metadata file beside the missing one, which has kept a catalog from loading a table."""
+    """For a table whose current metadata file is missing, return the newest one in the same directory, if any."""
     if isinstance(catalog, SqlCatalog):
         namespace, _, table = name.rpartition(".")
         row = {"catalog_name": catalog.name, "table_namespace": namespace, "table_name": table}
@@ -137,7 +144,7 @@ def registration_advice(name: str, newest: MetadataFile) -> str:
 
 
 def with_own_location(table: Table) -> Table:
-    """Move a table without snapshots out of a directory that has, or had, another table."""
+    """Give a new table another location if its directory has the metadata of another table, such as a dropped one."""
     location = table.location()
     others = metadata_files(table.io, f"{location}/metadata")
     # Tasks that create a table at the same time each leave a version 0.

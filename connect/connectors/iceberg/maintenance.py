@@ -2,9 +2,9 @@
 
 A compaction merges small files, rewrites those with many deleted rows, and removes obsolete delete files.
 
-Deletion has two phases. A sweep lists the sink's files that no snapshot uses, and stores when each was first seen so.
-A sweep three days later deletes those that are still unused. Each sweep follows a successful commit, which refuses all
-commits that were prepared before it. So no file is deleted whose commit could still succeed.
+Deletion has two phases. A sweep lists the sink's files that no snapshot uses, and stores since when each is unused.
+A sweep three days later deletes those that are still unused. Each sweep follows a successful commit, after which the
+catalog refuses all commits that were prepared earlier. So no file is deleted whose commit could still succeed.
 
 Where ``expiry`` limits the history by size, three days would keep thousands of copies of the table. Unused files then
 stay only as long as a running query may need them.
@@ -27,8 +27,8 @@ UNUSED_S, SWEEP_EVERY_S = 3 * DAY_S, DAY_S // 4
 MERGED_FILES = 16
 """This many small files of one partition and size class are merged. Size classes differ by the same factor."""
 DELETED_PART, REWRITTEN_AT_ONCE = 5, 2
-"""A file is rewritten once this part of its rows is deleted. Even updates bring all files there at the same time, so
-each commit takes only a few.
+"""A file is rewritten once 1 / DELETED_PART of its rows is deleted. With evenly spread updates all files reach that
+share together, so each commit rewrites only REWRITTEN_AT_ONCE of them.
 """
 TABLE_PROPERTIES = {"write.metadata.delete-after-commit.enabled": "true", "write.metadata.previous-versions-max": "50"}
 COPIES_UNUSED_S, COPIES_SWEEP_EVERY_S = 3600, 900
@@ -41,7 +41,7 @@ def compact(files: DataFiles) -> None:
     has_deletes = summarized(snapshot, TOTAL_DELETE_FILES) > 0
     if has_deletes:
         _rewrite_deleted(files)
-    # Reading all manifests costs as much as a commit.
+    # Reading all manifests costs as much as a commit, so without deletes only every fourth snapshot is examined.
     if has_deletes or (snapshot is not None and not (snapshot.sequence_number or 0) % 4):
         _merge_small_files(files)
     if has_deletes:
@@ -73,7 +73,7 @@ def _rewrite_deleted(files: DataFiles) -> None:
 
 
 def _merge_small_files(files: DataFiles) -> None:
-    """Rewrite the small files that have enough peers. A row is so rewritten once for each size class."""
+    """Merge small files of similar size in each partition, so that a row is rewritten only once per size class."""
     groups: defaultdict[object, list[ManifestEntry]] = defaultdict(list)
     mark = file_mark(files.table)
     for entry in _staying(files):
@@ -88,7 +88,7 @@ def _merge_small_files(files: DataFiles) -> None:
 
 
 def _remove_obsolete_deletes(files: DataFiles) -> None:
-    """Remove the delete files that name no data file any more, as the compactions of other programs leave them."""
+    """Remove the delete files whose data files are all gone. Compactions by other programs leave these behind."""
     paths, deletes = {entry.data_file.file_path for entry in _staying(files)}, files.deletes
     staying = {entry.data_file for entry in deletes.entries}.difference(files.removed)
     files.removed += (file for file in staying if paths.isdisjoint(deletes.targets(file)))
@@ -130,7 +130,7 @@ def sweep(table: Table, now_s: float) -> int:
 
 
 def _used_names(table: Table) -> set[str]:
-    """Return the files of all snapshots, without their directories, which programs spell in different ways."""
+    """Return the base names of the files that any snapshot uses. Programs spell the directories in different ways."""
     used: set[str] = set()
     for snapshot in table.snapshots():
         used.add(snapshot.manifest_list)

@@ -27,13 +27,13 @@ from pyiceberg.table import Table
 T = TypeVar("T")
 
 MANIFESTS_MAX, MANIFEST_BYTES, MANIFEST_ENTRIES = 10, 1 << 19, 2000
-"""Manifests below this size are merged once there are so many. A new one has at most so many entries."""
+"""The number of small manifests that are merged, the size below which one is small, and the most entries in one."""
 CACHE_BYTES, ENTRY_BYTES = 128 << 20, 6_000
 """The limit of the cache, and about what a manifest entry takes in memory."""
 
 
 class ImmutableFiles:
-    """A cache of what was parsed from files that never change. Each commit needs most of what the last one has read."""
+    """An LRU cache of parsed manifests and delete files. Each commit needs most of those that the last one has read."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -41,7 +41,7 @@ class ImmutableFiles:
         self._bytes = 0
 
     def get(self, path: str, parse: Callable[[], T], size_of: Callable[[T], int]) -> T:
-        """Return the content of a file. ``size_of`` returns its bytes in memory."""
+        """Return a file's content, from the cache or from ``parse``. ``size_of`` estimates its bytes in memory."""
         with self._lock:
             if path in self._parsed:
                 self._parsed.move_to_end(path)
@@ -111,7 +111,10 @@ class NextManifests:
         self.sequence_number = table.metadata.next_sequence_number()
 
     def write(self, added: Sequence[DataFile], removed: Sequence[DataFile], *, merges: bool) -> str:
-        """Write the manifests that differ, and return the location of the manifest list."""
+        """Write the manifest list and the manifests that change, and return the list's location.
+
+        With ``merges``, small manifests are merged once there are enough of them.
+        """
         new: defaultdict[_Group, list[ManifestEntry]] = defaultdict(list)
         for file in added:
             entry = ManifestEntry.from_args(

@@ -69,7 +69,10 @@ def is_outdated(state: ColumnState, header: TableHeader, newest_ms: int) -> bool
 
 
 def needs_no_records(state: ColumnState, table: CapturedTable, written_ms: int) -> bool:
-    """Whether a definition is newer than the records, and only adds or drops columns of an upserted table."""
+    """Whether an upserted table can follow a source's definition at once, without waiting for records.
+
+    It can if the definition is newer than the table's records, and keeps the key and the types of remaining columns.
+    """
     old, new = state.declared, table.header.columns
     if not old or not new or old == new or written_ms <= state.declared_ms:
         return False
@@ -78,7 +81,10 @@ def needs_no_records(state: ColumnState, table: CapturedTable, written_ms: int) 
 
 
 def migrated(state: ColumnState, header: TableHeader, newest_ms: int, *, is_empty: bool) -> ColumnState:
-    """Rename, drop and retype columns. The conversion adds the new ones. Raises ConfigError."""
+    """Return the definition after the renames, drops and type changes that a header implies. Raises ConfigError.
+
+    New columns are added later, when the records are converted.
+    """
     old = state.declared
     new = old | header.columns if header.is_partial else header.columns
     state = replace(state, declared=new, declared_ms=max(state.declared_ms, newest_ms))
@@ -102,6 +108,7 @@ def _column_type(declared: FieldType) -> FieldType:
 
 
 def _keeps_column(present: FieldType, wanted: FieldType) -> bool:
+    """Whether a column can get the wanted type in place, so that its stored values stay valid."""
     if present.kind == wanted.kind == "list":
         return _keeps_column(present.item, wanted.item)
     if present.kind != wanted.kind and wanted.kind in ("string", "json", "uuid"):  # strings with different content
@@ -110,7 +117,11 @@ def _keeps_column(present: FieldType, wanted: FieldType) -> bool:
 
 
 def _renames(old: Mapping[str, str], new: Mapping[str, str]) -> dict[str, str]:
-    """Return the new names of columns. Added columns come last, so a new name before an old one is a rename."""
+    """Return the new name of each renamed column.
+
+    A database adds columns at the end. So a new name is a rename if it has the position and the type of a name that is
+    gone, and a known column follows it.
+    """
     last_kept = max((index for index, name in enumerate(new) if name in old), default=0)
     pairs = zip(old, list(new)[:last_kept], strict=False)
     return {was: now for was, now in pairs if was not in new and now not in old and old[was] == new[now]}
@@ -142,6 +153,7 @@ def _without_fields(state: ColumnState, fields: Collection[str]) -> ColumnState:
 
 
 def _retyped(state: ColumnState, column: TableColumn, wanted: FieldType) -> ColumnState:
+    """Give a column a new type. If its stored values do not stay valid, they remain in an outgoing column."""
     state = _with_column(state, column, replace(column, type=wanted))
     if _keeps_column(column.type, wanted):
         return state

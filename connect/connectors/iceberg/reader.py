@@ -41,7 +41,7 @@ _BOUNDED = (
 
 
 class AsOf(NamedTuple):
-    """An earlier state of a table: the ``name`` of a tag or branch, or a snapshot's id, or else a time."""
+    """An earlier state of a table. ``name`` is a tag, a branch or a snapshot id; ``time_ms`` applies if it is none."""
 
     name: str
     time_ms: int | None
@@ -69,7 +69,7 @@ def _current_at(table: Table, time_ms: int) -> Snapshot:
     count = sum(entry.timestamp_ms <= time_ms for entry in history)
     found = by_id.get(history[count - 1].snapshot_id) if count else None
     if found is not None and count < len(history) and (later := by_id.get(history[count].snapshot_id)):
-        # A tag keeps its snapshot in the history, although those that followed it have expired.
+        # A tagged snapshot outlives its successors. If those have expired, one of them may have been current then.
         is_rollback = later in ancestors(table, found.snapshot_id)
         found = found if is_rollback or later.parent_snapshot_id in by_id else None
     if found is None:
@@ -121,7 +121,7 @@ class TableSnapshot:
                 yield rows
 
     def _columns_in(self, condition: pc.Expression) -> list[str]:
-        """Return the columns that a condition needs. Arrow shows that only by refusing a schema without one."""
+        """Return the columns that a condition uses. Arrow cannot list them, so each is removed to see if that fails."""
 
         def is_needed(index: int) -> bool:
             try:
@@ -133,7 +133,10 @@ class TableSnapshot:
         return [name for index, name in enumerate(self.schema.names) if is_needed(index)]
 
     def _within_bounds(self, condition: pc.Expression, columns: Sequence[str]) -> list[ManifestEntry]:
-        """Return the files whose statistics allow a row that meets a condition. Arrow decides, and opens none."""
+        """Return the files whose statistics allow a row that meets a condition.
+
+        Arrow prunes a dataset of made-up paths, which have the statistics as partition expressions. It opens no file.
+        """
         bounded = [each for each in self._table.schema().fields if each.name in columns]
         bounded = [each for each in bounded if isinstance(each.field_type, _BOUNDED)]
         guarantees = [self._guarantee(entry.data_file, bounded) for entry in self._entries]
@@ -142,7 +145,7 @@ class TableSnapshot:
         return [self._entries[int(fragment.path[1:])] for fragment in files.get_fragments(condition)]
 
     def _guarantee(self, file: DataFile, columns: Sequence[iceberg.NestedField]) -> pc.Expression:
-        """Return what is true for all rows of a file."""
+        """Return an expression that is true for all rows of a file, from the bounds of these columns."""
         known = pc.scalar(True)
         for column in columns:
             assert isinstance(column.field_type, iceberg.PrimitiveType)

@@ -47,7 +47,7 @@ _WRITTEN_AS = (
     (iceberg.FixedType, iceberg.BinaryType),
     (iceberg.StringType, iceberg.TimeType),
 )
-"""Types of columns, each with another type that the conversion may have for it."""
+"""Pairs of a column's type and another type whose values are cast to it, so that the column can stay as it is."""
 _METADATA_COLUMNS = (
     "_file _pos _spec_id _row_id _last_updated_sequence_number _change_type _change_ordinal _commit_snapshot_id"
 )
@@ -66,7 +66,10 @@ def _primitive(kind: pa.DataType) -> IcebergType:
 
 
 def _is_promotion(present: IcebergType, wanted: IcebergType) -> bool:
-    """pyiceberg's own rule also lets the scale of a decimal change, which changes the values in existing files."""
+    """Whether the types are equal, or Iceberg can promote one to the other without changing files.
+
+    pyiceberg's own rule also lets the scale of a decimal change, which changes the values in existing files.
+    """
     if isinstance(present, iceberg.DecimalType) and isinstance(wanted, iceberg.DecimalType):
         return present.scale == wanted.scale and present.precision <= wanted.precision
     return present == wanted or (type(present), type(wanted)) in _PROMOTIONS
@@ -143,7 +146,7 @@ class SchemaPlan(NamedTuple):
     """The same columns, with the names that rows have in memory."""
     state: ColumnState
     sources: dict[str, str]
-    """The name before the commit of each column that the table has already."""
+    """For each column that the table already has, its name in the schema before the commit."""
     replaced: list[str]
     """The fields that get new ids, so that their values must be rewritten."""
 
@@ -176,7 +179,7 @@ def plan_schema(table: Table | None, state: ColumnState, rows: pa.Schema, *, for
 
 
 def _identifiers(table: Table | None, state: ColumnState, fields: dict[str, NestedField]) -> list[int]:
-    """Return the ids of the identifier fields. In the sink's own tables, make exactly these required."""
+    """Return the ids of the identifier fields. In the sink's own tables, only these become required in ``fields``."""
     if table and CREATED not in table.properties:
         ids = {field.field_id for field in fields.values()}
         return list(table.schema().identifier_field_ids) if ids >= {*table.schema().identifier_field_ids} else []
@@ -188,7 +191,10 @@ def _identifiers(table: Table | None, state: ColumnState, fields: dict[str, Nest
 
 
 def _shown_names(state: ColumnState, rows: pa.Schema, *, for_spark: bool) -> Iterator[tuple[str, str]]:
-    """Yield each column with its name in the table. Names stay distinct as paths, and as Parquet files escape them."""
+    """Yield each column's name in memory and its name in the table.
+
+    Names are changed where they would collide with the path of a nested field, or after they are escaped for Parquet.
+    """
     fixed = {name: stored for name, stored in state.names.items() if name in UNRESERVED} | state.renamed
     chosen = (UNRESERVED if for_spark else {}) | fixed
     for new, old in state.outgoing.items():

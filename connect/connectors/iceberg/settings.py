@@ -93,7 +93,7 @@ class IcebergSettings(Sink):
 
 
 def _table_type(name: str) -> str:
-    """Translate Iceberg's names in a type, such as ``list<long>``, to those of topics as tables."""
+    """Translate Iceberg's type names to the SDK's: ``list<long>`` becomes ``list<int64>``."""
     return re.sub(r"\w+", lambda word: _ICEBERG_TYPES.get(word[0].lower(), word[0]), name)
 
 

@@ -105,7 +105,7 @@ class IcebergWriter(TypedSink):
         self._swept_s: dict[str, float] = {}
         self._batches: Counter[str] = Counter()
         self._committing = asyncio.Lock()
-        self._checked: dict[UUID, int] = {}  # the last sequence number of the tables whose metadata was the newest
+        self._checked: dict[UUID, int] = {}  # the next sequence number of each table that passed ``check_is_newest``
         self._copying: set[str] = set()  # the topics whose tables had a branch with a new copy
         self._captured: CopyEnds | None = None
         self._idle_tables: IdleTables | None = None
@@ -134,7 +134,7 @@ class IcebergWriter(TypedSink):
             await call(catalog.close)
 
     def _connected(self, *, create: bool = True) -> Catalog:
-        """Return the catalog. ``open`` must not create it, since `ottla connect try` calls that too."""
+        """Return the catalog, which is opened on first use: in ``open``, `ottla connect try` would create it too."""
         if self._catalog is None:
             settings = self._settings
             access = CatalogAccess(
@@ -151,13 +151,14 @@ class IcebergWriter(TypedSink):
         return self._catalog
 
     def existing_catalog(self) -> Catalog:
-        """Return the catalog for reading. Raises CatalogMissing."""
+        """Return the catalog without creating it. Raises CatalogMissing."""
         return self._connected(create=False)
 
     def _name(self, topic: str) -> str:
         return ".".join(table_identifier(self._settings.table, topic))
 
     def _load(self, topic: str) -> Table | None:
+        """Load and check a topic's table, if it exists. Returns its ``TableCopy`` while one is being built."""
         with destination_errors(f"the table {self._name(topic)} cannot be loaded"):
             try:
                 table = self._connected().load_table(self._name(topic))
@@ -170,7 +171,7 @@ class IcebergWriter(TypedSink):
             raise ConfigError(problem, hint="The sink writes version 2. Give it another table.")
         locations.check_catalog(table, self._settings.moved_from)
         uuid, sequence_number = table.metadata.table_uuid, table.metadata.next_sequence_number()
-        if uuid not in self._checked or sequence_number < self._checked[uuid]:  # only a restore takes that back
+        if uuid not in self._checked or sequence_number < self._checked[uuid]:  # only a restore lowers it
             with destination_errors(f"the table {name_of(table)} cannot be loaded"):
                 locations.check_is_newest(table)
         self._checked[uuid] = sequence_number
@@ -190,7 +191,7 @@ class IcebergWriter(TypedSink):
         return f"the table {name} cannot be loaded, because its metadata was deleted or moved. {remedy} {error!s:.300}"
 
     async def _current(self, topic: str) -> tuple[Table | None, TablePosition]:
-        """Load a table, and find its position, which may need its manifests."""
+        """Load a table and its position in one blocking call, since finding the position may read manifests."""
 
         def load() -> tuple[Table | None, TablePosition]:
             table = self._load(topic)
@@ -222,14 +223,12 @@ class IcebergWriter(TypedSink):
         return stored
 
     async def foreign_positions(self, topic: str) -> dict[str, dict[int, int]]:
-        """See AdoptsPositions."""
         with blaming(topic):
             position: TablePosition = await call(lambda: position_by_name(self._load(topic), topic))
         is_foreign = position.offsets and position.topic_id != self.topic_ids[topic]
         return {position.topic_id: position.offsets} if is_foreign else {}
 
     async def adopt_positions(self, topic: str, former_id: str, offsets: Mapping[int, int]) -> None:
-        """See AdoptsPositions."""
         async with self._committing:
             await call(self._adopt, topic, former_id, offsets)
 
@@ -263,7 +262,7 @@ class IcebergWriter(TypedSink):
         return {key: max(end, self._seen.get(key, 0)) for key, end in batch.ends.items()}
 
     async def _write_topic(self, partitions: list[Columns], ends: dict[int, int]) -> dict[tuple[int, int], str]:
-        """Commit the records that the table lacks, or return why some are bad."""
+        """Commit the records that the table lacks. If some are bad, commit nothing and return the reasons."""
         topic, conflict = partitions[0].topic, ""
         for attempt in range(ATTEMPTS):
             table, position = await self._current(topic)
@@ -286,6 +285,7 @@ class IcebergWriter(TypedSink):
         raise DestinationError(f"{ATTEMPTS} commits to the table {self._name(topic)} have failed: {conflict}")
 
     def _observe(self, position: TablePosition, partitions: Iterable[int]) -> None:
+        """Remember a table's offsets. Raises DestinationError if they have moved back, so that the task restarts."""
         for partition in partitions:
             stored = position.offsets.get(partition, 0)
             if stored < self._seen.get((position.topic, partition), 0):
@@ -362,7 +362,11 @@ class IcebergWriter(TypedSink):
                 await self._define(stored, table)
 
     async def _define(self, stored: Table | None, table: CapturedTable) -> None:
-        """Commit the columns of a definition. Rows and offsets stay, and any later record overrides the columns."""
+        """Commit the columns of a source's definition. Rows and offsets stay, and any later record overrides them.
+
+        The definition is converted as a made-up TRUNCATE record, so that the same code chooses the columns as for
+        records.
+        """
         if table.has_envelope:
             return
         before = stored_columns(stored)
@@ -392,7 +396,7 @@ class IcebergWriter(TypedSink):
     # --- commits ------------------------------------------------------------------------------------------------------
 
     def _try_commit(self, table: Table | None, converted: TopicRows) -> str:
-        """Commit rows. Returns the reason if the table must be loaded again."""
+        """Commit rows, and maintain the table. Returns "", or the conflict after which it must be loaded again."""
         with destination_errors(f"the table {self._name(converted.position.topic)} cannot be written"):
             try:
                 table, plan = self._commit(table, converted)
@@ -442,7 +446,11 @@ class IcebergWriter(TypedSink):
         return table, plan
 
     def _for_new_generation(self, table: Table, position: TablePosition) -> Table:
-        """Return the table that a new generation empties. For a copy that is a branch, unless no rows are replaced."""
+        """Return the table that a new generation empties and fills.
+
+        If a copy replaces existing rows, that is a branch, so that readers keep the old rows until the copy is
+        complete.
+        """
         name = name_of(table)
         if position.copy is None or not expiry.summarized(published(table).current_snapshot(), TOTAL_DATA_FILES):
             log.info("%s empties %s, because %s begins a new generation.", self.connector_name, name, position.topic)
@@ -472,7 +480,7 @@ class IcebergWriter(TypedSink):
         return self._settings.maintenance and CREATED in table.properties
 
     def _maintain(self, table: Table, plan: SchemaPlan, position: TablePosition) -> None:
-        """A failure, such as a denied deletion, must not hold back records."""
+        """Compact, expire and sweep. A failure, such as a denied deletion, is only logged, so that writes go on."""
         now_s = self._now_s()
         try:
             with destination_errors("maintenance has failed, and will be repeated"), suppress(*_CONFLICTS):
@@ -498,7 +506,7 @@ class IcebergWriter(TypedSink):
     # --- reports ------------------------------------------------------------------------------------------------------
 
     def _warn(self, topic: str, text: str, subject: str = "") -> None:
-        """Log a warning once, or at intervals if it has a subject."""
+        """Log a warning once. With a ``subject``, log one warning about that subject in each WARN_EVERY_S."""
         if self._now_s() >= self._warn_at_s.get((topic, subject or text), 0):
             self._warn_at_s[topic, subject or text] = self._now_s() + WARN_EVERY_S if subject else float("inf")
             log.warning("%s: in the table %s, %s", self.connector_name, self._name(topic), text)
@@ -538,7 +546,10 @@ class IcebergWriter(TypedSink):
 
 
 def _by_topic(batch: Batch) -> dict[str, list[Columns]]:
-    """Raises ConfigError for routed records, since a task could not find the tables that have its offsets."""
+    """Group a batch by topic. Raises ConfigError if a transform has changed a record's topic, partition or offset.
+
+    A task finds its offsets in the table of the topic that it reads, so records cannot go to another table.
+    """
     for record in batch if batch.read is not None else ():
         if (record.topic, record.partition, record.offset) != record.coordinates[:3]:
             problem = f"a transform changes the topic, partition or offset of {record.coordinates}."
@@ -550,6 +561,7 @@ def _by_topic(batch: Batch) -> dict[str, list[Columns]]:
 
 
 def _after(partitions: Sequence[Columns], position: TablePosition) -> Iterator[Columns]:
+    """Yield the records that the table does not have yet."""
     for records in partitions:
         begin = bisect_left(records.offsets, position.offsets.get(records.partition, 0))
         if begin < len(records.offsets):
@@ -561,7 +573,10 @@ def _is_paused(table: Table | None) -> bool:
 
 
 def _may_rewrite(table: Table | None) -> bool:
-    """Whether a column may be replaced. Branches are read with the current schema, so they would lose its values."""
+    """Whether the table may be rewritten to widen a column: it is small, and has no branches of other programs.
+
+    The column gets a new field id. Branches are read with the current schema, so they would lose its values.
+    """
     if table is None:
         return True
     refs, snapshot = table.metadata.refs, table.current_snapshot()
@@ -576,7 +591,10 @@ def _may_rewrite(table: Table | None) -> bool:
 
 
 def _planned(table: Table | None, converted: TopicRows, *, for_spark: bool) -> tuple[SchemaPlan, Upsert | None]:
-    """Return the schema after a batch, which lacks the outgoing columns that it replaces, and the changes by key."""
+    """Return the schema after a batch, and its Upsert if the table has a key.
+
+    An outgoing column is left out of the schema if this batch completes its replacement.
+    """
     state, columns = converted.state, converted.rows.schema
     plan = plan_schema(table, state, columns, for_spark=for_spark)
     if not state.key_columns:

@@ -32,7 +32,7 @@ REFILL = "Drop the table, or change the setting table. The sink then writes the 
 
 
 class TablePosition(msgspec.Struct, frozen=True, omit_defaults=True):
-    """How much of a topic a table has."""
+    """The offsets up to which a table contains its topic, and the generations of a captured table at that point."""
 
     topic: str
     topic_id: str
@@ -45,18 +45,22 @@ class TablePosition(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Sequences(msgspec.Struct, frozen=True):
-    """The sequence number of the sink's last snapshot, and the highest one of the data files in that."""
+    """The sequence number of the sink's last snapshot, and the highest one among that snapshot's data files."""
 
     snapshot: int
     files: int = 0
 
 
 class ColumnState(msgspec.Struct, frozen=True):
-    """The definition of a table's columns. In memory, rows have the names of ``layout`` and ``outgoing``."""
+    """The definition of a table's columns.
+
+    A column has two names. Rows in memory use the one in ``layout`` or ``outgoing``, and ``names`` maps that to the one
+    in the Iceberg schema.
+    """
 
     layout: TableLayout = TableLayout(keys="schema", key_type=types.NULL, reads_types=True)
     names: dict[str, str] = {}
-    """The name in the table's current schema of each column that exists there."""
+    """For each column that the table already has, its name in the current Iceberg schema."""
     key: tuple[str, ...] | None = None
     """The fields that identify a row. Empty if rows are appended, and None until that is known."""
     declared: dict[str, str] = {}
@@ -66,9 +70,9 @@ class ColumnState(msgspec.Struct, frozen=True):
     is_transformed: bool = False
     """Whether records have declared only some of the columns. No column is dropped or renamed then."""
     former: tuple[int, ...] = ()
-    """The digests of earlier values of ``declared``."""
+    """The digests of earlier values of ``declared``, which identify records from before a migration."""
     outgoing: dict[str, TableColumn] = {}
-    """The columns with a previous type, by the names of those that will replace them. See ``migrations``."""
+    """The columns that still have their old type, by the names of their replacements. See ``migrations``."""
     ids: dict[str, int] = {}
     """The field id for each value of ``names``. Release 0.3.0 did not store them."""
     renamed: dict[str, str] = {}
@@ -92,7 +96,7 @@ def name_of(table: Table) -> str:
 
 
 def as_text(state: msgspec.Struct) -> str:
-    """Return the value of a table property."""
+    """Encode state as JSON, for a table property or a snapshot's summary."""
     return msgspec.json.encode(state).decode()
 
 
@@ -106,7 +110,7 @@ def ancestors(table: Table, snapshot_id: int | None) -> list[Snapshot]:
 
 
 def position_by_name(table: Table | None, topic: str) -> TablePosition:
-    """Return a table's position with the id that it was stored for. Raises ConfigError if it has another name."""
+    """Return a table's position without checking the topic's id. Raises ConfigError if the topic's name differs."""
     if table is None or (text := _position_text(table)) is None:
         return TablePosition(topic, "")
     position = msgspec.json.decode(text, type=TablePosition)
@@ -119,7 +123,7 @@ def position_by_name(table: Table | None, topic: str) -> TablePosition:
 
 
 def stored_position(table: Table | None, topic: str, topic_id: str) -> TablePosition:
-    """Return how much of a topic its table has. Raises ConfigError if the table belongs to another topic."""
+    """Return a table's position. Raises ConfigError if it was stored for a topic with another name or id."""
     position = position_by_name(table, topic)
     if table is not None and position.offsets and topic_id not in ("", position.topic_id):
         raise ConfigError(
@@ -135,6 +139,7 @@ def _own_position(snapshot: Snapshot) -> str | None:
 
 
 def _position_text(table: Table) -> str | None:
+    """Return the position in the sink's nearest snapshot, or else its copy in the properties. Raises ConfigError."""
     newest: str | None = table.properties.get(POSITION)
     line = ancestors(table, table.metadata.current_snapshot_id)
     for snapshot in line:
@@ -153,7 +158,10 @@ def _position_text(table: Table) -> str | None:
 
 
 def _lacks_last_commit(table: Table, line: list[Snapshot]) -> bool:
-    """Whether snapshots of other programs, the newest first, may not descend from the sink's last one."""
+    """Whether the table may have been rolled back to before the sink's last commit.
+
+    ``line`` is the current snapshot and its ancestors, the newest first. None of them was written by the sink.
+    """
     if SEQUENCE in table.properties:
         last = msgspec.json.decode(table.properties[SEQUENCE], type=Sequences)
     else:
@@ -168,6 +176,7 @@ def _lacks_last_commit(table: Table, line: list[Snapshot]) -> bool:
 
 
 def _check_rollback(table: Table, snapshot: Snapshot) -> None:
+    """Raise ConfigError if the snapshot has columns that were dropped since. A rollback does not restore them."""
     schema = table.schemas().get(snapshot.schema_id or 0)
     if schema is not None and schema.field_ids - table.schema().field_ids:
         raise ConfigError(
@@ -178,7 +187,7 @@ def _check_rollback(table: Table, snapshot: Snapshot) -> None:
 
 
 def stored_columns(table: Table | None) -> ColumnState:
-    """Return the definition of a table. The columns of other programs keep their types. Raises ConfigError."""
+    """Return a table's definition, with the columns that other programs have added or renamed. Raises ConfigError."""
     if table is None:
         return ColumnState()
     state = _following_ids(table, msgspec.json.decode(table.properties.get(DEFINITION, "{}"), type=ColumnState))
@@ -203,7 +212,7 @@ def stored_columns(table: Table | None) -> ColumnState:
 
 
 def _following_ids(table: Table, state: ColumnState) -> ColumnState:
-    """Return the definition with the names that its field ids have now. Raises ConfigError if one was dropped."""
+    """Apply other programs' renames to the definition, by field id. Raises ConfigError if a column was dropped."""
     present = {field.field_id: field.name for field in table.schema().fields}
     ids = state.ids or _ids_by_history(table, set(state.names.values()))
     now = {stored: present.get(ids.get(stored, -1)) for stored in state.names.values()}
@@ -220,7 +229,10 @@ def _following_ids(table: Table, state: ColumnState) -> ColumnState:
 
 
 def _ids_by_history(table: Table, names: set[str]) -> dict[str, int]:
-    """Return the field ids of these columns in the schema with which the sink has last written, or the newest fit."""
+    """Return field ids by name, for a definition that stores none.
+
+    They come from the first schema that has all these names: that of the sink's last snapshot, then the newest.
+    """
     own = [snapshot for snapshot in table.snapshots() if _own_position(snapshot)]
     last_id = max(own, key=lambda snapshot: snapshot.sequence_number or 0).schema_id if own else None
     for schema in sorted(table.schemas().values(), key=lambda each: (each.schema_id != last_id, -each.schema_id)):

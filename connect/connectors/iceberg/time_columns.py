@@ -28,7 +28,11 @@ _TIME_TYPES = (
 def implied_time_columns(
     terms: Sequence[str], registry: SchemaCache, converted: TopicRows, partitions: Sequence[Columns]
 ) -> ColumnState | None:
-    """Return the definition with which to convert a first batch again, if text in it must become dates or times."""
+    """Return a definition in which the text columns of time partitions are dates or timestamps, or None if none is.
+
+    A column gets the type that parses most of its values, if that is more than half of the non-empty ones. The caller
+    then converts the first batch again.
+    """
     empty = ColumnState()
 
     def fitting(column: TableColumn) -> int:

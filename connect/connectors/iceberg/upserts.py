@@ -24,7 +24,7 @@ from .schemas import SchemaPlan, conformed
 
 
 def _identities(rows: pa.Table, key: Sequence[str]) -> pa.Array:
-    """Return one value for each row, which is equal for equal keys."""
+    """Return one value for each row that identifies its key. The parts of a composite key get length prefixes."""
     columns = [rows[name].combine_chunks() for name in key]
     columns = [column.storage if isinstance(column, pa.ExtensionArray) else column for column in columns]
     if len(columns) == 1:
@@ -48,7 +48,7 @@ def _with_columns(rows: pa.Table, columns: Mapping[str, Any]) -> pa.Table:
 
 
 def _merged_rest(own: str | None, earlier: str | None, keeps: Collection[str]) -> str | None:
-    """Add the kept values that did not fit their columns."""
+    """Return a row's ``_rest``, with the entries of the earlier row's ``_rest`` for the columns in ``keeps``."""
     kept = {name: value for name, value in parse_json(earlier).items() if name in keeps} if earlier and keeps else {}
     return json_text(kept | parse_json(own or "{}")) if kept else own
 
@@ -60,7 +60,10 @@ def _record_order(batch: TopicRows) -> list[int]:
 
 
 def _have_order(batch: TopicRows, one: int, other: int) -> bool:
-    """Equal record keys are in two partitions only after the topic has grown, so their timestamps order them."""
+    """Whether it is known which of two rows is newer: they have the same partition, or the same record key.
+
+    Equal record keys are in two partitions only after partitions were added, so their timestamps order them.
+    """
     key = batch.record_keys[one]
     return batch.partitions[one] == batch.partitions[other] or (key is not None and key == batch.record_keys[other])
 
@@ -109,7 +112,7 @@ def _reduced(batch: TopicRows, rows: pa.Table, key: Sequence[str]) -> tuple[pa.T
 
 
 class Upsert:
-    """The changes of a batch. ``incomplete`` counts the inserted rows that lack values of their source."""
+    """Applies a batch by key. ``incomplete`` counts the partial updates that found no row, and were inserted."""
 
     def __init__(self, batch: TopicRows, plan: SchemaPlan) -> None:
         self._batch, self._key = batch, [column.name for column in plan.state.key_columns]
@@ -182,7 +185,10 @@ class Upsert:
     def _with_needed_values(
         self, files: DataFiles, entry: ManifestEntry, positions: pa.Array, keys: pa.Table
     ) -> pa.Table:
-        """Return stored rows with the columns whose values their updates keep. Usually there are none to read."""
+        """Return the stored rows at these positions, with their keys and the columns whose values the updates keep.
+
+        Usually updates keep none, and the file is not read again.
+        """
         matches = pc.index_in(_identities(keys, self._key), self._identities).to_pylist() if self._keeps_any else ()
         kept = set[str]().union(*{self._effects[index].keeps for index in matches})
         kept |= {column.name for column in files.plan.state.outgoing.values()}
@@ -193,7 +199,7 @@ class Upsert:
         )
 
     def _within_bounds(self, files: DataFiles) -> Iterator[ManifestEntry]:
-        """Yield the files whose statistics allow a value that the batch has in the first column of the key."""
+        """Yield the files that may have a key of the batch, judging by the bounds of the key's first column."""
         column = self._rows[self._key[0]]
         is_text = pa.types.is_large_string(column.type)
         if not (is_text or pa.types.is_integer(column.type) or pa.types.is_temporal(column.type)):
@@ -211,6 +217,7 @@ class Upsert:
             yield entry
 
     def _updated(self, stored: pa.Table, plan: SchemaPlan) -> pa.Table:
+        """Return stored rows after the batch's updates and deletions, and note which updates have found their row."""
         matches = pc.index_in(_identities(stored, self._key), self._identities)
         pairs = zip(matches.drop_null().to_pylist(), pc.indices_nonzero(matches.is_valid()).to_pylist(), strict=True)
         matched = dict(pairs)
@@ -224,6 +231,7 @@ class Upsert:
 
 
 def _with_kept_values(rows: pa.Table, before: pa.Table, keeps: Sequence[frozenset[str]], plan: SchemaPlan) -> pa.Table:
+    """Return updated rows, in which the columns named in ``keeps`` have their values from the rows ``before``."""
     kept = frozenset[str]().union(*set(keeps)).intersection(rows.column_names)
     masks = {name: [name in names for names in keeps] for name in kept}
     for successor, outgoing in plan.state.outgoing.items():  # it keeps its value if it cannot hold the new one
