@@ -2,11 +2,11 @@
 
 The mirror removes and changes only what it has created here, or has found equal to the source. The state lists these
 entries before they are created. After a failback, they include those that the source had got from this cluster, so
-that a user who was removed during the failover does not return. Everything else belongs to this cluster, and is named
-if it differs.
+that a user who was removed during the failover does not return. Everything else belongs to this cluster, and is only
+reported if it differs.
 
 Once some topics are promoted, the source may lock out the clients that have moved. So from then on, a change that takes
-something away is only named, unless it is an ACL of other topics.
+something away is only reported, unless it is an ACL of other topics.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
@@ -39,7 +39,7 @@ _PERMISSIONS = {"acls": "Describe", "quotas": "DescribeConfigs", "users": "Descr
 
 
 class AccessFollower:
-    """Brings these settings here. ``notices`` has those that do not arrive."""
+    """Copies ACLs, quotas, users, tokens and group configs from the source. ``notices`` reports what is not copied."""
 
     def __init__(
         self, settings: MirrorSettings, source: SourceCluster, destination: Destination, stored: OwnedState
@@ -61,7 +61,7 @@ class AccessFollower:
                 await self._stored.update(added)
 
     async def follow(self, here: MetadataImage, there: MetadataImage | None, groups: Collection[str]) -> None:
-        """Follow everything once. ``there`` is the metadata of an Ottla source. Raises OttlaError to be repeated."""
+        """Run one round. ``there`` is the source's metadata, or None for Kafka. Repeat it after an OttlaError."""
         self._found, self._promoted = [], {name for name in self._stored.state.promoted if name in here.topics}
         parts: dict[str, Callable[[], Awaitable[None]]] = {
             "acls": lambda: self._follow_acls(here.security, there),
@@ -118,7 +118,7 @@ class AccessFollower:
             self._found.append(Notice(problem, "Secure it: ottla secure trial, then ottla secure on"))
 
     def _withheld(self, entries: Iterable[AclEntry], permission: str, change: str, command: str) -> set[AclEntry]:
-        """Name and return the changed entries that would take a permission from clients that have moved."""
+        """Report and return the changed entries that would take a permission from clients that have moved here."""
         found = {each for each in entries if each.permission == permission and self._concerns_moved(each)}
         self._name_withheld(change, map(shown_acl, found), command)
         return found
@@ -177,7 +177,7 @@ class AccessFollower:
     # --- users -------------------------------------------------------------------------------------------------------
 
     async def _name_users(self, here: Security) -> None:
-        """Name the users of Kafka that this cluster lacks: those with SCRAM credentials, and those in ACLs."""
+        """Report the users of Kafka that this cluster lacks: those with SCRAM credentials, and those in ACLs."""
         names = {
             each.principal.removeprefix("User:") for each in self._stored.state.acls if each.principal[:5] == "User:"
         }

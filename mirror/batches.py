@@ -17,7 +17,7 @@ OFFSETS_MAX = 2**31
 
 
 def empty_batches(start: int, end: int) -> Iterator[Buffer]:
-    """Yield batches without records for the offsets from ``start`` to ``end``, without it."""
+    """Yield batches without records for the offsets from ``start`` up to, but not including, ``end``."""
     for base in range(start, end, OFFSETS_MAX):
         last_delta = min(end - base, OFFSETS_MAX) - 1
         batch = bytearray(HEADER.pack(base, HEADER_SIZE - PREFIX_SIZE, -1, MAGIC, 0, 0, last_delta, *[-1] * 5, 0))
@@ -87,7 +87,7 @@ class HoleFinder:
 
     def __init__(self, end: int) -> None:
         self.end = end
-        self.has_missed = False  # some batches
+        self.has_missed = False  # whether another process has appended batches that ``note`` did not get
         self._batches: dict[int | None, set[int]] = {}  # base offsets by producer
 
     def note(self, batch: RecordBatch, *, has_records: bool) -> None:
@@ -101,5 +101,5 @@ class HoleFinder:
 
     @property
     def holes(self) -> tuple[int, ...]:
-        """The base offsets of those batches."""
+        """The base offsets of the batches whose transactions are still open at ``end``."""
         return tuple(sorted(offset for offsets in self._batches.values() for offset in offsets))

@@ -51,7 +51,7 @@ def topic_configs(
 ) -> Followed:
     """Return all configs of a mirrored topic, which has those in ``present`` now.
 
-    ``defaults`` has what topics inherit here. Tiering is each cluster's own choice, so it is followed only at first.
+    ``defaults`` has what topics inherit here. Tiering is each cluster's own choice, so only a new topic copies it.
     """
     values = {name: source.values[name] for name in source.own - _NEVER_COPIED if not name.startswith(_TIERING)}
     for name in INHERITED:

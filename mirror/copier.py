@@ -105,11 +105,11 @@ class PartitionCopy:
         )
 
     def note_success(self) -> None:
-        """Note that a round has gone well."""
+        """Clear the partition's problem, after a fetch at its position and epoch has succeeded."""
         self.problem, self.failures, self.is_lasting, self.is_verified = "", 0, False, True
 
     def note_log(self, found: MirroredLog) -> None:
-        """Take over the extent of the log here."""
+        """Update the start and end offsets from what the leader in this cluster reports."""
         if self.pending is not None and self._seen_end < min(found.end, self.pending.end):
             self.pending.has_missed = True
         self._seen_end = max(self._seen_end, found.end)
@@ -147,7 +147,7 @@ class PartitionCopy:
             raise Stopped("it was behind for longer than delete.retention.ms, so it may have missed tombstones")
 
     def divergence(self, epoch: int, source_end: int) -> Stopped:
-        """Return the error for a source in which this leader epoch ends at that offset."""
+        """Return the error for a diverged source, whose log ends ``epoch`` at ``source_end``."""
         common = min(source_end, next((first for later, first in self.epochs if later > epoch), self.end), self.end)
         return Stopped(
             f"the source has lost its records from offset {common} on, and this may be their only copy", common
@@ -192,14 +192,14 @@ class Copier:
             self._waiting[copy] = None
 
     def remove(self, is_removed: Callable[[PartitionCopy], bool]) -> None:
-        """Copy some partitions no more."""
+        """Stop copying the partitions for which ``is_removed`` is true."""
         for copy in list(filter(is_removed, self.copies.values())):
             del self.copies[copy.key]
             copy.is_removed = True
             self._waiting.pop(copy, None)
 
     def retry(self, copy: PartitionCopy, problem: str = "", *, is_lasting: bool = False) -> None:
-        """Let a partition that no fetcher has wait for its next attempt."""
+        """Schedule the next attempt for a partition, with a backoff. No fetcher may own it."""
         if is_lasting and problem != copy.problem:
             log.warning("%s is not copied: %s", copy, problem)
         copy.problem, copy.is_lasting = problem.rstrip("."), is_lasting
@@ -210,7 +210,7 @@ class Copier:
             self._waiting[copy] = None
 
     def retry_append(self, copy: PartitionCopy, result: MirroredLog) -> None:
-        """Do the same after a failed append, which may have changed the log."""
+        """Like ``retry``, after a failed append. That may have changed the log, so its end is read again."""
         passes = result.error.retriable or result.error in (ErrorCode.OFFSET_OUT_OF_RANGE, ErrorCode.POLICY_VIOLATION)
         copy.is_end_known = False
         self.retry(copy, f"in this cluster: {result.message or result.error.name}", is_lasting=not passes)
@@ -403,7 +403,7 @@ class _Fetcher:
         return response.responses
 
     def _received(self, copy: PartitionCopy, found: Any) -> Chunks | None:
-        """Return what the response for one partition gives to append, if anything."""
+        """Handle one partition of a fetch response, and return the batches to append, if any."""
         if found.error_code:
             error = refusal(found.error_code, "a fetch")
             self._release(copy, str(error), is_lasting=not error.retriable)

@@ -1,4 +1,4 @@
-"""Takes cuts: points in the source's history to which groups, trims and a forced promotion may go.
+"""Takes cuts: consistent points in the source's history, on which groups, trims and forced promotions are based.
 
 A cut reads the source in this order: the log start offsets, the progress of the groups, and the high watermarks. It is
 stored once the copy has reached those. Only then are the groups written and the logs trimmed here. So:
@@ -190,9 +190,10 @@ def _apply_share_lags(
     ends: Mapping[Key, int],
     previous: Cut | None,
 ) -> list[Notice]:
-    """Raise the start offsets of share groups as far as their lags prove, and name those that will repeat jobs.
+    """Raise the start offsets of share groups as far as their lags prove, and report those that will repeat jobs.
 
-    Kafka reports a start offset that it has stored long ago, but an exact lag. That was read after the previous cut.
+    Kafka reports an outdated start offset, but an exact lag. The lag was read after the previous cut, so a lag of 0
+    proves that the group has finished everything up to that cut.
     """
     if previous is None:
         return []

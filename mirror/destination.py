@@ -42,7 +42,7 @@ COMMIT_MS = 5_000
 TIMEOUT_S = 60.0
 PAUSE_S = 0.1
 REQUEST_BYTES, REQUEST_BATCHES = 4 << 20, 2_000
-"""The leader checks each batch in its event loop, so a request has about this much."""
+"""The limits of one append request. They bound the time for which the leader's event loop checks its batches."""
 PARTITIONS_AT_ONCE = 250
 COMMAND_PARTITIONS = 15_000
 """The origins of so many partitions fit into one command of the quorum."""
@@ -248,7 +248,7 @@ class Destination:
         return refused
 
     async def fence(self, names: Iterable[str], writer: str) -> None:
-        """Give topics another writer. Their origins stay."""
+        """Set a new writer for topics, so that their leaders refuse the previous one. Their origins stay."""
         topics = [self.topics[name] for name in names]
         origins = await origins_of(self.client, map(id_of, topics))
         changes = [OriginChange(id_of(each), writer_of(each), writer, origins[id_of(each)]) for each in topics]

@@ -47,7 +47,7 @@ _HAS_MEMBERS = frozenset({ErrorCode.UNKNOWN_MEMBER_ID.stable_code, ErrorCode.NON
 class Unwritten(NamedTuple):
     """The groups that were not changed: those with members here, and those that were refused, with the reason.
 
-    ``behind`` has those with members that are further in the source, each with these topics.
+    ``behind`` maps a group with members to the topics in which its offsets are higher in the source than here.
     """
 
     with_members: list[str]
@@ -121,7 +121,11 @@ def _warn_of_removed(group: str, ahead: list[GroupPosition], ends: Mapping[Key, 
 
 
 def _merged(wanted: list[GroupPosition], present: list[GroupPosition], ends: Mapping[Key, int]) -> list[GroupPosition]:
-    """Return the entries to write: the wanted ones unless the group is further here, and those beyond their ends."""
+    """Return the offsets to commit in the destination, where the group's offsets are ``present``.
+
+    A wanted offset is left out if it would move the group back. But a present offset beyond its partition's end is
+    always moved back to that end.
+    """
     here = {(each.topic, each.partition): each.offset for each in present}
     forward = [each for each in wanted if each.offset >= here.get((each.topic, each.partition), 0)]
     return list(
@@ -139,7 +143,11 @@ class GroupWriter:
         self._written: dict[tuple[str, bool], set[GroupPosition]] = {}  # by group, and by whether it is a share group
 
     async def follow(self, cut: Cut, ends: Mapping[Key, int], rewound: Collection[str]) -> Unwritten:
-        """Write what has changed since the last call. ``ends`` has the partitions, and ``rewound`` may move back."""
+        """Commit the offsets of a cut that have changed since the last call.
+
+        Only the partitions in ``ends`` are written, and at most up to these offsets. The ``rewound`` groups may move
+        back.
+        """
         wanted = self._wanted(cut, ends)
         written = {group: progress for group, progress in self._written.items() if group[0] not in rewound}
         changed = {

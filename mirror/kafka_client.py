@@ -258,7 +258,7 @@ class BrokerConnections:
         raise SourceUnavailable(f"no broker of the other cluster responded ({'; '.join(problems)}).")
 
     def try_another(self) -> None:
-        """Send the next request for any broker to another one, since this one may have outdated metadata."""
+        """Let ``ask_any`` begin with another broker, since the last one may have outdated metadata."""
         if others := [address for address in self.brokers.values() if address != self._responsive]:
             self._responsive = others[self._rng.randbelow(len(others))]
 

@@ -1,4 +1,4 @@
-"""What only an Ottla source gives, through its HTTP port: exact cuts, users, queue states, schemas and origins."""
+"""Reads through an Ottla source's HTTP port what Kafka lacks: exact cuts, users, queue states, schemas and origins."""
 
 import asyncio
 import logging
@@ -79,7 +79,7 @@ class OttlaSource:
 
     @asynccontextmanager
     async def without_commits(self) -> AsyncIterator[None]:
-        """Let the source commit no transaction within the block. Raises NotHeld at its end if it may have."""
+        """Pause the source's transaction commits during the block. Raises NotHeld if one may have happened anyway."""
         await self.nodes.refresh()
         coordinators = self._coordinators()
         self._failures += 1

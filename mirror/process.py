@@ -42,7 +42,7 @@ FORKS_S = 60.0
 REWRITE_S = 3_600.0
 """All offsets are committed again this often, or those of idle groups would expire here."""
 QUIET_S, QUIET_S_MIN = 5.0, 1.0
-"""A planned promotion needs a source without writes for so long, of which the shorter time is after its request."""
+"""A planned promotion needs QUIET_S without writes in the source, of which QUIET_S_MIN must follow its request."""
 WATCH_S = 0.25
 RETRY_S = 1.0
 
@@ -316,7 +316,7 @@ class MirrorProcess:
             self._last_s["forks"] = self._clock.monotonic()
 
     async def _write_groups(self, cut: Cut, ends: Mapping[Key, int]) -> Unwritten | None:
-        """Return None if a promotion has fenced this process in some of the cut's topics, which no retry changes."""
+        """Commit the cut's offsets. Returns None if a promotion has fenced this process, since no retry helps then."""
         try:
             return await self._groups.follow(cut, ends, self._unwritten)
         except OttlaError:

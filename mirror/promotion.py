@@ -41,7 +41,7 @@ log = logging.getLogger("ottla.mirror")
 
 POLL_S = 0.1
 PROCESS_TIMEOUT_S = 15.0
-"""A process that has not stored the state for so long does not run."""
+"""The mirror's process counts as not running if it has not stored its state for this long."""
 WAIT_S = 120.0
 TRANSACTION_S = 960.0
 """By default, Kafka lets a transaction last up to 15 minutes. Flink keeps one open between two checkpoints."""
@@ -83,7 +83,10 @@ def chosen_topics(destination: Destination, state: MirrorState, pattern: str | N
 
 
 def check_promoted(state: MirrorState, pattern: str | None) -> None:
-    """Raise NotReady if promoted topics that match are not the current ones, so that no script goes on."""
+    """Raise NotReady if a matching topic was promoted here, but later in the source, or is returning to Kafka.
+
+    A script that repeats the promotion must not take such a topic for the primary one.
+    """
     for notice in state.notices:
         if PROMOTED_LATER in notice.problem and matching(pattern or ".*", notice.topics):
             raise NotReady(f"nothing was promoted: {notice.problem}", hint=f"{notice.remedy}, and promote it then.")
@@ -251,7 +254,7 @@ def _uncut(cuts: Mapping[str, Mapping[int, PartitionCut]], ends: Mapping[tuple[s
 
 
 def _cuts_of(state: MirrorState, topic: TopicMetadata) -> dict[int, PartitionCut]:
-    """Return to where the state's promotion takes partitions back, if at all. One that did not exist yet is emptied."""
+    """Return the cut of each partition for a forced promotion. A partition that is newer than the cut is emptied."""
     if state.cut is None or state.promotion is None or not state.promotion.is_forced:
         return {}
     known = state.cut.topics.get(topic.name, ())
@@ -293,7 +296,7 @@ async def _open(
     cuts: Mapping[str, Mapping[int, PartitionCut]],
     ends: Mapping[tuple[str, int], int],
 ) -> None:
-    """Let topics take records, and store where each partition leaves its origin."""
+    """Open topics for producers, and store the offset at which each partition forks from its origin."""
     topics = [destination.topics[name] for name in cuts]
     origins = await origins_of(destination.client, map(id_of, topics))
     changes = []

@@ -17,7 +17,7 @@ from ottla.protocol.message import pieces
 from ottla.protocol.schemas import context_of, in_context
 
 # --- The source registry ----------------------------------------------------------------------------------------------
-# Reads another schema registry over HTTP, with the requests that all of them know.
+# Reads another schema registry over HTTP, with only the requests that every implementation supports.
 
 AT_ONCE = 8
 TIMEOUT_S = 30.0
@@ -166,7 +166,7 @@ async def import_versions(cluster: Cluster, lacking: Differences) -> None:
 
 
 def references(version: dict[str, Any]) -> list[SubjectVersion]:
-    """Return the versions that one refers to."""
+    """Return the subjects and versions that a schema version references."""
     context = context_of(version["subject"])
     return [(in_context(context, each["subject"]), each["version"]) for each in version.get("references") or ()]
 

@@ -30,7 +30,7 @@ from .batches import Chunks, HoleFinder, mirrored
 from .destination import Destination, LogAppend, id_of, partitions_of, writer_of
 
 REMOVED, KEPT = "removed", "kept"
-"""Begin the names of the topics with removed records, and with those that are appended again after a truncation."""
+"""The prefixes of saved topics: for removed records, and for those that are appended again after a truncation."""
 SAVED_CONFIGS = {"cleanup.policy": "delete", "retention.ms": -1, "retention.bytes": -1}
 CONCURRENCY = 4
 TRUNCATIONS_MAX = 5
@@ -288,6 +288,6 @@ async def read_batches(
 
 
 def _common_end(divergence: Divergence, log: DescribedLog) -> int:
-    """Return the offset from which a local log has other records than the source, or none."""
+    """Return the offset at which a local log stops being equal to the source's, at most its end."""
     later = (first for epoch, first in log.epochs if epoch > divergence.epoch != NO_EPOCH)
     return min(divergence.end, log.end, next(later, log.end))

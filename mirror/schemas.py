@@ -41,7 +41,7 @@ class SchemaFollower:
     async def follow(self, *, is_due: bool) -> None:
         """Import what is new. Raises OttlaError if it should be repeated.
 
-        If the registry's topic is visible, its end shows each change at once. Otherwise it is read if ``is_due``.
+        If the registry's topic is visible, its end offset shows each change. Otherwise ``is_due`` triggers an import.
         """
         topic = next((name for name in (SCHEMA_TOPIC, CONFLUENT_TOPIC) if name in self._source.topics), None)
         if "schemas" in self._settings.skip:

@@ -180,7 +180,7 @@ class SourceCluster:
         ]
 
     async def coordinators(self, groups: Iterable[str]) -> dict[str, int | OttlaError]:
-        """Return the coordinator of each group, or the error that lasts."""
+        """Return the coordinator of each group, or its non-retriable error."""
         found: dict[str, int | OttlaError] = {}
         for some in pieces(groups, PIECE):
             response = await self.kafka.ask_any("find_coordinator", 4, key_type=0, coordinator_keys=some)
@@ -191,7 +191,7 @@ class SourceCluster:
     async def progress(
         self, groups: Iterable[SourceGroup], coordinators: Mapping[str, int | OttlaError]
     ) -> dict[str, list[GroupPosition] | OttlaError]:
-        """Return the committed offsets of each group, or the error that lasts. A share group has its start offsets."""
+        """Return each group's committed offsets (a share group's start offsets), or its non-retriable error."""
         found: dict[str, list[GroupPosition] | OttlaError] = {}
         requests: defaultdict[tuple[int, bool], list[str]] = defaultdict(list)
         for group in groups:

@@ -5,7 +5,7 @@
 | is missing                                             | it is created; if it was promoted, only by a resync   |
 | is mirrored, and its origin is the source's topic      | it is copied                                          |
 | is mirrored, and the source's topic is another one     | it stays as it is                                     |
-| was promoted after the source's topic                  | it stays, and later records of the source are named   |
+| was promoted after the source's topic                  | it stays; later records of the source are reported    |
 | is the origin of the source's topic, promoted later    | failback: once unused, it is rewound and then copied  |
 | is the origin of the source's topic, still mirrored    | a loop, which is refused                              |
 | is empty                                               | it becomes mirrored                                   |
@@ -68,7 +68,7 @@ class _Pair(NamedTuple):
 
     @property
     def is_copy(self) -> bool:
-        """Whether the topic here has come from that of the source."""
+        """Whether the topic here was copied from that of the source."""
         return self.own is not None and (self.own.cluster_id, self.own.topic_id) == (
             self.source_id,
             self.topic.topic_id,
@@ -82,7 +82,7 @@ class _Pair(NamedTuple):
         )
 
     def is_failback(self, cluster_id: str, topic_id: str) -> bool:
-        """Return whether the source's topic has come from this one, later than this one has come from it."""
+        """Return whether the source's topic was copied from the one here, and after any copy in the other direction."""
         if self.their is None or (self.their.cluster_id, self.their.topic_id) != (cluster_id, topic_id):
             return False
         return self.own is None or not self.is_copy or self.own.generation < self.their.generation

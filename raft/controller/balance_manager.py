@@ -1,11 +1,11 @@
 """Runs the automatic repair and balancing: collects the brokers' state, and executes the plans of balance_planner.py.
 
 Only the active controller calls ``poll``. All state here is lost with the leadership, and none is needed: the image has
-the running moves, and the time for which a broker is away begins again.
+the running moves, and a new controller measures the absence of a broker from zero.
 
 A plan is made in a thread, because it reads every partition. It is made twice if there is something to do: the second
-time with the sizes of the partitions, which the brokers report only on request. Then it is a queue, which is dropped
-when a broker or a setting changes. The state machine checks each move again when it applies it.
+time with the sizes of the partitions, which the brokers report only on request. Its moves then wait in a queue, which
+is dropped when a broker or a setting changes. The state machine checks each move again when it applies it.
 """
 
 import asyncio
@@ -56,13 +56,12 @@ STABLE_S = 10.0
 POLL_S = 1.0
 """The time between two checks while nothing moves."""
 PARTITIONS_PER_S = 5_000
-"""A plan reads all partitions, so the next one waits a second for so many of them, and for POLL_S if only they have
-changed."""
+"""A plan reads all partitions, so the pause before the next one grows by a second for each so many partitions."""
 REPLAN_S = 60.0
-"""A plan that has met obstacles is made again after this time, since disks may have more space then."""
+"""The further pause between plans while no topic changes. Planning again still helps, since disks may gain space."""
 MOVES_PER_S, BROKER_MOVES_PER_S = 10, 3
-"""The limit for moves that are no repairs: for the cluster, or for each broker if that is more. Small partitions would
-move as fast as the nodes' processors allow."""
+"""The rate limit for moves other than repairs: MOVES_PER_S, or BROKER_MOVES_PER_S for each broker if that is more.
+Without it, small partitions would move as fast as the nodes' processors allow."""
 SIZES_WAIT_S = 5.0
 PROPOSED_S = 60.0
 """A proposal with an unknown outcome may still take effect within this time."""
@@ -143,7 +142,7 @@ class BalanceManager:
         return beat.broker_id in self._unmeasured
 
     def avoided(self, image: MetadataImage, body: CreateTopic4 | CreatePartitions3) -> tuple[BrokerId, ...]:
-        """Return the brokers that these new partitions should avoid: full ones, and unproven ones for an only copy."""
+        """Return the brokers that new partitions should avoid: full ones, and for a single replica unproven ones."""
         brokers = full_brokers(ClusterFacts({}, disks=self._disks), BalancePolicy.of(image))
         topic = body if isinstance(body, CreateTopic4) else image.topic_by_id(body.topic_id)
         if topic is not None and topic.replication_factor == 1:
@@ -309,7 +308,7 @@ def _plan_pause_s(index: ReplicaIndex) -> float:
 
 
 def _only_replacements(facts: ClusterFacts, policy: BalancePolicy) -> tuple[ClusterFacts, BalancePolicy]:
-    """Return the input of a plan during an upgrade. An upgrade waits for each successor, so these must go on."""
+    """Restrict a plan to ``replace`` moves, during an upgrade. These must go on, because the upgrade waits for them."""
     return facts._replace(grown_topics=()), policy._replace(mode="repair", away_s=math.inf)
 
 
@@ -320,7 +319,7 @@ def _by_reason(moves: Sequence[PlannedMove]) -> dict[str, int]:
 def _plan_with_sizes(
     image: MetadataImage, facts: ClusterFacts, policy: BalancePolicy, reports: Sequence[ReplicaSizes], limit: int
 ) -> BalancePlan:
-    """Return the plan. A partition is as large as its largest replica, or as the average of those not listed."""
+    """Plan with the reported sizes. A partition counts as its largest replica, or as the average if it is unlisted."""
     sizes: dict[TopicIdPartition, int] = {}
     for report in reports:
         for topic_id, number, size in report.largest:
@@ -336,7 +335,7 @@ def _plan_with_sizes(
 def _retirement(
     image: MetadataImage, index: ReplicaIndex, away_s: Mapping[BrokerId, float], policy: BalancePolicy
 ) -> RetireNode | None:
-    """Return the command that removes a broker whose successor has all its replicas, once it has been away for long."""
+    """Return the command that removes a long-absent broker, if it has a successor and no replicas are left on it."""
     for number, seconds in away_s.items():
         broker = image.brokers[number]
         is_needless = not index.load.replicas[number] and not broker.drained and successor_of(image, broker)

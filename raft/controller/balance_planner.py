@@ -46,23 +46,23 @@ Replicas: TypeAlias = tuple[BrokerId, ...]
 Obstacle: TypeAlias = Literal[
     "no_leader", "pinned", "drained", "no_machine", "no_rack", "no_space", "disk_full", "directory_full"
 ]
-"""Why a replica stays on a lost node. The last two are a node or one of its disks that is full, and that no replica can
-leave. Brokers report the last one."""
+"""Why a replica cannot leave a lost node. ``disk_full`` is instead a full node that no replica can leave, and
+``directory_full`` is such a log directory, which its broker reports."""
 
 PLAN_MOVES_MAX = 500
 """The most moves of one plan in a small cluster. The next plan has further ones."""
 CANDIDATES = 32
-"""A balancing move is the best of so many."""
+"""The number of replicas that are compared to choose one move."""
 TOLERANCE = 0.05
 """Nodes are balanced if they differ by less than this part of the average, or by one."""
 DISK_MARGIN, BALANCE_MARGIN = 0.05, 0.10
-"""A move leaves its target's disks so much below the limit: one that frees another disk, and one that balances."""
+"""The share of a target's disks that stays free below the limit: after a ``disk`` move, and after a balancing one."""
 REPAIR_FREE_SHARE, REPAIR_FREE_BYTES = 0.02, 1 << 30
-"""A repair may exceed the limit, but leaves the smaller one of these free."""
+"""A repair may fill a disk beyond the limit, but leaves this share or these bytes free, whichever is less."""
 TARGET_AWAY_S = 60.0
-"""A move waits so long for a target that restarts."""
+"""A move is cancelled once its target has been away for this long. A restart takes less."""
 SMALL_BYTES, SMALL_REPAIRS = 16 << 20, 4
-"""So many repairs of small partitions count as one move."""
+"""For the limit of concurrent moves, SMALL_REPAIRS repairs of partitions below SMALL_BYTES count as one."""
 
 
 class BalancePolicy(NamedTuple):
@@ -113,7 +113,7 @@ class BalancePlan(NamedTuple):
 
 
 def successor_of(image: MetadataImage, broker: Broker) -> Broker | None:
-    """Return the broker that runs in place of an absent one, or None."""
+    """Return the successor of a fenced broker: an active one that began with an empty disk at its address. Or None."""
     if not broker.fenced or broker.broker_id not in image.successors:
         return None
     successor = image.brokers[image.successors[broker.broker_id]]
@@ -135,7 +135,7 @@ def absent_brokers(image: MetadataImage, replicas: Mapping[BrokerId, int]) -> li
 
 
 def is_network_fault_likely(image: MetadataImage, replicas: Mapping[BrokerId, int]) -> bool:
-    """Return whether several machines are away, and more than a third of all. ``replicas`` counts those of each."""
+    """Return whether several machines, and over a third of all, are away. ``replicas`` has each broker's count."""
     present = {broker.failure_domain for broker in image.brokers.values() if not broker.fenced}
     by_address = {(broker.host, broker.port): broker for broker in absent_brokers(image, replicas)}
     away = {broker.failure_domain for broker in by_address.values()} - present  # a successor is no further machine
@@ -143,7 +143,7 @@ def is_network_fault_likely(image: MetadataImage, replicas: Mapping[BrokerId, in
 
 
 def lost_brokers(image: MetadataImage, facts: ClusterFacts, policy: BalancePolicy) -> frozenset[BrokerId]:
-    """Return the brokers whose replicas are rebuilt."""
+    """Return the brokers whose replicas are rebuilt elsewhere: they have a successor, or have been away too long."""
     return frozenset(
         broker_id
         for broker_id, broker in image.brokers.items()
@@ -190,7 +190,7 @@ def _is_pointless(image: MetadataImage, partition: Partition, facts: ClusterFact
 def next_moves(
     image: MetadataImage, planned: Sequence[PlannedMove], running: Mapping[TopicIdPartition, int], policy: BalancePolicy
 ) -> tuple[list[PlannedMove], list[PlannedMove]]:
-    """Return the planned moves that may start now, and those that wait. Others no longer fit the image.
+    """Return the planned moves that may start now, and those that wait. Moves that no longer fit the image are dropped.
 
     ``running`` has the size of each partition that moves. Repairs do not wait for moves of other reasons, and nothing
     waits for a move without a leader, which copies nothing.
@@ -243,7 +243,7 @@ def _reserve(disk: DiskUsage, policy: BalancePolicy, reason: MoveReason) -> floa
 
 
 def plan(image: MetadataImage, facts: ClusterFacts, policy: BalancePolicy, limit: int = PLAN_MOVES_MAX) -> BalancePlan:
-    """Return the next moves, at most ``limit``, by the rules in the module's docstring. Each partition has one."""
+    """Return at most ``limit`` moves, by the rules in the module's docstring. No partition has more than one."""
     layout = _ClusterLayout(image, facts, policy)
     steps = [layout.repairs]
     if policy.mode == "balance" and facts.is_stable and not layout.is_repairing:
@@ -352,7 +352,7 @@ class _ClusterLayout:
     def _target(
         self, key: TopicIdPartition, replicas: Replicas, source: BrokerId | None, reason: MoveReason
     ) -> BrokerId | Obstacle:
-        """Return the best broker for a further replica, or for the one of ``source``."""
+        """Return the best broker for the replica on ``source``, or with None for a new one; or why no broker fits."""
         rest = tuple(broker for broker in replicas if broker != source)
         free = [broker for broker in self._willing if broker != source and self._is_apart((*rest, broker))]
         if reason == "disk" and source is not None:  # the brokers of a machine may share its disks
@@ -375,7 +375,7 @@ class _ClusterLayout:
     # --- reasons -----------------------------------------------------------------------------------------------------
 
     def repairs(self) -> Iterator[PlannedMove]:
-        """Yield the moves off lost brokers and those that extend internal topics, with the fewest copies first."""
+        """Yield the moves off lost brokers and those that extend internal topics, the smallest ISR first."""
         topics, willing = self._image.topics, {number: self._brokers[number] for number in self._willing}
         grown = {topics[name].topic_id for name in self._facts.grown_topics if name in topics}
         wanted = REPLICAS if count_machines(willing) >= REPLICAS else 0
@@ -430,7 +430,7 @@ class _ClusterLayout:
         return number if self._has_space(number, size, "replace") else "no_space"
 
     def disk_moves(self) -> Iterator[PlannedMove]:
-        """Yield moves off full disks: the smallest replica that is enough, or else the largest ones."""
+        """Yield moves off full disks: of a small replica that frees enough space, or else of the largest ones."""
         full = [broker for broker in self._willing if broker in full_brokers(self._facts, self._policy)]
         movable, sizes = self._movable_by_broker() if full else {}, self._facts.sizes
         for source in sorted(full, key=self._share, reverse=True):
@@ -478,7 +478,7 @@ class _ClusterLayout:
                 yield self._move(key, _replaced(self._idle[key].replicas, source, target), "balance", _LATER)
 
     def _uneven_pairs(self, counts: Counter[BrokerId]) -> Iterator[tuple[BrokerId, BrokerId]]:
-        """Yield each broker that has too many, the most first, with each one that has too few."""
+        """Yield the pairs of brokers whose counts differ too much, as (higher, lower), the highest count first."""
         order = sorted(self._willing, key=counts.__getitem__)
         least = max(2.0, TOLERANCE * sum(counts[broker] for broker in order) / max(1, len(order)))
         for source in reversed(order):
@@ -530,7 +530,7 @@ class _ClusterLayout:
 
 
 _LATER = 100
-"""The priority of moves that are no repairs. That of a repair is the number of its copies in sync."""
+"""The priority of moves other than repairs. That of a repair is the size of its partition's ISR."""
 
 
 def _replaced(replicas: Replicas, source: BrokerId, target: BrokerId) -> Replicas:

@@ -265,7 +265,10 @@ class Controller:
             self._voter_manager.poll(image, self._sessions, self._levels, now)
 
     def _pause_reason(self, image: MetadataImage, now: float) -> PauseReason:
-        """Return why no replica may move by itself. Until a session has passed, absent brokers may not be fenced."""
+        """Return why automatic moves are paused, or "".
+
+        A new controller waits for one session timeout, because until then absent brokers may not be fenced yet.
+        """
         is_stable = self._voter_manager is None or self._voter_manager.is_stable
         if not is_stable or now - self._active_since < self._settings.session_s:
             return "quorum"
@@ -293,7 +296,7 @@ class Controller:
             self._start(self._proposing, _RECOVERED, partial(self._elect, body))
 
     def _grow_topics(self, image: MetadataImage) -> None:
-        """Propose more replicas for internal topics from a time when there was one node."""
+        """Propose more replicas for internal topics that were created when the cluster had one node."""
         if _TOPICS not in self._proposing and (body := next_replicas(image, self._settings.grown_topics)) is not None:
             self._start(self._proposing, _TOPICS, partial(self._propose, body))
 

@@ -21,7 +21,7 @@ ENDS_MAX = 20_000
 
 
 class LogEnd(NamedTuple):
-    """The end of a replica's log, and the leader epoch there. Both are -1 and 0 for an empty log."""
+    """The end offset of a replica's log, and the leader epoch there. An empty log has epoch -1 and offset 0."""
 
     topic_id: TopicId
     partition: int

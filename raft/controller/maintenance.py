@@ -26,15 +26,15 @@ from ..metadata.replica_index import ReplicaIndex
 STABLE_S = 10.0
 """Seconds after its return before a broker gets leaderships back."""
 ELECTIONS_AT_ONCE, ROUNDS = 50, 10
-"""A round returns 50 leaderships to each broker, or a tenth of its own if that is more. The next round comes
-``ROUND_S`` seconds later."""
+"""A round returns 50 leaderships to each broker, or a tenth of those for which it is preferred if that is more. The
+next round comes ``ROUND_S`` seconds later."""
 ROUND_S = 1.0
 
 _Comers = dict[BrokerId, tuple[BrokerEpoch, float]]
 
 
 def imbalance(index: ReplicaIndex, candidates: Iterable[BrokerId]) -> list[Election]:
-    """Return the next partitions whose preferred replica, one of the willing ``candidates``, is in sync but follows."""
+    """Return a round's elections: partitions whose preferred replica is an in-sync follower among ``candidates``."""
     return [
         Election(*key)
         for broker in candidates

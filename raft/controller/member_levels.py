@@ -80,10 +80,9 @@ class MemberLevels:
         return reasons
 
     def all_guarded(self, image: MetadataImage, without: Collection[BrokerId] = ()) -> bool:
-        """Return whether all members, and a majority of the voters, have the downgrade guard for this feature
-        level.
+        """Return whether all members have the downgrade guard for this feature level, and include a majority of voters.
 
-        The voters of an older release could otherwise elect one of them.
+        Otherwise the voters that still run an older release could elect one of themselves.
         """
         members, voters = {*image.brokers} - {*without}, self._voters()
         enough = 2 * sum(member in voters for member in members) > len(voters)

@@ -68,9 +68,8 @@ class Heartbeat:
     broker_epoch: BrokerEpoch
     applied_index: int
     digest: ImageDigest | None = None  # the newest digest that it computed of its metadata image
-    levels: SupportedLevels = (
-        FIRST  # of its release; the first one sends neither this field nor the next, and ignores both
-    )
+    # The feature levels of its release. The first release sends neither this field nor the next, and ignores both.
+    levels: SupportedLevels = FIRST
     sealed_level: int = 1  # releases that do not know this feature level do not start on its data directory
     disks: DiskUsage | None = None  # from level 3, as the next fields
     sizes: ReplicaSizes | None = None  # only if the controller wants them

@@ -225,7 +225,7 @@ def _without(
 
 
 def _is_dead(member: QuorumMember | None, members: Mapping[int, QuorumMember], policy: VoterPolicy) -> bool:
-    """Return whether a voter was silent for long. If another node runs at its address, its disk is lost."""
+    """Return whether a voter is silent long enough to be replaced, which is sooner if another node has its address."""
     if member is None or member.silent_s == 0:
         return False
     if member.has_successor:  # its replicas move at once, and the next loss must not find the quorum one voter short
@@ -236,7 +236,7 @@ def _is_dead(member: QuorumMember | None, members: Mapping[int, QuorumMember], p
 
 
 def _has_moved(voters: VoterSet, member: QuorumMember) -> bool:
-    """Return whether a running voter does not respond the leader because it has another address now."""
+    """Return whether a running voter does not respond to the leader because it has another address now."""
     known = voters.get(member.node_id)
     is_elsewhere = known is not None and known[:2] != member.endpoint[:2] and bool(member.endpoint.host)
     return is_elsewhere and member.silent_s == 0 and not member.is_responsive

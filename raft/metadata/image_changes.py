@@ -24,9 +24,10 @@ _BESIDE_TOPICS = frozenset(
 
 
 def changed_states(events: Sequence[Event]) -> list[PartitionChanged] | None:
-    """Return a command's changes of partitions, or None if it may have changed more of the topics.
+    """Return a command's PartitionChanged events, or None if its other events may have changed topics too.
 
-    A broker's failure changes a few partitions each of thousands of topics. Comparing the images reads all the others.
+    This saves comparing two images. A broker's failure changes a few partitions in each of thousands of topics, and a
+    comparison would read their unchanged partitions as well.
     """
     changes = [event for event in events if isinstance(event, PartitionChanged)]
     return changes if set(map(type, events)) - {PartitionChanged} <= _BESIDE_TOPICS else None
