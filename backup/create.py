@@ -322,7 +322,7 @@ async def _copy_topics(
 ) -> tuple[list[TopicCopy], tuple[ProducerId, ...]]:
     """Copy the records of these topics and the progress of all groups, up to one consistent cut.
 
-    Also returns ``Backup.ending``.
+    Also returns the producers whose transactions are committed, although some copied logs lack their markers.
     """
     internal = [image.topics[name] for name in PROGRESS_TOPICS if name in image.topics]
     chosen = [image.topics[name] for name in names]

@@ -47,7 +47,7 @@ NEWER_DEAD_LETTER = "there is a newer dead letter of the same key"
 NEWER_GENERATION = "the table was truncated or copied again since"
 DUPLICATE = "there is another dead letter of the same record"
 SUPERSEDED = (NEWER_RECORD, NEWER_DEAD_LETTER, NEWER_GENERATION, DUPLICATE)
-"""The reasons to skip a dead letter that lose nothing."""
+"""The reasons for which skipping a dead letter loses nothing."""
 CUT = "the value had been cut for its size"
 NO_TOPIC = "the dead letter names no topic"
 NO_HISTORY = "records since then were deleted from the topic, and one of them may have been newer"

@@ -132,7 +132,10 @@ def _lists_plain_names(source: Source) -> bool:
 
 
 def _expanded(template: str, source: Source) -> list[str]:
-    """Return a topic's template with each name or pattern that the source reads."""
+    """Fill in the template of the setting ``topic`` for each table, pattern or stream that the source lists.
+
+    For PostgreSQL, ``{schema}.{table}`` with the table ``orders`` gives ``public.orders``.
+    """
     for setting, placeholder in _LISTS.items():
         if isinstance(items := getattr(source, setting, None), list) and items:
             topics = []

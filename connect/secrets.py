@@ -44,7 +44,7 @@ class Secret:
 
 
 class UrlOrPath(Secret):
-    """A secret URL, for which the path of a file may stand. A path needs no reference."""
+    """A secret that is a URL or the path of a file. A path may be written without a reference."""
 
 
 def resolve(setting: str, text: str) -> str:

@@ -99,7 +99,7 @@ def _value(setting: ConnectorSetting, given: Any, resolves: bool) -> Any:
 
 
 def _listed(text: str) -> Any:
-    """Return a list that is written with commas or, if its items have some, in JSON."""
+    """Parse a list setting: a JSON array, or items separated by commas. Only in JSON can an item contain a comma."""
     parts = [part.strip() for part in text.split(",") if part.strip()]
     return _json(text, parts) if text.startswith("[") else parts
 

@@ -116,7 +116,7 @@ def _source_task(source: Source, offset_store: MemoryOffsetStore, transform: Tra
 
 
 async def _until_idle(task: SourceTask, interrupt_at: int | None = None) -> bool:
-    """Run a task until it is idle. Returns whether it was interrupted before, at that turn of the event loop."""
+    """Run a task until it is idle, or for ``interrupt_at`` turns of the event loop. Returns whether it ended early."""
     running = asyncio.create_task(task.run())
     turns = quiet = 0
     while quiet < IDLE_TURNS:

@@ -68,7 +68,7 @@ class TopicSelection:
         return present
 
     def matches(self, topics: Collection[str]) -> set[str]:
-        """Return those of all topics of a cluster that the patterns select."""
+        """Return the topics that the patterns select. Give all topics of the cluster, to recognize internal ones."""
         groups = (topic.removesuffix("-configs") for topic in topics if topic.endswith("-configs"))
         internal = self._internal | {
             f"{group}-{kind}"

@@ -56,7 +56,7 @@ class ConsolePages:
         self._version = ""
 
     async def index(self, request: web.Request) -> web.Response:
-        """Return the page."""
+        """Return the console's HTML page, or 304 if the browser has this version."""
         await self._load()
         if request.headers.get("If-None-Match") == f'"{self._version}"':
             return web.Response(status=304, headers=HEADERS)

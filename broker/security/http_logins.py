@@ -153,7 +153,7 @@ class HttpLogins:
     def node(
         self, principal: str = "", host: str = "", roles: frozenset[str] = NO_ROLES, *, has_tls: bool = True
     ) -> Caller:
-        """Return a node that has proved the cluster's secret, or its client for whom it sends requests."""
+        """Return the caller for an authenticated node: the node itself, or the ``principal`` for whom it acts."""
         caller = Caller(
             self.access,
             self._accounts,

@@ -284,7 +284,7 @@ class QuotaGate:
         return True
 
     def close(self) -> None:
-        """Give up the place in the queue, and settle the credit."""
+        """Leave the queue. Reserved bytes that were not spent are refunded, and unpaid ones are charged."""
         self.on_paid = None
         if self.credit or self.is_waiting:
             self.overdraw(0)

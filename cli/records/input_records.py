@@ -406,7 +406,7 @@ class ChunkParser(Protocol):
     """Reads records from chunks of an input."""
 
     def receive(self, chunk: bytes) -> object:
-        """Read a chunk."""
+        """Parse the next bytes of the input, which may end inside a record."""
         ...
 
     def end(self) -> object:

@@ -253,7 +253,10 @@ if hasattr(os, "register_at_fork"):
 
 @functools.cache
 def _watch_exit(process: int) -> None:
-    """Register ``_before_exit``, once in each process. It precedes the handlers that the program has so far."""
+    """Register ``_before_exit``, so that it runs before the exit handlers that the program has registered so far.
+
+    ``process`` is only the key of the cache, so that a forked process registers it again.
+    """
     atexit.register(_before_exit)
     if (multiprocessing := sys.modules.get("multiprocessing.util")) is not None:
         multiprocessing.Finalize(None, _before_exit, exitpriority=0)  # its forked processes skip ``atexit``

@@ -98,7 +98,7 @@ class FieldType(msgspec.Struct, frozen=True, omit_defaults=True, cache_hash=True
         return self.fields[-1][1]
 
     def with_fields(self, change: Callable[["FieldType"], "FieldType"]) -> "FieldType":
-        """Return this type with changed types of its fields."""
+        """Return this type with ``change`` applied to the type of each field."""
         return replace(self, fields=tuple((name, change(each)) for name, each in self.fields))
 
 

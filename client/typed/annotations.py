@@ -1,4 +1,4 @@
-"""Questions about declared types. None of them imports pydantic."""
+"""Inspects type annotations and the classes that they name, without importing pydantic."""
 
 import dataclasses
 from collections.abc import Iterator

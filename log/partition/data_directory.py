@@ -197,7 +197,7 @@ class SyncPoint:
     def set(self, recovery_point: Offset) -> None:
         """Set the recovery point and ignore the result of a sync in progress. Called by the event loop.
 
-        Call it before a cut and again after it, since a sync may begin in between.
+        Call it before a truncation and again after it, since a sync may begin in between.
         """
         self._floor = recovery_point
         self._generation += 1

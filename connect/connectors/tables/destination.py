@@ -52,14 +52,14 @@ class TableName(NamedTuple):
 
 
 class Column(NamedTuple):
-    """A column of the destination. ``type`` is the base type of a domain, and ``cast`` lacks its length or scale."""
+    """A column of the destination. For a column of a domain, ``type`` is the domain's base type."""
 
     name: str
     type: str
     is_not_null: bool
     has_default: bool
     is_generated: bool
-    cast: str = ""
+    cast: str = ""  # in PostgreSQL, ``type`` without its length or scale, for use in casts
     is_identity: bool = False  # GENERATED ALWAYS AS IDENTITY
     is_unique: bool = False  # part of a unique index
     allows_copy: bool = False  # whether COPY does the same as an upsert
