@@ -95,6 +95,13 @@ class Source(Connector):
         """Return whether ``remove`` may harm a source of the same name that has this position in another group."""
         return True
 
+    async def describe_resources(self) -> str | None:
+        """Return sentences that name what ``remove`` would drop, and say how to drop it by hand.
+
+        Called without ``open``, instead of ``remove``. Return an empty string if there is nothing, and None if unknown.
+        """
+        return None
+
     async def held_back(self) -> int | None:
         """Return how many bytes the other system retains for this source, such as WAL. Called without ``open``."""
         return None

@@ -38,7 +38,7 @@ def add_worker_commands(app: typer.Typer) -> None:
         _resume: ("resume", "Resume a paused or stopped connector.", ("logs",)),
         _stop: ("stop", "Stop a connector, so that its offsets can be changed.", ("logs",)),
         _restart: ("restart", "Restart all tasks of a connector.", ("logs",)),
-        _rm: ("rm", "Remove a connector. What it has written stays. A replication slot is dropped.", ("logs",)),
+        _rm: ("rm", "Remove a connector. What it has written stays. Its own replication slot is dropped.", ("logs",)),
         _dead: ("dead", "Show the records that a connector could not write, or write them again.", ("logs",)),
         _new: ("new", "Write a connector of your own with its test.", ("weather",)),
     }

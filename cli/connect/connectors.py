@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterator, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from ottla.client import Client, ConfigError, OttlaError
 from ottla.common.command_errors import NotFound
@@ -18,9 +18,11 @@ from ottla.connect.configuration import find_connector, installed_connectors, re
 from ottla.connect.connector import Source
 from ottla.connect.secrets import shown_settings, shown_value
 from ottla.connect.tasks.calls import call
+from ottla.connect.tasks.leftovers import TIMEOUT_S, reason_to_keep, what_stays
 from ottla.connect.tasks.offset_store import OFFSETS, stored_positions
 from ottla.connect.workers.configs import ConfigRecords, Configs, TargetState, created, removed, restarted, targeted
 from ottla.connect.workers.groups import (
+    WorkerGroup,
     changer_needs,
     create_topics,
     creator_needs,
@@ -54,20 +56,24 @@ from .hints import in_group
 
 # --- data that another system retains for a source, such as WAL -------------------------------------------------------
 
-TIMEOUT_S = 5.0
+
+def _source_with(method: str, name: str, properties: Properties) -> Source | None:
+    """Return the source of these settings if it is installed, and overrides this method."""
+    use = use_of(properties)
+    if is_sink(properties) or use not in installed_connectors():
+        return None
+    kind = find_connector(use)
+    if not issubclass(kind, Source) or getattr(kind, method) is getattr(Source, method):
+        return None
+    own = {key: value for key, value in properties.items() if not key.startswith(("transforms", "predicates"))}
+    return cast("Source", checked(name, own).make())
 
 
 def report_retained(name: str, properties: Properties, servers: str | None = None, offsets: str = OFFSETS) -> None:
     """Print how many bytes the other system retains, if any. Connectors that are not installed are skipped."""
-    use = use_of(properties)
-    if is_sink(properties) or use not in installed_connectors():
-        return
-    own = {key: value for key, value in properties.items() if not key.startswith(("transforms", "predicates"))}
     try:
-        kind = find_connector(use)
-        if not issubclass(kind, Source) or kind.held_back is Source.held_back:
+        if (source := _source_with("held_back", name, properties)) is None:
             return
-        source: Any = checked(name, own).make()
         if servers is not None:
             source.stored_positions = with_client(
                 servers, partial(stored_positions, name=name, topic=offsets, waits=False)
@@ -78,6 +84,23 @@ def report_retained(name: str, properties: Properties, servers: str | None = Non
         return
     if size is not None:
         eprint(f"The other system keeps {show_bytes(size)} until {name} has read them, or is removed.")
+
+
+def _report_leftovers(name: str, properties: Properties, servers: str, group: WorkerGroup) -> None:
+    """Print what the workers leave in the other system when they remove a source, as far as this user can see."""
+
+    async def warning(source: Source, client: Client) -> str:
+        source.stored_positions = await stored_positions(client, name, group.offsets, waits=False)
+        reason = await reason_to_keep(client, source, name, group.name, group.offsets)
+        return reason and await what_stays(source, reason)
+
+    try:
+        source = _source_with("remove", name, properties)
+        found = "" if source is None else with_client(servers, partial(warning, source))
+    except Exception as error:  # such as a secret that only the workers have
+        found = f"The workers' log says if a slot or session stays. It is unknown from here: {type(error).__name__}."
+    for line in found.splitlines():
+        eprint(visible(line))
 
 
 async def _retained_bytes(source: Any) -> int | None:
@@ -292,5 +315,6 @@ def remove(name: str, servers: str, group: str, *, yes: bool) -> None:
         "worker group may use it, or the source has stored no position in this one.",
         yes,
     )
-    _change(name, lambda configs: removed(name, configs.connectors[name]), servers, group)
-    eprint(f"Removed {name}. If it is added again, it resumes, unless it had a replication slot or MQTT session.")
+    properties = _change(name, lambda configs: removed(name, configs.connectors[name]), servers, group)
+    eprint(f"Removed {name}. If it is added again, it resumes, unless its replication slot or MQTT session is dropped.")
+    _report_leftovers(name, properties, servers, group_of(group))

@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 from pathlib import Path
+from shlex import quote
 from typing import Any
 
 import msgspec
@@ -22,7 +23,7 @@ from ottla.connect.tasks.offset_store import (
     read_positions,
     records_in_group,
 )
-from ottla.connect.tasks.other_groups import group_with_positions, has_left
+from ottla.connect.tasks.other_groups import group_with_positions, has_left, positions_elsewhere
 from ottla.connect.workers.configs import ConfigRecords, Configs, restarted
 from ottla.connect.workers.groups import DEFAULT_GROUP, WorkerGroup, completing_hints, group_of
 from ottla.connect.workers.overview import change
@@ -84,7 +85,7 @@ def reset_offsets(name: str, servers: str, group: str, *, yes: bool) -> None:
     """Delete the positions of a source, so that it starts from the beginning. Raises NotFound."""
     worker_group = group_of(group)
     with_client(servers, lambda client: check_may_reset(client, name, worker_group))
-    done = None
+    done = other = None
     if not (positions := _stored(name, servers, group)):
         if other := with_client(servers, lambda client: group_with_positions(client, name, worker_group.offsets)):
             done = f"Its positions in the worker group {other} are unchanged."
@@ -100,19 +101,47 @@ def reset_offsets(name: str, servers: str, group: str, *, yes: bool) -> None:
     with_client(servers, lambda client: reset(client, name, worker_group.name, worker_group.offsets))
     later = "" if _restart(name, servers, worker_group) else " at its next start. If it runs now, restart it"
     eprint(f"{done} {name} starts from the beginning{later}.")
+    if other:
+        eprint(
+            f"If it needs the same replication slot as in {other}, it is refused until you stop it there, and delete "
+            f"those positions too: ottla connect offsets {name} --group {quote(other)} --reset"
+        )
 
 
 def move_offsets(name: str, servers: str, old_group: str, group: str, *, yes: bool) -> None:
     """Move the positions of a source to another worker group. It is then refused in the old one."""
     old, new = group_of(old_group), group_of(group)
-    with_client(servers, lambda client: check_may_reset(client, name, old, new))
+    with_client(servers, lambda client: _check_may_move(client, name, old, new))
     confirm(f"Stop {name} in the worker group {old.name}, and move its positions to {new.name}?", yes)
     with completing_hints(name, new):
         count = with_client(
             servers, lambda client: move_to_group(client, name, (old.name, old.offsets), (new.name, new.offsets))
         )
-    later = "" if _restart(name, servers, new) else " at its next start"
+    # An idle task does not notice that it is fenced, and keeps what the new one needs, such as a replication slot.
+    is_stopped, is_started = _restart(name, servers, old), _restart(name, servers, new)
+    later = "" if is_started else " at its next start"
     eprint(f"Moved {counted(count, 'position')}. {name} continues in the worker group {new.name}{later}.")
+    if not is_stopped:
+        eprint(
+            f"If it still runs in {old.name}, stop it there, since it holds a replication slot until its next write. "
+            f"In workers: ottla connect stop {name} --group {quote(old_group)}"
+        )
+    if not is_started:
+        eprint(
+            f"It was not found in workers of {new.name}: apply or run it with --group {quote(group)}. If that name is "
+            f"wrong, move it again, with --move-from {quote(group)}."
+        )
+
+
+async def _check_may_move(client: Client, name: str, old: WorkerGroup, new: WorkerGroup) -> None:
+    """Raise NotAuthorized. A misspelt group looks like a forbidden one, so name the group that has the positions."""
+    try:
+        await check_may_reset(client, name, old, new)
+    except NotAuthorized as error:
+        found = [group async for group, _ in positions_elsewhere(client, name, "")]
+        if found and old.name not in found:
+            error.hint = f"Check the name {old.name}: {name} has positions in {', '.join(found)}.\n{error.hint}"
+        raise
 
 
 def _restart(name: str, servers: str, group: WorkerGroup) -> bool:

@@ -58,7 +58,7 @@ from .offsets_topic import (
     read_positions as read_positions,
     topic_to_write,
 )
-from .other_groups import ANEW, LEFT, check_first_start, has_left, moved_away
+from .other_groups import ANEW, LEFT, check_first_start, group_with_positions, has_left, moved_away
 
 log = logging.getLogger("ottla.connect")
 
@@ -333,13 +333,7 @@ async def move_to_group(client: Client, name: str, old: tuple[str, str], new: tu
     ``old`` and ``new`` are the name and the offsets topic of a worker group. Raises ConfigError.
     """
     (old_group, old_topic), (new_group, new_topic) = old, new
-    if await stored_positions(client, name, new_topic):
-        raise ConfigError(
-            f"{name} has positions in the worker group {new_group} already.",
-            hint=f"To replace them, first delete them: ottla connect offsets {name} --reset",
-        )
-    if not await stored_positions(client, name, old_topic, waits=False):
-        raise ConfigError(f"{name} has no positions in the worker group {old_group}.")
+    await _check_move(client, name, old, new)
     async with client.transaction(f"{new_group}-{name}"):
         await prepare_offsets(client, name, new_topic)
     async with client.transaction(f"{old_group}-{name}") as transaction:
@@ -348,6 +342,30 @@ async def move_to_group(client: Client, name: str, old: tuple[str, str], new: tu
         await _write_positions(client, transaction, name, {**found, left: None}, new_topic)
         await _write_positions(client, transaction, name, {**dict.fromkeys(found), left: {"position": None}}, old_topic)
     return len(found)
+
+
+async def _check_move(client: Client, name: str, old: tuple[str, str], new: tuple[str, str]) -> None:
+    """Raise ConfigError unless only the old group has positions. Never advise deleting the only ones."""
+    (old_group, old_topic), (new_group, new_topic) = old, new
+    if old_topic == new_topic:
+        raise ConfigError(
+            f"both worker groups have the offsets topic {old_topic}, so there is nothing to move.",
+            hint="Name the present group with --move-from, and the new one with --group.",
+        )
+    is_in_new = bool(await stored_positions(client, name, new_topic))
+    if not await stored_positions(client, name, old_topic, waits=False):
+        if is_in_new:
+            hint = f"They are in {new_group}. Either it was moved already, or the two groups are swapped."
+        else:
+            other = await group_with_positions(client, name, old_topic)
+            hint = f"It has positions in the worker group {other}." if other else ""
+        raise ConfigError(f"{name} has no positions in the worker group {old_group}.", hint=hint)
+    if is_in_new:
+        raise ConfigError(
+            f"{name} has positions in both worker groups, {old_group} and {new_group}.",
+            hint=f"To replace those in {new_group}, stop it there, and delete them: "
+            f"ottla connect offsets {name} --reset",
+        )
 
 
 async def change_positions(

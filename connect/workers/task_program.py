@@ -27,8 +27,8 @@ from ..run import make_task
 from ..secrets import hide, log_to_stderr
 from ..tasks.calls import call
 from ..tasks.dead_letters import dead_letter_topic
-from ..tasks.offset_store import ClusterOffsetStore, forget_positions, records_in_group, stored_positions
-from ..tasks.other_groups import has_left, positions_elsewhere
+from ..tasks.leftovers import reason_to_keep, what_stays
+from ..tasks.offset_store import ClusterOffsetStore, forget_positions, stored_positions
 from ..tasks.sink_task import SinkTask
 from ..tasks.source_task import SourceTask
 from ..tasks.supervisor import code_of, is_invalid_topic, notes_of
@@ -152,24 +152,11 @@ async def _remove(client: Client, connector: Configured, spec: TaskSpec) -> None
     if not isinstance(source, Source) or type(source).remove is Source.remove:
         return
     source.stored_positions = await stored_positions(client, spec.name, spec.offsets)
-    if reason := await _reason_to_keep(client, source, spec):
-        log.warning(
-            "%s %s, so what the other system keeps for it, such as a replication slot, stays.", spec.name, reason
-        )
+    if reason := await reason_to_keep(client, source, spec.name, spec.group, spec.offsets):
+        if warning := await what_stays(source, reason):
+            log.warning("%s", warning)
     elif await call(source.remove):
         await forget_positions(client, spec.name, spec.group, spec.offsets)
-
-
-async def _reason_to_keep(client: Client, source: Source, spec: TaskSpec) -> str:
-    """Return why a source's resources may be those of its namesake in another group, or nothing."""
-    async for group, positions in positions_elsewhere(client, spec.name, spec.offsets):
-        if any(map(source.shares_resources, positions)):
-            return f"has positions in the worker group {group}"
-    if not source.stored_positions:  # the user may not see all groups. The tombstones of a reset show that it ran here
-        copies = await records_in_group(client, spec.name, spec.offsets)
-        if not copies or has_left(spec.name, copies):
-            return f"has no positions in the worker group {spec.group}"
-    return ""
 
 
 def listen(channel: socket.socket, stop: Callable[[], object]) -> None:

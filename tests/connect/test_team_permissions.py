@@ -12,6 +12,7 @@ import msgspec
 import pytest
 
 from ottla.broker.http import connect_topics
+from ottla.cli.connect import run as offsets_commands
 from ottla.client import ConfigError, Fenced, NotAuthorized, OttlaError
 from ottla.client.captured_tables import CapturedTable
 from ottla.client.spi.cluster import check_permission
@@ -112,7 +113,9 @@ async def test_a_move_takes_all_positions_once_and_only_the_connectors_own(
         assert await ClusterOffsetStore(team, "hr.x").positions() == {}
 
 
-async def test_a_team_is_told_how_its_workers_continue_at_the_positions_of_the_default_group(shared: Shared) -> None:
+async def test_a_team_is_told_how_its_workers_continue_at_the_positions_of_the_default_group(
+    shared: Shared, monkeypatch: pytest.MonkeyPatch
+) -> None:
     await shared.add_user("ops", is_team=True)
     async with shared.client("ops") as team:
         store = ClusterOffsetStore(team, "ops.x")
@@ -124,9 +127,23 @@ async def test_a_team_is_told_how_its_workers_continue_at_the_positions_of_the_d
             await ClusterOffsetStore(team, "ops.x", "ops.w", "ops.w-offsets").positions()
         await create_topics(team, group := group_of("ops.w"))
         move = refused.value.hint.splitlines()[0].partition("ottla ")[2] + " --group ops.w --yes"
+        default, own = ("connect", "connect-offsets"), (group.name, group.offsets)
+        for old, new, advice in (
+            (own, default, "swapped"),
+            (default, default, "--group"),
+            (("ops.typo", "ops.typo-offsets"), own, "in the worker group connect"),
+        ):
+            with pytest.raises(ConfigError, match=advice) as refused:
+                await move_to_group(team, "ops.x", old, new)
+            assert "--reset" not in str(refused.value)
+        with pytest.raises(NotAuthorized, match=r"Check the name conect: ops\.x has positions in connect"):
+            await offsets_commands._check_may_move(team, "ops.x", group_of("conect"), group)
+        monkeypatch.setattr(offsets_commands, "_restart", restart := Mock(wraps=offsets_commands._restart))
         assert await shared.command("ops", move) == 0
+        assert [each.args[2].name for each in restart.call_args_list] == ["connect", "ops.w"]
         assert list((await ClusterOffsetStore(team, "ops.x", group.name, group.offsets).positions()).values()) == [1]
-        assert await shared.command("ops", move) != 0  # it has positions there
+        with pytest.raises(ConfigError, match="moved already"):
+            await move_to_group(team, "ops.x", default, own)
         with pytest.raises(Fenced):  # noqa: PT012
             async with store.begin() as outputs:
                 outputs.store("a", 2)
@@ -151,8 +168,11 @@ class Slotted(Source):
         self.removals.append("dropped")
         return True
 
+    async def describe_resources(self) -> str:
+        return "The slot s stays."
 
-async def test_a_removal_leaves_what_another_group_may_use(shared: Shared) -> None:
+
+async def test_a_removal_leaves_what_another_group_may_use(shared: Shared, caplog: pytest.LogCaptureFixture) -> None:
     async def removals(group: str) -> int:
         spec = TaskSpec("slotted", 0, {}, "", group, f"{group}-offsets", {}, is_removed=True)
         await _remove(admin, Mock(make=Slotted), spec)
@@ -162,6 +182,7 @@ async def test_a_removal_leaves_what_another_group_may_use(shared: Shared) -> No
         for group in ("one", "two"):
             await create_topics(admin, group_of(group))
         assert await removals("two") == 0  # its namesake may be in a group that the user cannot see
+        assert "The slot s stays." in caplog.text
         await change_positions(admin, "slotted", {unit_key("slotted", ""): 1}, "one", "one-offsets")
         await begin_anew(admin, "slotted", "two", "two-offsets")
         assert await removals("two") == 0
@@ -181,7 +202,7 @@ async def test_postgres_does_not_recreate_the_slot_of_another_group(shared: Shar
         await change_positions(admin, "db", {unit_key("db", ""): position}, "old", "old-offsets")
         for other in (("old-offsets", "7", "s"), ("new-offsets", "8", "s"), ("new-offsets", "7", "t")):
             await source._check_other_groups(*other)
-        with pytest.raises(ConfigError, match="--move-from old"):
+        with pytest.raises(ConfigError, match=r"(?s)--move-from old.*--group old --reset"):
             await source._check_other_groups("new-offsets", "7", "s")
     source.stored_positions = [position]
     assert source.shares_resources(position)

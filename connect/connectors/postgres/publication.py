@@ -140,7 +140,7 @@ async def free_slot(session: SourceConnection, name: str) -> Slot | None:
         if asyncio.get_running_loop().time() > until_s:
             raise OttlaError(
                 f"another connection reads the slot {name}, in the server's process {slot.process}.",
-                hint="Each source needs its own slot.",
+                hint="Each source needs its own slot. If this one was moved from another worker group, stop it there.",
             )
         await asyncio.sleep(0.02)
     return slot

@@ -149,6 +149,23 @@ class PostgresSource(Source):
         own = [origin_of(each, self.slot) for each in self.stored_positions if "lsn" in each]
         return not own or _names_slot(position, own[0].system, own[0].slot)
 
+    async def describe_resources(self) -> str:
+        lines = []
+        async with aclosing(await self._connect()) as session:
+            if (origin := await self._known_origin(session)) is None:
+                return ""
+            if (slot := await server.read_slot(session, origin.slot)) is not None and slot.is_local:
+                lines.append(
+                    f"The replication slot {origin.slot} stays, and retains WAL while no source reads it.\n"
+                    "If no source needs it any more, drop it, which loses its unread changes: "
+                    f"SELECT pg_drop_replication_slot('{origin.slot}')"
+                )
+            found = await server.read_publication(session, origin.publication, self._comment)
+            if found.exists and found.is_ours:
+                name = await session.value("SELECT quote_ident(%s)", origin.publication)
+                lines.append(f"Its publication stays. If no source needs it any more: DROP PUBLICATION {name}")
+        return "\n".join(lines)
+
     async def held_back(self) -> int | None:
         async with aclosing(await self._connect()) as session:
             origin = await self._known_origin(session)
@@ -443,7 +460,9 @@ class PostgresSource(Source):
                 raise ConfigError(
                     f"{name} in the worker group {group} uses the slot {slot}.",
                     hint=f"To continue here, and stop it there: ottla connect offsets {name} --move-from {group}\n"
-                    "To run both, set another slot and publication.",
+                    "To run both, set another slot and publication.\n"
+                    "To begin anew here, and lose the slot's unread changes, stop it there, delete its positions "
+                    f"there, and restart it here: ottla connect offsets {name} --group {group} --reset",
                 )
 
     async def _replicate(self) -> Replication:
@@ -484,6 +503,14 @@ class PostgresSource(Source):
                 has_waited = True
                 yield Waiting(str(reason))
                 await asyncio.sleep(RETRY_S)
+        # A reset or a crash before the first position looks the same as a namesake in an unreadable group.
+        if await server.read_slot(session, origin.slot) is not None:
+            log.warning(
+                "%s has no position, so it recreates the slot %s, whose unread changes are lost. "
+                "A source of this name in another worker group cannot continue in that slot.",
+                self.connector_name,
+                origin.slot,
+            )
         await server.drop_slot(session, origin.slot)
         creating = asyncio.create_task(self._replication.create_slot(origin.slot))
         try:

@@ -145,8 +145,12 @@ async def test_a_removed_source_leaves_no_slot_and_a_stopped_one_reports_what_it
     before = await stopped.held_back()
     await database.execute("INSERT INTO things SELECT i, repeat(md5(i::text), 50) FROM generate_series(2, 1000) i")
     assert await stopped.held_back() > before + 500_000
+    left_over = await stopped.describe_resources()
+    assert "pg_drop_replication_slot('ottla')" in left_over
+    assert left_over.endswith("DROP PUBLICATION ottla")
     await database.execute("DROP TABLE things")
     for _ in range(2):  # perhaps again, after a crash
         assert await stopped.remove() is True
+    assert await stopped.describe_resources() == ""
     left = "SELECT slot_name FROM pg_replication_slots UNION SELECT pubname FROM pg_publication"
     assert ("ottla",) not in await (await database.execute(left)).fetchall()
