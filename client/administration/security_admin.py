@@ -326,7 +326,8 @@ class SecurityAdmin:
         """
         entries = entries_for(who, operations, _texts(resources), _texts(groups), host, "deny" if deny else "allow")
         check_topics(entries)
-        if (reason := host_error(host)) is not None:  # a node of an earlier release would store it
+        # A node of an earlier release would store any host except the empty one, which stays a RequestFailed.
+        if host and (reason := host_error(host)) is not None:
             raise ConfigError(f"{reason}.")
         for start in range(0, len(entries), AT_ONCE):
             request = CreateAclsRequest(entries[start : start + AT_ONCE], new_id(self._cluster.rng))

@@ -117,4 +117,4 @@ def test_the_commands_in_a_cluster_with_mirrors(
         other, main = (each for each in findings() if "irror" in each[1])
         assert (other[0], main[0]) == (ERROR, WARNING)
         assert main[1].startswith("The mirror main was not examined")
-        assert main[2].endswith("ottla acl grant watcher read topic:_mirror.main")
+        assert main[2].endswith("ottla acl grant watcher consume _mirror.main")

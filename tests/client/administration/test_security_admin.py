@@ -63,7 +63,7 @@ def test_permissions_are_granted_tested_and_revoked(servers: LocalCluster) -> No
         assert one.admin.test_acl("bob", "read", "topic:orders") == (False, None)
         assert set(one.admin.revoke("bob")) == {*entries[1:], denial}
         assert other.admin.list_acls() == ()
-        with pytest.raises(RequestFailed, match="not valid"):
+        with pytest.raises(RequestFailed, match="not an IP address"):
             one.admin.grant("bob", "consume", "orders", host="")
 
 

@@ -305,7 +305,7 @@ def test_a_new_password_names_the_tokens_that_stay_valid(
     assert f"Tokens of leaked stay valid: {own}." in reported
     assert other not in reported
     assert run([*passwd, "--old-password-file", str(directory / "password")]) == 0
-    assert "A super user can list them: ottla token ls" in capsys.readouterr().err
+    assert f"Tokens of leaked stay valid: {own}." in capsys.readouterr().err, "users may list their own tokens"
 
 
 @pytest.mark.parametrize("is_saved", [False, True])
