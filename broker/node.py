@@ -207,7 +207,7 @@ class Node:
         self.state = "forming"
         formed = await self._form(handler, self._session)
         structlog.contextvars.bind_contextvars(node=formed.node_id)
-        await self._workers.run_for_logs(partial(secured.formed, requires_login=handler.others_require_login))
+        await secured.formed(self._workers.run_for_logs, requires_login=handler.others_require_login)
         if self._certificate is not None:
             await self._certificate.begin(directory.identity, mode.security())
         self.state = "recovering"

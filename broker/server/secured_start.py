@@ -70,13 +70,13 @@ class SecuredStart:
         if self._problem is not None:
             raise self._problem
 
-    def formed(self, *, requires_login: bool) -> None:
-        """Store the mode of the cluster that this node has formed or joined. Blocks. Raises OttlaError."""
+    async def formed(self, run_blocking: RunBlocking, *, requires_login: bool) -> None:
+        """Store the mode of the cluster that this node has formed or joined. Raises OttlaError."""
         if self._is_founding:
             self.check_founder()
         if self._is_first_run and (self._is_founding or requires_login):
             self._mode.presumed = "on-tls" if self._is_founding else "on"
-            self._mode.follow()
+            await run_blocking(self._mode.follow)
         else:
             self._mode.presumed = None
 
