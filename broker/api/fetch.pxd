@@ -56,7 +56,7 @@ cdef class LongPoll:
     cdef dict _reads
     cdef list _unread
     cdef i64 _budget, _size
-    cdef bint _is_urgent, _is_loading, _may_await_load, _is_extended, _is_over, _is_scheduled, _is_stale
+    cdef int _progress, _wait, _outcome
     cdef bint _has_awaited_logs
     cdef object _request, _authorize, _order, _image, _waiting_for, _deadline, _failure
 
@@ -66,6 +66,7 @@ cdef class LongPoll:
     @cython.locals(started_s=double)
     cpdef resume(self, bint has_turn=*)
     cdef _continue(self, bint has_turn)
+    cdef _park(self)
     cdef _authorize_session(self)
 
     @cython.locals(entry=SessionPartition, turn=list)

@@ -222,6 +222,25 @@ Authorize: TypeAlias = Callable[[Collection[Any]], RefusedTopics]
 """Returns those of a session's topics that the client may not read."""
 
 
+# A LongPoll that is not done has one state of each of these three kinds. They are integers, which compile to C.
+
+# Its progress:
+_PARKED = 0  # nothing happens until it is woken
+_SCHEDULED = 1  # it is reading, or will continue without another wake-up
+_STALE = 2  # it was woken since the current read began, so another read must follow
+
+# Its deadline, in the order in which it passes through them:
+_WAITS_FOR_DATA = 0  # ``max_wait_ms`` has not passed
+_OVERDUE = 1  # it ends with the next read, unless that is empty because of a load
+_WAITS_FOR_LOAD = 2  # the same, and the deadline is now LOAD_WAIT_S_MAX
+_EXPIRED = 3  # it ends with the next read
+
+# What its current read has found, besides records. The highest value counts.
+_ORDINARY = 0
+_LOADING = 1  # a partition's data is being loaded into the page cache
+_URGENT = 2  # the client must get a result without a wait
+
+
 class LongPolls:
     """The waiting fetches of one listener, like Kafka's fetch purgatory. At a shutdown they all complete."""
 
@@ -266,9 +285,8 @@ class LongPoll:
     """
 
     __slots__ = (
-        *("_authorize", "_budget", "_deadline", "_failure", "_has_awaited_logs", "_image", "_is_over", "_is_scheduled"),
-        *("_is_stale", "_is_urgent", "_order", "_polls", "_reader", "_reads", "_request", "_session", "_size"),
-        *("_is_loading", "_may_await_load", "_is_extended"),
+        *("_authorize", "_budget", "_deadline", "_failure", "_has_awaited_logs", "_image", "_order", "_outcome"),
+        *("_polls", "_progress", "_reader", "_reads", "_request", "_session", "_size", "_wait"),
         *("_unread", "_waiting_for", "is_done", "local_s", "on_done", "queue_s"),
     )
 
@@ -283,10 +301,7 @@ class LongPoll:
         self._reads: dict[SessionPartition, PartitionRead] = {}  # the last one of each partition
         self._unread: list[SessionPartition] = []  # the rest of the current read
         self._budget = self._size = 0  # of the current read
-        self._is_urgent = self._is_loading = False  # the same
-        self._is_extended = False  # the deadline is that for loads
-        self._is_scheduled = False  # it will continue without another wake-up
-        self._is_stale = False  # it was woken since the current read began
+        self._progress, self._wait, self._outcome = _PARKED, _WAITS_FOR_DATA, _ORDINARY
         self._has_awaited_logs = False
         self._waiting_for: asyncio.Future[Any] | None = None  # the pacer, or logs that are being opened
         self._deadline = 0
@@ -301,22 +316,26 @@ class LongPoll:
         session, polls = self._session, self._polls
         # A client rotates its partitions in step with its own limit. Under a lower one, the last would wait long.
         self._request, self._order = request, order if request.max_bytes <= RESPONSE_BYTES_MAX else None
-        self.is_done = self._is_scheduled = self._is_extended = self._has_awaited_logs = False
+        self.is_done = self._has_awaited_logs = False
         self.local_s = self.queue_s = 0.0
-        self._may_await_load = not polls.ended
-        # Kafka's consumers close their session with a request that has no partitions, or no minimum.
-        self._is_over = polls.ended or not (request.max_wait_ms and request.min_bytes and session.size)
+        self._progress = _PARKED
+        if polls.ended:
+            self._wait = _EXPIRED
+        elif request.max_wait_ms and request.min_bytes and session.size:
+            self._wait = _WAITS_FOR_DATA
+        else:  # Kafka's consumers close their session with a request that has no partitions, or no minimum
+            self._wait = _OVERDUE
         session.set_options(request)
         session.on_dirty = self.wake
         try:
             self._authorize_session()
-            if session.dirty or self._is_over:
-                self._continue(False)
+            if session.dirty or self._wait != _WAITS_FOR_DATA:
+                self._continue(has_turn=False)
         except BaseException:
             self.forget()
             raise
         if not self.is_done:
-            if not self._is_extended:
+            if self._wait != _WAITS_FOR_LOAD:
                 wait_s = request.max_wait_ms / 1000
                 self._deadline = polls.deadlines.add(wait_s if wait_s < WAIT_S_MAX else WAIT_S_MAX, self._end_wait)
             polls.waiting[self] = None
@@ -344,19 +363,20 @@ class LongPoll:
 
     def wake(self) -> None:
         """Read again soon."""
-        if self._is_scheduled:
-            self._is_stale = True
-        else:
-            self._is_scheduled = True
+        if self._progress == _PARKED:
+            self._progress = _SCHEDULED
             self._polls.wake(self)
+        else:
+            self._progress = _STALE
 
     def expire(self) -> None:
         """Complete the fetch soon, with the data that is available."""
-        self._may_await_load = False
-        self._end_wait()
+        self._wait = _EXPIRED
+        self.wake()
 
     def _end_wait(self) -> None:
-        self._is_over = True
+        if self._wait == _WAITS_FOR_DATA:
+            self._wait = _OVERDUE
         self.wake()
 
     def resume(self, has_turn: bool = False) -> None:
@@ -374,7 +394,9 @@ class LongPoll:
             on_done(self)
 
     def _continue(self, has_turn: bool) -> None:
-        reader, self._is_scheduled = self._reader, True
+        reader = self._reader
+        if self._progress == _PARKED:
+            self._progress = _SCHEDULED
         if reader.pacer.is_busy and not has_turn:
             self._wait_for_turn()
             return
@@ -383,24 +405,32 @@ class LongPoll:
         self._read_turn()
         if self._unread:
             self._polls.wake(self)
-        elif not (self._is_urgent or self._is_over or (self._size and self._has_enough())) or (
-            self._is_loading and self._awaits_load()
-        ):
-            self._is_scheduled = False
-            if self._is_stale:
-                self.wake()
-        elif self._size or not self._is_urgent or not self._waits_for_logs():
+        elif self._outcome == _URGENT:
+            if self._size or not self._waits_for_logs():
+                self._end()
+        elif self._wait == _WAITS_FOR_DATA:
+            if self._size and self._has_enough():
+                self._end()
+            else:
+                self._park()
+        elif self._outcome == _LOADING and not self._size and self._wait != _EXPIRED:
+            self._wait_for_load()
+        else:
             self._end()
 
-    def _awaits_load(self) -> bool:
-        """Extend the wait of a fetch that is empty only because its data is being loaded. Returns whether it waits."""
-        if self._size or self._is_urgent or not self._may_await_load:
-            return False
-        if not self._is_extended:
+    def _park(self) -> None:
+        """Wait for a wake-up. If one came during the read, continue in the next pass."""
+        was_woken, self._progress = self._progress == _STALE, _PARKED
+        if was_woken:
+            self.wake()
+
+    def _wait_for_load(self) -> None:
+        """Extend, once, the wait of a fetch that is empty only because its data is being loaded."""
+        if self._wait == _OVERDUE:
             if self._deadline:
                 self._polls.deadlines.discard(self._deadline)
-            self._deadline, self._is_extended = self._polls.deadlines.add(LOAD_WAIT_S_MAX, self.expire), True
-        return True
+            self._deadline, self._wait = self._polls.deadlines.add(LOAD_WAIT_S_MAX, self.expire), _WAITS_FOR_LOAD
+        self._park()
 
     def _wait_for_turn(self) -> None:
         since_s = self._reader.now_s()
@@ -429,8 +459,7 @@ class LongPoll:
         if not turn:
             turn = [*dirty] if self._order is None or len(dirty) < 2 else [*filter(dirty.__contains__, self._order)]
             self._budget = min(request.max_bytes, reader.pacer.response_bytes_max(), RESPONSE_BYTES_MAX)
-            self._size = 0
-            self._is_urgent = self._is_stale = self._is_loading = False
+            self._size, self._progress, self._outcome = 0, _SCHEDULED, _ORDINARY
         if len(turn) > TURN or self._unread:
             turn, self._unread = turn[:TURN], turn[TURN:]
         shared, before = self._polls.shared, self._size
@@ -441,7 +470,7 @@ class LongPoll:
             except ReadPending as pending:
                 assert entry.replica is not None
                 pending.call_when_ready(entry.replica.wake_readers)
-                found, self._is_loading = reader.read(entry, 0, request, None), True
+                found, self._outcome = reader.read(entry, 0, request, None), max(self._outcome, _LOADING)
             if self._size and found[0].size > budget:
                 found = reader.read(entry, 0, request, None)  # a larger batch needs a response of its own
             self._reads[entry] = found
@@ -451,7 +480,7 @@ class LongPoll:
                 if not request.rack:  # the replica to read from depends on the position
                     entry.read_to, entry.read_epoch = _readable_end(result, request), result.leader_epoch
             elif _is_urgent(result):
-                self._is_urgent = True
+                self._outcome = _URGENT
             elif entry.fetch.fetch_offset >= _readable_end(result, request) and not result.error:
                 del dirty[entry]
         reader.pacer.count(len(turn), self._size - before)
