@@ -320,7 +320,7 @@ class FrameReader:
         if first != _WHOLE_BINARY or second != 127 or not size - _LONG.size < length <= self._max:
             return False
         self.is_idle = False
-        self._begin_large(_Head(_BINARY, True, length, b""), self.scratch[_LONG.size : size])
+        self._begin_large(_Head(_BINARY, final=True, size=length, key=b""), self.scratch[_LONG.size : size])
         return True
 
     def _note_if_idle(self) -> None:

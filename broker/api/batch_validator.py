@@ -117,7 +117,9 @@ class RecordSampler:
     def note_faulty(self, source: BatchSource, partition: str, problem: str) -> None:
         """Validate all further batches of this client. Its first wrong batch is logged."""
         client = source.host, source.client_id
-        if self._faulty.pop(client, True):
+        if client in self._faulty:
+            del self._faulty[client]  # so that it becomes the last
+        else:
             log.warning(
                 "produce.invalid_batch", host=source.host, client=source.client_id, partition=partition, problem=problem
             )
@@ -217,7 +219,7 @@ class BatchValidator:
         """Call ``then`` with the outcome of a batch that ``admit`` has just returned None for."""
         queue = self._waiting.get(replica)
         if queue is None:
-            queue = self._waiting[replica] = deque([_QueuedBatch(batch, source, True, then)])
+            queue = self._waiting[replica] = deque([_QueuedBatch(batch, source, is_selected=True, then=then)])
             task = asyncio.create_task(self._drain(replica, queue), name=f"batches-{replica.name}")
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
@@ -225,7 +227,7 @@ class BatchValidator:
             message = f"{replica.name} has {WAITING_MAX} batches that must be checked first; try again"
             then(ApiError(ErrorCode.REQUEST_TIMED_OUT, message))
         else:
-            queue.append(_QueuedBatch(batch, source, False, then))
+            queue.append(_QueuedBatch(batch, source, is_selected=False, then=then))
 
     def _is_selected(
         self, replica: Replica, batch: RecordBatch, rules: BatchRules, source: BatchSource, now_ms: int

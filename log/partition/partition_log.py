@@ -570,7 +570,9 @@ class PartitionLog:
 
     def has_batch(self, batch: RecordBatch) -> bool:
         """Return whether a batch is the retry of one that is stored. Raises the errors of sequences and epochs."""
-        return self._producers.check(batch, True, False, self._clock.now_ms()) is not None
+        now_ms = self._clock.now_ms()
+        stored = self._producers.check(batch, allow_unknown_producer=True, in_transaction=False, now_ms=now_ms)
+        return stored is not None
 
     def note_refused(self, batch: RecordBatch) -> None:
         """See ``ProducerStateManager.note_refused``."""

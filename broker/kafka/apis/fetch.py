@@ -251,7 +251,7 @@ class KafkaFetchSession(FetchSession):
     def put_topic(self, label: bytes, encoded: Sequence[bytes]) -> None:
         """Apply some or all of the requested partitions of a topic."""
         if self.listed is None:
-            self._put_changed(label, encoded, False)
+            self._put_changed(label, encoded, needs_result=False)
             return
         known = self._by_request.setdefault(label, {})  # only the partitions that have changed are decoded
         entries: list[Any] = list(map(known.get, encoded))
@@ -277,7 +277,7 @@ class KafkaFetchSession(FetchSession):
         named = set(order)
         if len(named) < len(order):  # as in Kafka, the last position of a partition counts, and it has one result
             for label, encoded in decoded.topics:
-                self._put_changed(label, encoded, True)
+                self._put_changed(label, encoded, needs_result=True)
             listed.update({label: list(dict.fromkeys(entries)) for label, entries in listed.items()})
             order = list(dict.fromkeys(order))
         if len(named) < self.size:

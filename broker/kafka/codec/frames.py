@@ -221,7 +221,7 @@ def read_header(frame: Buffer) -> RequestHeader:
 
 def _after_tags(frame: Buffer, position: int) -> int:
     cursor = Cursor(frame, position)
-    cursor.tags(True)
+    cursor.tags(flexible=True)
     return cursor.position
 
 
