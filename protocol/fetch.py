@@ -73,7 +73,7 @@ class ReplicaFetchRequest(Message, tag="replica_fetch"):
     max_bytes: Int32
     changed: Annotated[tuple[FetchPartition, ...], Many] = ()
     forgotten: Annotated[tuple[tuple[TopicId, int], ...], Many] = ()
-    short: bool = False  # the follower reads and writes the compact forms, too (frames.py)
+    short: bool = False  # the follower reads and writes the short forms, too (frames.py)
 
 
 class DivergingEpoch(Message):

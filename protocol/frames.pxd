@@ -2,11 +2,11 @@ cimport cython
 
 from ottla.log.primitives cimport i64
 
-cpdef bytes encode_compact_request(list positions)
+cpdef bytes encode_short_request(list positions)
 
 @cython.locals(at=i64)
-cpdef list decode_compact_request(message)
-cpdef bytes encode_compact_response(list results)
+cpdef list decode_short_request(message)
+cpdef bytes encode_short_response(list results)
 
 @cython.locals(at=i64, head=i64, start=i64, results_end=i64, data=object)
-cpdef list decode_compact_response(message)
+cpdef list decode_short_response(message)

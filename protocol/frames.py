@@ -162,8 +162,8 @@ def request_batches(request: Request, body: memoryview) -> list[memoryview]:
     return split_batches(body, ())
 
 
-# --- compact fetch ----------------------------------------------------------------------------------------------------
-# Compact encodings of the most frequent messages between a follower and its leader.
+# --- short fetch ------------------------------------------------------------------------------------------------------
+# Short encodings of the most frequent messages between a follower and its leader.
 #
 #     request    | 0x81000000 | number: u32, fetch offset: i64 | ...
 #     response   | 0x82000000 + n | n * (number: u32, leader epoch: u32, size: u32, high watermark: i64, log start: i64)
@@ -176,8 +176,8 @@ def request_batches(request: Request, body: memoryview) -> list[memoryview]:
 #
 # Integers are big-endian. Clusters at feature level 1 do not use these encodings.
 
-COMPACT = 0x80
-"""The first byte of a compact message is at least this."""
+SHORT = 0x80
+"""The first byte of a short message is at least this."""
 _REQUEST = b"\x81\x00\x00\x00"
 _RESPONSE, _COUNT = 0x82000000, 0x00FFFFFF
 _HEAD = Struct(">I")
@@ -187,58 +187,58 @@ _HEAD_BYTES, _POSITION_BYTES, _RESULT_BYTES = _HEAD.size, _POSITION.size, _RESUL
 _SLICED_BYTES_MAX = 32 << 10
 """The batches of a larger response are not copied."""
 
-CompactPosition = tuple[int, Offset]
+ShortPosition = tuple[int, Offset]
 """A partition's number and the offset from which to fetch."""
-CompactResult = tuple[int, int, int, Offset, Offset]
+ShortResult = tuple[int, int, int, Offset, Offset]
 """A partition's number, leader epoch, size of its batches, high watermark and log start offset."""
 
 
-CompactResponse = list[tuple[int, int, Buffer, Offset, Offset]]
+ShortResponse = list[tuple[int, int, Buffer, Offset, Offset]]
 """The results of a decoded response. Each has its batches in place of their size."""
 
 
-def encode_compact_request(positions: list[CompactPosition]) -> bytes:
-    """Encode a compact fetch request."""
+def encode_short_request(positions: list[ShortPosition]) -> bytes:
+    """Encode a short fetch request."""
     parts = [_REQUEST]
     for number, offset in positions:
         parts.append(_POSITION.pack(number, offset))
     return b"".join(parts)
 
 
-def decode_compact_request(message: Buffer) -> list[CompactPosition]:
-    """Return the positions in a compact fetch request. Raises BadFrame."""
+def decode_short_request(message: Buffer) -> list[ShortPosition]:
+    """Return the positions in a short fetch request. Raises BadFrame."""
     size = len(message)
     if size % _POSITION_BYTES != _HEAD_BYTES or message[:_HEAD_BYTES] != _REQUEST:
-        raise BadFrame(f"a compact request of {size} bytes begins with {bytes(message[:4])!r}")
+        raise BadFrame(f"a short request of {size} bytes begins with {bytes(message[:4])!r}")
     positions: list[Any] = []
     for at in range(_HEAD_BYTES, size, _POSITION_BYTES):
         positions.append(_POSITION.unpack_from(message, at))
     return positions
 
 
-def encode_compact_response(results: list[CompactResult]) -> bytes:
-    """Encode a compact response without its batches, which follow."""
+def encode_short_response(results: list[ShortResult]) -> bytes:
+    """Encode a short response without its batches, which follow."""
     parts = [_HEAD.pack(_RESPONSE + len(results))]
     for number, epoch, size, high_watermark, log_start in results:
         parts.append(_RESULT.pack(number, epoch, size, high_watermark, log_start))
     return b"".join(parts)
 
 
-def decode_compact_response(message: Buffer) -> CompactResponse:
-    """Decode a compact response. Raises BadFrame."""
+def decode_short_response(message: Buffer) -> ShortResponse:
+    """Decode a short response. Raises BadFrame."""
     total = len(message)
     head = _HEAD.unpack_from(message, 0)[0] if total >= _HEAD_BYTES else 0
     start = results_end = _HEAD_BYTES + (head & _COUNT) * _RESULT_BYTES
     if head & ~_COUNT != _RESPONSE or start > total:
-        raise BadFrame(f"a compact response of {total} bytes begins with {head:#x}")
+        raise BadFrame(f"a short response of {total} bytes begins with {head:#x}")
     data = message if total <= _SLICED_BYTES_MAX else memoryview(message)
-    results: CompactResponse = []
+    results: ShortResponse = []
     for at in range(_HEAD_BYTES, results_end, _RESULT_BYTES):
         number, epoch, size, high_watermark, log_start = _RESULT.unpack_from(message, at)
         results.append((number, epoch, data[start : start + size] if size else b"", high_watermark, log_start))
         start += size
     if start != total:
-        raise BadFrame(f"a compact response announces {start} bytes, but has {total}")
+        raise BadFrame(f"a short response announces {start} bytes, but has {total}")
     return results
 
 

@@ -3,7 +3,7 @@ cimport cython
 from ottla.broker.replication.replica cimport Replica
 from ottla.broker.replication.replica_roles cimport PartitionFollower
 from ottla.log.primitives cimport i64
-from ottla.protocol.frames cimport decode_compact_response, encode_compact_request
+from ottla.protocol.frames cimport decode_short_response, encode_short_request
 
 
 @cython.final

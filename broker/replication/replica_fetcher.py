@@ -2,7 +2,7 @@
 
 One ``ReplicaFetcher`` for each leader broker fetches all partitions that follow it, over one stream. The stream is an
 incremental fetch session (KIP-227; the leader's side is replica_session.py): a request names only partitions that have
-changed, in a compact form if only their offsets have. A new stream names all partitions again. Thousands
+changed, in a short form if only their offsets have. A new stream names all partitions again. Thousands
 are named in several requests, one after the other.
 
 | partition | meaning                                    | next state                                          |
@@ -40,16 +40,16 @@ from ottla.log.model import BrokerId, Buffer, LeaderEpoch, Offset, TopicIdPartit
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, RemovalNotice, ReplicaFetchRequest
 from ottla.protocol.frames import (
-    COMPACT,
+    SHORT,
     BadFrame,
-    CompactPosition,
-    CompactResponse,
     PartitionNumbers,
     ResponseFrame,
-    decode_compact_response,
+    ShortPosition,
+    ShortResponse,
     decode_response,
-    encode_compact_request,
+    decode_short_response,
     encode_frame,
+    encode_short_request,
     split_batches,
 )
 from ottla.protocol.message import MAX_REQUEST_PARTITIONS
@@ -84,7 +84,7 @@ RESPONSE_SLACK_S = 5.0
 class ReplicaLink:
     """A replica stream to a partition leader. The responses to fetches come back in order.
 
-    ``short`` is true if both ends may use the compact messages.
+    ``short`` is true if both ends may use the short messages.
     """
 
     def __init__(self, stream: WebSocketStream, *, short: bool = False) -> None:
@@ -93,13 +93,13 @@ class ReplicaLink:
         self._number = 0
 
     def deliver(
-        self, on_response: Callable[[ResponseFrame | CompactResponse], None], on_end: Callable[[str], None]
+        self, on_response: Callable[[ResponseFrame | ShortResponse], None], on_end: Callable[[str], None]
     ) -> None:
         """Call ``on_response`` with each response, and ``on_end`` once with the reason when no more will come."""
 
         def take(frame: Payload) -> None:
             try:
-                response = decode_compact_response(frame) if frame and frame[0] >= COMPACT else decode_response(frame)
+                response = decode_short_response(frame) if frame and frame[0] >= SHORT else decode_response(frame)
             except BadFrame as error:
                 self._stream.reason = str(error)
                 self._stream.abort()
@@ -113,9 +113,9 @@ class ReplicaLink:
         self._number += 1
         self._send(encode_frame(self._number, request))
 
-    def send_short(self, positions: list[CompactPosition]) -> None:
+    def send_short(self, positions: list[ShortPosition]) -> None:
         """Continue to fetch these partitions. Raises LinkLost."""
-        self._send(encode_compact_request(positions))
+        self._send(encode_short_request(positions))
 
     def _send(self, message: bytes) -> None:
         try:
@@ -258,7 +258,7 @@ class ReplicaFetcher:
             self._watchdog.stop()
             self._lost = None
 
-    def _on_response(self, frame: ResponseFrame | CompactResponse) -> None:
+    def _on_response(self, frame: ResponseFrame | ShortResponse) -> None:
         link = self._link
         if self._lost is None or self._lost.done() or link is None:
             return
@@ -318,9 +318,9 @@ class ReplicaFetcher:
         self._outstanding += 1
         link.send_short(positions)
 
-    def _continued(self) -> list[CompactPosition] | None:
+    def _continued(self) -> list[ShortPosition] | None:
         """Return the positions of the partitions to name, or None if the leader must learn more than these."""
-        positions: list[CompactPosition] = []
+        positions: list[ShortPosition] = []
         continued: list[_Named] = []
         for key, named in self._to_fetch.items():
             if named is None:
@@ -328,7 +328,7 @@ class ReplicaFetcher:
             if named is None or (self._damaged and key in self._damaged) or not named.is_continued():
                 return None
             continued.append(named)
-        # Positions are noted only now that the compact form is certain. The long form notes them itself, and a position
+        # Positions are noted only now that the short form is certain. The long form notes them itself, and a position
         # that is noted twice counts as a repeated fetch.
         for named in continued:
             log_end = named.replica.log.log_end_offset
@@ -388,8 +388,8 @@ class ReplicaFetcher:
             if replica is not None and replica.follower is not None and key not in self._to_fetch:
                 self._apply_one(key, replica, replica.follower, result, batches)
 
-    def _apply_short(self, response: CompactResponse) -> None:
-        """Apply a response in the compact form in one step."""
+    def _apply_short(self, response: ShortResponse) -> None:
+        """Apply a response in the short form in one step."""
         now_ms = self._clock.now_ms()
         for number, epoch, batches, high_watermark, log_start in response:
             named = self._named.get(number)

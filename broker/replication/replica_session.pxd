@@ -3,7 +3,7 @@ cimport cython
 from ottla.broker.replication.replica cimport Replica, is_in_newest_epoch, read_data
 from ottla.broker.replication.replica_roles cimport PartitionLeader, SessionClock
 from ottla.log.primitives cimport i64
-from ottla.protocol.frames cimport decode_compact_request, encode_compact_response
+from ottla.protocol.frames cimport decode_short_request, encode_short_response
 
 cdef double _NEVER
 

@@ -10,7 +10,7 @@ response contains only partitions with new data, offsets or errors. So idle part
 A new high watermark makes no partition ready. It goes with the next response, whatever that is for. An error removes
 the partition from the session, and the follower names it again.
 
-Responses have the compact form (protocol/frames.py), unless they have errors or the follower cannot read it.
+Responses have the short form (protocol/frames.py), unless they have errors or the follower cannot read it.
 """
 
 import asyncio
@@ -27,14 +27,14 @@ from ottla.log.model import BrokerEpoch, BrokerId, Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
 from ottla.protocol.frames import (
-    COMPACT,
+    SHORT,
     BadFrame,
-    CompactPosition,
-    CompactResult,
     PartitionNumbers,
-    decode_compact_request,
+    ShortPosition,
+    ShortResult,
     decode_request,
-    encode_compact_response,
+    decode_short_request,
+    encode_short_response,
     frame_parts,
 )
 from ottla.raft.consensus.transport import BAD_FRAME
@@ -76,14 +76,14 @@ class CachedPartition:
         self, session: "ReplicaSession", replica: Replica, leader: PartitionLeader, fetch: FetchPartition, number: int
     ) -> None:
         self.session = session
-        self.number = number  # in compact messages
+        self.number = number  # in short messages
         self.replica = replica
         self.leader = leader
         self.fetch = fetch
         self.sent = False  # data was sent for this fetch; no more until the follower names its next offset
         self.sent_high_watermark = self.sent_log_start = -1
 
-    def result(self, size: int) -> CompactResult:
+    def result(self, size: int) -> ShortResult:
         """Return its part of a response with ``size`` bytes of batches, and note the offsets as sent."""
         self.sent_high_watermark = high_watermark = self.leader.high_watermark
         self.sent_log_start = log_start = self.replica.log.log_start_offset
@@ -144,8 +144,8 @@ class ReplicaSession:
         for fetch in request.changed:
             self._name(fetch)
 
-    def receive_short(self, positions: list[CompactPosition]) -> None:
-        """Apply a request in the compact form. The follower has named all its partitions before."""
+    def receive_short(self, positions: list[ShortPosition]) -> None:
+        """Apply a request in the short form. The follower has named all its partitions before."""
         self.clock.heard_at_s = self._time.monotonic()
         for number, offset in positions:
             entry = self._entries.get(number)
@@ -182,7 +182,7 @@ class ReplicaSession:
             self._refuse(number, refusal(replica, fetch, refused.error, str(refused)))
             return
         if fetch.damaged:
-            fetch.damaged = False  # a compact request continues this one
+            fetch.damaged = False  # a short request continues this one
             replica.on_suspicion(replica, Offset(fetch.fetch_offset))
         entry = self._entries.get(number)
         if entry is None or entry.leader is not leader:
@@ -227,20 +227,20 @@ class ReplicaSession:
 
     def collect(self, budget: int) -> tuple[FetchResponse, list[Content]]:
         """Return the next response in the full form, which also has the errors, and its batches."""
-        compact, parts = self.collect_short(budget)
+        short, parts = self.collect_short(budget)
         results = []
-        for number, _, size, _, _ in compact:
+        for number, _, size, _, _ in short:
             entry = self._entries[number]
             results.append(response_of(entry.replica, entry.leader, size, None))
         errors, self.errors = self.errors, {}
         return FetchResponse((*results, *errors.values())), parts
 
-    def collect_short(self, budget: int) -> tuple[list[CompactResult], list[Content]]:
+    def collect_short(self, budget: int) -> tuple[list[ShortResult], list[Content]]:
         """Return the partitions of the next response, and the batches of the first ones. Errors stay in ``errors``.
 
         The response has up to ``budget`` bytes, or one larger batch, and all offsets that have changed.
         """
-        results: list[CompactResult] = []
+        results: list[ShortResult] = []
         parts: list[Content] = []
         for entry in [*self.ready]:
             if budget <= 0 or len(parts) >= RESPONSE_PARTITIONS_MAX:
@@ -339,7 +339,7 @@ class FollowerStream:
         self._due_s = _NEVER  # the deadline of the fetch that waits, if one does
         self._wait_s = 0.0  # this and the next two are those of the last request in the full form
         self._bytes_max = 0
-        self._is_short = False  # the follower reads compact responses
+        self._is_short = False  # the follower reads short responses
         self._responses_sent = 0
         self._poll_scheduled = False  # a call of _poll is scheduled
         self._timer: asyncio.TimerHandle | None = None
@@ -366,8 +366,8 @@ class FollowerStream:
         if self._is_over:
             return
         try:
-            if message and message[0] >= COMPACT:
-                self._session.receive_short(decode_compact_request(message))
+            if message and message[0] >= SHORT:
+                self._session.receive_short(decode_short_request(message))
                 self._await_response()
             else:
                 self._receive(decode_request(message).message)
@@ -426,7 +426,7 @@ class FollowerStream:
         self._responses_sent += 1
         if self._is_short and not self._session.errors:
             results, parts = self._session.collect_short(self._bytes_max)
-            head: Content = encode_compact_response(results)
+            head: Content = encode_short_response(results)
         else:
             head, *parts = frame_parts(self._responses_sent, *self._session.collect(self._bytes_max))
         size = 0

@@ -104,11 +104,11 @@ def request_frame(rng: Random) -> bytes:
     return len(body).to_bytes(4) + body
 
 
-def compact_request(rng: Random) -> bytes:
+def short_request(rng: Random) -> bytes:
     return b"\x81\0\0\0" + numbers(rng, "iq" * rng.randrange(4))
 
 
-def compact_response(rng: Random) -> bytes:
+def short_response(rng: Random) -> bytes:
     sizes = [size_near(rng, 100, 100, (32 << 10) - 32) for _ in range(rng.randrange(4))]
     results = b"".join(numbers(rng, "ii") + size.to_bytes(4) + numbers(rng, "qq") for size in sizes)
     return b"\x82" + len(sizes).to_bytes(3) + results + rng.randbytes(sum(sizes))

@@ -84,15 +84,15 @@ def read_fields(data: Any, calls: list[Any]) -> object:
     return [(digest(getattr(cursor, name)(*arguments)), cursor.position) for name, arguments in calls]
 
 
-def compact_request(message: Any) -> object:
-    positions = frames.decode_compact_request(message)
-    return positions, frames.encode_compact_request(positions)
+def short_request(message: Any) -> object:
+    positions = frames.decode_short_request(message)
+    return positions, frames.encode_short_request(positions)
 
 
-def compact_response(message: Any) -> object:
-    results = frames.decode_compact_response(message)
+def short_response(message: Any) -> object:
+    results = frames.decode_short_response(message)
     sized = [(number, epoch, len(data), end, start) for number, epoch, data, end, start in results]
-    return digest(results), frames.encode_compact_response(sized)
+    return digest(results), frames.encode_short_response(sized)
 
 
 def requests_input(rng: Random) -> tuple[Any, ...]:

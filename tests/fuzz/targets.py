@@ -201,7 +201,7 @@ TARGETS = {
     "produce": Target(body_input(messages.produce_body, 0, SUPPORTED_VERSIONS[ApiKey.PRODUCE].newest), parsers.produce),
     "fetch": Target(body_input(messages.fetch_body, 4, SUPPORTED_VERSIONS[ApiKey.FETCH].newest), parsers.fetch),
     "commit": Target(body_input(messages.commit_body, 6, 10), parsers.commit),
-    "compact_request": Target(message_input(messages.compact_request), parsers.compact_request),
-    "compact_response": Target(message_input(messages.compact_response), parsers.compact_response),
+    "short_request": Target(message_input(messages.short_request), parsers.short_request),
+    "short_response": Target(message_input(messages.short_response), parsers.short_response),
     "websocket": Target(parsers.websocket_input, parsers.split_messages),
 }

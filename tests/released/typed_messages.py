@@ -132,10 +132,10 @@ def short_messages() -> dict[str, str]:
     positions: Any = [(1, 2**40), (3, 4)]
     news: Any = [(1, 2, 3, 2**40, 5), (6, 7, 0, 8, 9)]
     return {
-        "one position": frames.encode_compact_request(positions[:1]).hex(),
-        "two positions": frames.encode_compact_request(positions).hex(),
-        "one partition": (frames.encode_compact_response(news[:1]) + b"abc").hex(),
-        "two partitions": frames.encode_compact_response(news).hex(),
+        "one position": frames.encode_short_request(positions[:1]).hex(),
+        "two positions": frames.encode_short_request(positions).hex(),
+        "one partition": (frames.encode_short_response(news[:1]) + b"abc").hex(),
+        "two partitions": frames.encode_short_response(news).hex(),
     }
 
 

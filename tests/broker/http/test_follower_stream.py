@@ -8,7 +8,7 @@ from ottla.broker.metrics.node_metrics import Metrics
 from ottla.broker.replication.replica_session import FollowerStream, ReplicaSession
 from ottla.log.model import LeaderEpoch
 from ottla.protocol.fetch import FetchPartition, ReplicaFetchRequest
-from ottla.protocol.frames import decode_compact_response, decode_response, encode_compact_request, encode_frame
+from ottla.protocol.frames import decode_response, decode_short_response, encode_frame, encode_short_request
 from ottla.protocol.nodes import DescribeNodeRequest
 from ottla.wire.frames import CloseCode
 from ottla.wire.stream import StreamEnded
@@ -116,21 +116,21 @@ async def test_an_expired_wait_gets_an_empty_response(world):
     assert (await world.stream.next())[0] == 2, "a shorter wait than the one before it"
 
 
-async def test_a_follower_that_supports_compact_responses_gets_them(world):
+async def test_a_follower_that_supports_short_responses_gets_them(world):
     world.append()
     world.stream.on_message(encode_frame(1, ReplicaFetchRequest(60_000, BUDGET, (name(0),), short=True)))
-    [(number, epoch, data, high_watermark, _)] = decode_compact_response(await world.stream.sent.get())
+    [(number, epoch, data, high_watermark, _)] = decode_short_response(await world.stream.sent.get())
     assert (number, epoch, bool(data), high_watermark) == (0, 0, True, 0)
-    world.stream.on_message(encode_compact_request([(0, 1)]))
+    world.stream.on_message(encode_short_request([(0, 1)]))
     assert world.stream.sent.empty(), "it waits as long as the last long question said"
     world.append(b"two")
-    [(_, _, data, _, _)] = decode_compact_response(await world.stream.sent.get())
+    [(_, _, data, _, _)] = decode_short_response(await world.stream.sent.get())
     assert b"two" in bytes(data)
 
 
 async def test_a_short_question_that_is_none_is_refused(world):
     world.ask(name(0))
-    world.stream.on_message(encode_compact_request([(0, 1)]) + b"x")
+    world.stream.on_message(encode_short_request([(0, 1)]) + b"x")
     assert await world.over() == (CloseCode.PROTOCOL_ERROR, b"OTTLA-BAD-FRAME")
 
 

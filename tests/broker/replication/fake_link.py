@@ -10,14 +10,14 @@ from ottla.log.model import LeaderEpoch, Offset, TopicIdPartition
 from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
 from ottla.protocol.frames import (
     BadFrame,
-    CompactPosition,
-    CompactResponse,
     PartitionNumbers,
     ResponseFrame,
-    decode_compact_request,
-    decode_compact_response,
-    encode_compact_request,
-    encode_compact_response,
+    ShortPosition,
+    ShortResponse,
+    decode_short_request,
+    decode_short_response,
+    encode_short_request,
+    encode_short_response,
 )
 
 
@@ -29,7 +29,7 @@ class FakeLink:
         self.sent: asyncio.Queue[ReplicaFetchRequest] = asyncio.Queue()
         self.sent_short = 0
         self.closed = False
-        self.on_response: Callable[[ResponseFrame | CompactResponse], None] | None = None
+        self.on_response: Callable[[ResponseFrame | ShortResponse], None] | None = None
         self.on_end: Callable[[str], None] | None = None
         self.numbers = PartitionNumbers()
         self.known: dict[TopicIdPartition, FetchPartition] = {}
@@ -44,10 +44,10 @@ class FakeLink:
             self.known[key] = asked
         self.sent.put_nowait(request)
 
-    def send_short(self, positions: Sequence[CompactPosition]) -> None:
+    def send_short(self, positions: Sequence[ShortPosition]) -> None:
         self.sent_short += 1
         asked = []
-        for number, offset in decode_compact_request(encode_compact_request(positions)):
+        for number, offset in decode_short_request(encode_short_request(positions)):
             before = next(fetch for key, fetch in self.known.items() if self.numbers.get(key) == number)
             asked.append(msgspec.structs.replace(before, fetch_offset=offset))
         self.sent.put_nowait(ReplicaFetchRequest(0, 0, tuple(asked)))
@@ -70,7 +70,7 @@ class FakeLink:
             number = self.numbers.name(TopicIdPartition(each.topic_id, each.partition))
             news.append((number, each.leader_epoch, each.size, each.high_watermark or 0, each.log_start_offset or 0))
         try:
-            self.on_response(decode_compact_response(encode_compact_response(news) + body))
+            self.on_response(decode_short_response(encode_short_response(news) + body))
         except BadFrame as error:
             self.on_end(str(error))
 

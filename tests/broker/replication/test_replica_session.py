@@ -10,7 +10,7 @@ from ottla.log.batch.records import batches_in
 from ottla.log.model import LeaderEpoch, Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
-from ottla.protocol.frames import decode_compact_response, encode_compact_response
+from ottla.protocol.frames import decode_short_response, encode_short_response
 from ottla.raft.metadata.commands import DeleteTopic, FenceBroker, UnfenceBroker
 
 from ..small_quorum import TOPIC, A, B, C, OneBroker, SmallQuorum, a_batch
@@ -41,8 +41,8 @@ class Asker:
 
     def handle(self, session: ReplicaSession, budget: int) -> tuple[FetchResponse, list[bytes]]:
         is_short = self.short and not session.errors
-        compact, parts = session.collect_short(budget) if is_short else ([], [])
-        if not is_short or (session.errors and not compact):  # an error of a read goes with the next response
+        short, parts = session.collect_short(budget) if is_short else ([], [])
+        if not is_short or (session.errors and not short):  # an error of a read goes with the next response
             response, parts = session.collect(budget)
             for result in response.partitions:
                 if result.error or result.diverging:
@@ -51,7 +51,7 @@ class Asker:
             return response, parts
         self.short_answers += 1
         numbers = list(self.known.get(session, {}))
-        found = decode_compact_response(b"".join([encode_compact_response(compact), *parts]))
+        found = decode_short_response(b"".join([encode_short_response(short), *parts]))
         results = [
             FetchResult(
                 TOPIC,

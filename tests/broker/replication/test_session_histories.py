@@ -9,7 +9,7 @@ from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.batch.records import batches_in
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, ReplicaFetchRequest
-from ottla.protocol.frames import encode_compact_response, encode_frame
+from ottla.protocol.frames import encode_frame, encode_short_response
 from ottla.raft.metadata.commands import FenceBroker
 
 from ..small_quorum import TOPIC, A, B, C, OneBroker, SmallQuorum, a_batch
@@ -76,7 +76,7 @@ class Leader:
             message = encode_frame(1, response, batches)
         else:
             news, batches = self.session.collect_short(budget)
-            message = b"".join([encode_compact_response(news), *batches])
+            message = b"".join([encode_short_response(news), *batches])
             numbers = [each[0] for each in news]
         traffic = self.replicas[0].traffic
         self.output.append((message, [entry.number for entry in self.session.ready], traffic.reads, traffic.bytes_out))

@@ -23,10 +23,10 @@ from ottla.log.partition.partition_log import PartitionLog
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResult, ReplicaFetchRequest
 from ottla.protocol.frames import (
-    decode_compact_request,
-    decode_compact_response,
-    encode_compact_request,
-    encode_compact_response,
+    decode_short_request,
+    decode_short_response,
+    encode_short_request,
+    encode_short_response,
 )
 from ottla.raft.metadata.commands import (
     AlterPartition,
@@ -287,7 +287,7 @@ class World:
         self.counts["recent batches"] += bool(stream.session.ready) and self._is_recent(leader, replica)
         if self.short and not stream.session.errors:
             results, parts = stream.session.collect_short(1 << 20)
-            news = decode_compact_response(b"".join([encode_compact_response(results), *parts]))
+            news = decode_short_response(b"".join([encode_short_response(results), *parts]))
             self.counts["short answer"] += len(news)
             if news:
                 [(_, epoch, data, high_watermark, log_start)] = news
@@ -318,7 +318,7 @@ class World:
             stream.session.receive(ReplicaFetchRequest(0, 1 << 20))
         elif self.short and stream.known == (follower, log.latest_epoch):
             self.counts["short question"] += 1
-            stream.session.receive_short(decode_compact_request(encode_compact_request([(0, log.log_end_offset)])))
+            stream.session.receive_short(decode_short_request(encode_short_request([(0, log.log_end_offset)])))
         else:
             asked = follower.next_fetch(log.log_end_offset, log.latest_epoch, 1 << 20)
             stream.session.receive(ReplicaFetchRequest(0, 1 << 20, (asked,)))

@@ -6,14 +6,14 @@ from hypothesis import given, strategies as st
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.fetch import ReplicaFetchRequest
 from ottla.protocol.frames import (
-    COMPACT,
+    SHORT,
     BadFrame,
     PartitionNumbers,
-    decode_compact_request,
-    decode_compact_response,
-    encode_compact_request,
-    encode_compact_response,
+    decode_short_request,
+    decode_short_response,
     encode_frame,
+    encode_short_request,
+    encode_short_response,
 )
 
 U32, I64 = st.integers(0, 2**32 - 1), st.integers(-(2**63), 2**63 - 1)
@@ -21,28 +21,28 @@ U32, I64 = st.integers(0, 2**32 - 1), st.integers(-(2**63), 2**63 - 1)
 
 @given(st.lists(st.tuples(U32, I64), max_size=5))
 def test_a_question_is_read_as_it_was_written(positions):
-    message = encode_compact_request(positions)
-    assert message[0] >= COMPACT
-    assert list(decode_compact_request(message)) == positions
+    message = encode_short_request(positions)
+    assert message[0] >= SHORT
+    assert list(decode_short_request(message)) == positions
 
 
 @given(st.lists(st.tuples(U32, U32, st.binary(max_size=40), I64, I64), max_size=5))
 def test_a_response_is_read_as_it_was_written(parts):
     news = [(number, epoch, len(data), high, start) for number, epoch, data, high, start in parts]
-    message = encode_compact_response(news) + b"".join(part[2] for part in parts)
-    assert message[0] >= COMPACT
-    assert decode_compact_response(message) == parts
+    message = encode_short_response(news) + b"".join(part[2] for part in parts)
+    assert message[0] >= SHORT
+    assert decode_short_response(message) == parts
 
 
 def test_no_frame_is_taken_for_a_short_message():
-    assert encode_frame(1, ReplicaFetchRequest(0, 0))[0] < COMPACT
+    assert encode_frame(1, ReplicaFetchRequest(0, 0))[0] < SHORT
 
 
 @given(st.binary(max_size=80))
 def test_other_bytes_are_refused(message):
     for decode, encoded in (
-        (decode_compact_request, encode_compact_request([(1, 2)])),
-        (decode_compact_response, encode_compact_response([])),
+        (decode_short_request, encode_short_request([(1, 2)])),
+        (decode_short_response, encode_short_response([])),
     ):
         if message[:1] != encoded[:1]:
             with pytest.raises(BadFrame):
@@ -50,13 +50,13 @@ def test_other_bytes_are_refused(message):
 
 
 @pytest.mark.parametrize(
-    "bad", [encode_compact_response([(1, 1, 5, 0, 0)]), encode_compact_response([(1, 1, 0, 0, 0)]) + b"more"], ids=str
+    "bad", [encode_short_response([(1, 1, 5, 0, 0)]), encode_short_response([(1, 1, 0, 0, 0)]) + b"more"], ids=str
 )
 def test_a_response_has_exactly_the_bytes_that_it_announces(bad):
     with pytest.raises(BadFrame):
-        decode_compact_response(bad)
+        decode_short_response(bad)
     with pytest.raises(BadFrame):
-        decode_compact_response(bad[:-9])
+        decode_short_response(bad[:-9])
 
 
 def test_numbers_are_never_given_twice():
