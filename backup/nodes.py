@@ -10,6 +10,7 @@ from ottla.client.errors import OttlaError, RequestFailed, error_for
 from ottla.common.clock import Clock
 from ottla.common.messages import eprint
 from ottla.common.randomness import new_id
+from ottla.common.tasks import cancel_and_wait
 from ottla.log.model import BrokerId, Offset, TopicIdPartition
 from ottla.protocol.backups import (
     BackupRequest,
@@ -234,7 +235,5 @@ async def bounded_gather(at_once: int, calls: Iterable[Callable[[], Awaitable[T]
     try:
         await asyncio.gather(*workers)
     finally:
-        for worker in workers:
-            worker.cancel()
-        await asyncio.gather(*workers, return_exceptions=True)
+        await cancel_and_wait(*workers)
     return [results[number] for number in range(len(results))]

@@ -13,6 +13,7 @@ import structlog
 from ottla.common import compiled
 from ottla.common.errors import OttlaError
 from ottla.common.kio_imports import without_hypothesis
+from ottla.common.tasks import cancel_and_wait
 
 from .metrics.logs import configure_logs, set_log_level
 from .node import Node
@@ -99,8 +100,7 @@ async def _live(node: Node, stop_signal: "_SignalledStop", announce: Callable[[N
         if isinstance(error, OSError) and error.errno in DISK_ERRORS:
             raise disk_refused(node.path, error) from error
         raise
-    starting.cancel()
-    await asyncio.gather(starting, return_exceptions=True)
+    await cancel_and_wait(starting)
     await node.stop()
     if node.failed.done():
         failure = node.failed.result()

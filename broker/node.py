@@ -15,6 +15,7 @@ import structlog
 from ottla.common.clock import Clock, SystemClock
 from ottla.common.errors import OttlaError
 from ottla.common.randomness import RandomSource, SystemRandomSource, new_id
+from ottla.common.tasks import cancel_and_wait
 from ottla.log.environment.storage import Storage
 from ottla.log.errors import CorruptCheckpoint, LogError
 from ottla.protocol.addresses import Address
@@ -564,9 +565,7 @@ class Node:
         if components is not None:
             components.manager.deactivate()
             await components.fetchers.stop()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         await self._hang_up(components)
         if components is not None:
             with contextlib.suppress(TimeoutError):

@@ -17,6 +17,7 @@ from ottla.client.administration.permissions import check_permission
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.common.messages import counted, some_of
+from ottla.common.tasks import cancel_and_wait
 from ottla.protocol.mirror_state import Check, Cut, MirrorState, Notice
 from ottla.protocol.mirrors import MIRROR_WRITER, STATE_PREFIX, OriginChange
 from ottla.raft.metadata.config_tables import NEWEST_TABLES
@@ -115,9 +116,7 @@ class MirrorProcess:
             for task in (await asyncio.wait([copying, cutting], return_when=asyncio.FIRST_COMPLETED))[0]:
                 task.result()
         finally:
-            copying.cancel()
-            cutting.cancel()
-            await asyncio.gather(copying, cutting, return_exceptions=True)
+            await cancel_and_wait(copying, cutting)
 
     async def _take_over(self) -> None:
         name, destination, source_id = self._settings.name, self._destination, self._source.cluster_id

@@ -41,6 +41,7 @@ import structlog
 
 from ottla.common.clock import Clock
 from ottla.common.scheduling import RunBlocking
+from ottla.common.tasks import cancel_and_wait
 from ottla.log.batch.records import batches_in
 from ottla.log.errors import LogError
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicIdPartition
@@ -677,10 +678,7 @@ class CoordinatorRuntime(ABC, Generic[ContextT]):
         """Unload all shards."""
         for number in list(self._shards):
             self._unload(number)
-        tasks = [*self._loading.values(), *([self._creating] if self._creating is not None else [])]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._loading.values(), self._creating)
 
 
 # --- reading stored records -------------------------------------------------------------------------------------------

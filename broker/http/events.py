@@ -15,6 +15,7 @@ from aiohttp import web
 from ottla.client.cluster.streamed_responses import write_while_read
 from ottla.client.consumer import ConsumerRecord, LogTruncated
 from ottla.client.errors import OttlaError
+from ottla.common.tasks import cancel_and_wait
 from ottla.protocol.error_codes import ErrorCode
 
 from .authentication import current_caller, when_revoked
@@ -150,9 +151,7 @@ class EventStream:
                 finally:
                     records.clear()  # their memory is reserved only until the next batch is requested
         finally:
-            if coming is not None:
-                coming.cancel()
-                await asyncio.gather(coming, return_exceptions=True)
+            await cancel_and_wait(coming)
             await batches.aclose()  # type: ignore[attr-defined]
 
     async def _send(self, records: list[ConsumerRecord]) -> None:

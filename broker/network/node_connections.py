@@ -14,6 +14,7 @@ import structlog
 from aiohttp import web
 
 from ottla.common.randomness import RandomSource
+from ottla.common.tasks import cancel_and_wait
 from ottla.log.model import BrokerEpoch, BrokerId
 from ottla.raft.consensus.transport import BAD_FRAME
 from ottla.raft.controller.controller import Controller
@@ -79,9 +80,7 @@ class RpcServerStream(ABC, Generic[RequestT]):
         finally:
             self._over.set()
             self._on_disconnect()
-            for task in self._tasks:
-                task.cancel()
-            await asyncio.gather(*self._tasks, return_exceptions=True)
+            await cancel_and_wait(*self._tasks)
             code, reason = (CloseCode.PROTOCOL_ERROR, BAD_FRAME) if self._refused else (CloseCode.OK, b"")
             await self._stream.close(code, reason)
 

@@ -33,6 +33,7 @@ from typing import Any, Protocol, cast
 
 import structlog
 
+from ottla.common.tasks import cancel_and_wait
 from ottla.log.errors import LogError
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
@@ -223,10 +224,7 @@ class SdkConnection:
             self._forget_produces()
             for session in list(self._fetch_sessions.values()):
                 self._api.reads.sessions.remove(session)
-            working = [*self._tasks, *([self._waiting] if self._waiting is not None else [])]
-            for task in working:
-                task.cancel()
-            await asyncio.gather(*working, return_exceptions=True)
+            await cancel_and_wait(*self._tasks, self._waiting)
 
     def end(self, reason: str, error: ErrorCode = ErrorCode.INVALID_REQUEST, kind: type | None = None) -> None:
         """Send the client the reason why it is not served any more, and close the stream.

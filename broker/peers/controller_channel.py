@@ -15,6 +15,7 @@ import structlog
 from ottla.common.backoff import Backoff
 from ottla.common.clock import Clock
 from ottla.common.scheduling import until_tick_s
+from ottla.common.tasks import cancel_and_wait
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId
 from ottla.protocol.features import READ_INDEX_LEVEL
 from ottla.raft.controller.controller import Controller, SubmitOutcome
@@ -427,9 +428,7 @@ class ControllerChannel:
 
     async def close(self) -> None:
         """Cancel all unresolved commands and close the connection."""
-        for task in list(self._tasks):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         if self._link is not None:
             self._drop(self._link)
 

@@ -11,6 +11,7 @@ from ottla.client.errors import BufferFull, OttlaError, RequestFailed
 from ottla.client.grants import to_consume, to_produce
 from ottla.common.messages import counted, eprint
 from ottla.common.progress import Bar, progress
+from ottla.common.tasks import cancel_and_wait
 
 from ..output import Output, show_document
 from ..sdk import with_client
@@ -324,9 +325,7 @@ async def measure_end_to_end(client: "Client", options: EndToEndOptions) -> dict
                 sending.result()
             latencies_s = await receiving
         finally:
-            for task in (sending, receiving):
-                task.cancel()
-            await asyncio.gather(sending, receiving, return_exceptions=True)
+            await cancel_and_wait(sending, receiving)
         seconds = max(clock.monotonic() - begun_s, 1e-9)
     return {
         "topic": options.topic,

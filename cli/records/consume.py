@@ -12,6 +12,7 @@ from ottla.client.grants import to_consume
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import eprint
 from ottla.common.progress import Bar, progress
+from ottla.common.tasks import cancel_and_wait
 from ottla.protocol.error_codes import ErrorCode
 
 from ..problems import show_problem
@@ -86,9 +87,7 @@ async def read_as_member(
                 )
             raise
         finally:
-            for task in (reading, advancing, drained, explaining):
-                task.cancel()
-            await asyncio.gather(reading, advancing, drained, explaining, return_exceptions=True)
+            await cancel_and_wait(reading, advancing, drained, explaining)
 
 
 async def _explain_wait(consumer: "GroupConsumer", group: str) -> None:
@@ -238,9 +237,7 @@ def consume(servers: str, options: ConsumeOptions, show: "Callable[[ConsumerReco
         try:
             await _until_done(readers, printer, follow=options.follow)
         finally:
-            for task in (*readers, flushing):
-                task.cancel()
-            await asyncio.gather(*readers, flushing, return_exceptions=True)
+            await cancel_and_wait(*readers, flushing)
             printer.flush()
 
     with_client(servers, work, needs=to_consume(options.topics, options.group))

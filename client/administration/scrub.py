@@ -5,6 +5,7 @@ from collections import defaultdict
 from collections.abc import Callable
 
 from ottla.common.randomness import new_id
+from ottla.common.tasks import cancel_and_wait
 from ottla.log.model import BrokerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import REPLICA_COMPARISON_LEVEL
@@ -50,9 +51,7 @@ async def scrub_topic(
     try:
         return tuple(await asyncio.gather(*tasks))
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
 
 
 async def _scrub_partition(cluster: Cluster, name: str, topic_id: TopicId, state: PartitionMetadata) -> PartitionScrub:

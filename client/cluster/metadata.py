@@ -11,6 +11,7 @@ import msgspec
 
 from ottla.common.clock import Clock, SystemClock
 from ottla.common.randomness import RandomSource, SystemRandomSource
+from ottla.common.tasks import cancel_and_wait
 from ottla.log.model import BrokerId, LeaderEpoch, TopicId, TopicIdPartition
 from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
@@ -634,12 +635,8 @@ class Cluster:
             await self._disconnect()
 
     async def _disconnect(self) -> None:
-        tasks = [self._moving, None if self._refreshing is None else self._refreshing.task]
-        running = [task for task in tasks if task is not None]
-        for task in running:
-            task.cancel()
         try:
-            await asyncio.gather(*running, return_exceptions=True)
+            await cancel_and_wait(self._moving, None if self._refreshing is None else self._refreshing.task)
         finally:
             await self._streams.close()
 

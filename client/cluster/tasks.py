@@ -8,6 +8,8 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import ExitStack, suppress
 from typing import Any, ParamSpec, TypeVar
 
+from ottla.common.tasks import cancel_and_wait
+
 from ..errors import OttlaError
 from .backoff import LONGEST_S
 
@@ -62,9 +64,7 @@ class TaskSupervisor:
     async def close(self) -> None:
         """Cancel all tasks and wait until they have ended, also those that others start at their end."""
         while tasks := list(self._tasks):
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel_and_wait(*tasks)
             if not self._tasks.isdisjoint(tasks):  # newer Pythons do not suspend in gather if all tasks are done
                 await asyncio.sleep(0)  # their callbacks remove them
 

@@ -20,6 +20,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from ottla.common.system import secret_file
+from ottla.common.tasks import cancel_and_wait
 from ottla.wire.port import Port
 from ottla.wire.tls import require_uris
 
@@ -191,9 +192,7 @@ async def serving(runner: web.AppRunner, tls: WorkerTls | None) -> AsyncIterator
         yield port
     finally:
         port.close()
-        if renewing is not None:
-            renewing.cancel()
-            await asyncio.gather(renewing, return_exceptions=True)
+        await cancel_and_wait(renewing)
         await runner.cleanup()
 
 

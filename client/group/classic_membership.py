@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
+from ottla.common.tasks import cancel_and_wait
 from ottla.protocol.classic_groups import (
     HeartbeatRequest,
     HeartbeatResponse,
@@ -135,9 +136,7 @@ class ClassicMembership:
     async def stop(self) -> None:
         """Stop the background task. The member stays in the group until its session ends."""
         task, self._task = self._task, None
-        if task is not None:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
+        await cancel_and_wait(task)
 
     async def leave(self) -> None:
         """Leave the group. Static members usually do not, so their partitions wait for them until the session ends."""
@@ -244,9 +243,7 @@ class ClassicMembership:
                 beating.result()
             working.result()
         finally:
-            for task in (working, beating):
-                task.cancel()
-            await asyncio.gather(working, beating, return_exceptions=True)
+            await cancel_and_wait(working, beating)
 
     async def _heartbeats(self, *, through_rebalances: bool = False) -> None:
         """Send heartbeats until the group rebalances. Raises _Rejoin, or OttlaError."""

@@ -6,6 +6,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from ottla.common.randomness import new_id
+from ottla.common.tasks import cancel_and_wait
 from ottla.log.model import TopicId, TopicIdPartition, TopicPartition
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatResponse
 from ottla.protocol.error_codes import ErrorCode
@@ -70,9 +71,7 @@ class ConsumerMembership:
     async def stop(self) -> None:
         """Stop the background tasks. The member stays in the group until its session ends."""
         tasks, self._tasks = self._tasks, []
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
 
     async def leave(self) -> None:
         """Send the last heartbeat. Errors are ignored, since the session will end anyway."""

@@ -5,6 +5,7 @@ import contextlib
 from collections.abc import Collection
 from typing import Protocol
 
+from ottla.common.tasks import cancel_and_wait
 from ottla.log.model import TopicPartition
 
 from ..cluster.backoff import backoff_s
@@ -101,9 +102,7 @@ class StandaloneMembership:
     async def stop(self) -> None:
         """Stop following the topics."""
         task, self._task = self._task, None
-        if task is not None:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
+        await cancel_and_wait(task)
 
     async def leave(self) -> None:
         """Do nothing."""

@@ -7,6 +7,8 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
+from ottla.common.tasks import cancel_and_wait
+
 from ..errors import OttlaError
 from ..version import VERSION
 from .network_partitions import SeverableLoop
@@ -108,9 +110,7 @@ class NodeThread:
         return failed.done() and isinstance(failed.result(), RestartRequired) and not self._end.is_set()
 
     async def _drop(self, node: "Node", *tasks: "asyncio.Task[Any]") -> None:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
         await node.stop(drain=False)
         if node.failed.done():
             node.failed.exception()

@@ -25,6 +25,7 @@ import msgspec
 from ottla.common.clock import Clock
 from ottla.common.randomness import RandomSource
 from ottla.common.scheduling import RunBlocking
+from ottla.common.tasks import cancel_and_wait
 
 from ..config import LogConfig
 from ..environment.storage import File, Storage
@@ -482,9 +483,7 @@ class LogDirectories:
                     if waiting:
                         self.on_failed(tasks[task])  # type: ignore[index]
         finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel_and_wait(*tasks)
 
     @property
     def has_capacity(self) -> bool:

@@ -17,6 +17,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Any, TypeVar
 
+from ottla.common.tasks import cancel_and_wait
+
 from ..environment.page_cache import ReadPending
 from ..errors import RemotePartLost, RemoteUnavailable
 
@@ -98,9 +100,7 @@ class BlockCache:
     async def close(self) -> None:
         """Cancel all downloads."""
         self._queued.clear()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         if self._timer is not None:
             self._timer.cancel()
 

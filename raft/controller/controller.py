@@ -32,6 +32,7 @@ from msgspec.structs import replace
 
 from ottla.common.clock import Clock
 from ottla.common.scheduling import RunBlocking
+from ottla.common.tasks import cancel_and_wait
 from ottla.log.model import BrokerEpoch, BrokerId
 from ottla.protocol.features import AUTO_BALANCE_LEVEL, VOTER_CHANGES_LEVEL
 
@@ -403,11 +404,7 @@ class Controller:
         tasks = [*self._proposing.values(), *self._probing.values(), *(self._moves.tasks() if self._moves else ())]
         if self._voter_manager is not None:
             self._voter_manager.clear()
-        if self._balancing is not None:
-            tasks.append(self._balancing)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks, self._balancing)
 
     def _leader_id(self) -> BrokerId | None:
         leader = self._quorum.leader_id

@@ -14,6 +14,7 @@ from aiohttp import web
 from ottla.common.backoff import exponential_s
 from ottla.common.clock import Clock
 from ottla.common.randomness import RandomSource
+from ottla.common.tasks import cancel_and_wait
 from ottla.wire.accept import accept_stream
 
 from ..consensus.barrier import RunSync
@@ -114,9 +115,7 @@ class MetadataObserver:
 
     async def stop(self) -> None:
         """Stop applying entries."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_and_wait(self._task)
         self._applied.stop()
 
     async def _run(self) -> None:

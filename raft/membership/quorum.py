@@ -17,6 +17,7 @@ from aiohttp import web
 
 from ottla.common.clock import Clock
 from ottla.common.randomness import RandomSource
+from ottla.common.tasks import cancel_and_wait
 from ottla.log.environment.storage import Storage
 
 from ..consensus.barrier import GroupCommit, RunSync
@@ -196,10 +197,7 @@ class MetadataQuorum:
         self._end()
         if self._core is not None and self._wal is not None:
             self._left_at, self.newest_voters = self.position, self._core.newest_voters
-        tasks = [*self._tasks, *self._snapshot_manager.jobs]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks, *self._snapshot_manager.jobs)
         self._tasks = []
         await self._transport.stop()
         self._applied.remove_listener(self._tail.changed)

@@ -28,6 +28,7 @@ import structlog
 from aiohttp import web
 
 from ottla.common.clock import Clock
+from ottla.common.tasks import cancel_and_wait
 
 from ..consensus.proposals import AppliedIndex, Proposal, failed
 from ..consensus.snapshot import SnapshotDamaged
@@ -108,9 +109,7 @@ class QuorumRole:
         if self._is_stopped:
             return
         self._is_stopped = True
-        if self._exchange is not None:
-            self._exchange.cancel()
-            await asyncio.gather(self._exchange, return_exceptions=True)
+        await cancel_and_wait(self._exchange)
         await self._current.stop()
 
     @property

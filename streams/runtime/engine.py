@@ -9,6 +9,7 @@ from typing import Protocol
 
 from ottla.client import OttlaError
 from ottla.client.spi.records import TopicPartitionKey
+from ottla.common.tasks import cancel_and_wait
 
 from ..outputs import Outputs
 from ..rows import InputBatch
@@ -105,9 +106,7 @@ class Engine:
                 ended.result()
         finally:
             self._is_ending = True
-            for task in work:
-                task.cancel()
-            await asyncio.gather(*work, return_exceptions=True)
+            await cancel_and_wait(*work)
             self._failed.cancel()
             try:
                 await self.revoke(list(self.tasks), LAST_COMMIT_S)

@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack
 from typing import Any, NamedTuple
 
 from ottla.client import OttlaError
+from ottla.common.tasks import cancel_and_wait
 
 from ..errors import StepFailed
 
@@ -62,8 +63,6 @@ async def run_together(main: Coroutine[Any, Any, None], others: Iterable[Corouti
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         ended = [task for task in tasks if task.done()]
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
     for task in ended:
         task.result()

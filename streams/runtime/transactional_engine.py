@@ -37,6 +37,7 @@ from typing import Any, Protocol
 
 from ottla.client import OttlaError, TransactionAborted
 from ottla.client.spi.records import TopicPartitionKey
+from ottla.common.tasks import cancel_and_wait
 
 from ..joins.global_table import GlobalTable
 from ..outputs import Outputs
@@ -386,9 +387,7 @@ class TransactionalEngine:
             self.large = {topic_partition for topic_partition, task in self.tasks.items() if task.is_heavy}
             for following in self._following:
                 following.cancel()
-            if self._reading is not None:
-                self._reading.cancel()
-                await asyncio.gather(self._reading, return_exceptions=True)
+            await cancel_and_wait(self._reading)
             self.lose(list(self._owned))
 
     async def _load_global_tables(self) -> None:

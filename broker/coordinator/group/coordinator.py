@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from ottla.common.clock import Clock
 from ottla.common.randomness import RandomSource, new_id
 from ottla.common.scheduling import RunBlocking, TurnLimit, in_turns
+from ottla.common.tasks import cancel_and_wait
 from ottla.log.batch.batch_format import HEADER_SIZE, MAGIC
 from ottla.log.batch.markers import Marker, read_marker
 from ottla.log.batch.records import RecordBatch, batches_in
@@ -330,10 +331,7 @@ class ShareStateInitializer:
 
     async def stop(self) -> None:
         """Stop working. Other coordinators continue."""
-        tasks = list(self._running.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._running.values())
 
     async def _work(self, shard: GroupCoordinatorContext, group_id: str) -> None:
         done = StateChanges()
