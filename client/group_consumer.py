@@ -12,6 +12,7 @@ from types import TracebackType
 from typing import Any
 
 from ottla.common.durations import Duration
+from ottla.common.tasks import TaskSet
 from ottla.log.model import Offset, TopicPartition
 from ottla.protocol.offsets import EARLIEST, LATEST
 
@@ -87,7 +88,7 @@ class GroupConsumer(BaseConsumer[K, V]):
         self._fetcher.continues_without = self._continues_without
         self._fetcher.needs = to_consume(subscribed.topics, group)
         self._watches_loops = True
-        self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks = TaskSet()
         self._started = self._gone = False
 
     # --- lifecycle ----------------------------------------------------------------------------------------------------
@@ -117,7 +118,7 @@ class GroupConsumer(BaseConsumer[K, V]):
         if not self._started:
             self._started = True
             self._membership.start()
-            self._spawn(self._assigned.commit_forever())
+            self._tasks.begin(self._assigned.commit_forever())
 
     def _continues_without(self, topic: str) -> bool:
         """Return whether there are or may be other topics to read, now that ``topic`` was deleted."""
@@ -161,9 +162,7 @@ class GroupConsumer(BaseConsumer[K, V]):
     async def _commit_and_leave(self, commit_timeout_s: float) -> None:
         try:
             await self._membership.stop()
-            for task in self._tasks:
-                task.cancel()
-            await asyncio.gather(*self._tasks, return_exceptions=True)
+            await self._tasks.stop()
             if self._assigned.auto_commit:
                 await self._assigned.try_commit(self._assigned.finished(self._fetcher.partitions), commit_timeout_s)
             await self._assigned.run_final_callback()
@@ -190,12 +189,6 @@ class GroupConsumer(BaseConsumer[K, V]):
         await self._close(CANCELLED_COMMIT_S if interrupted else self._group_options.commit_timeout_s)
         if kind is None:
             self._assigned.raise_unreported()
-
-    def _spawn(self, work: Any) -> "asyncio.Task[Any]":
-        task: asyncio.Task[Any] = asyncio.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
 
     # --- reading -----------------------------------------------------------------------------------------------------
 
@@ -261,7 +254,7 @@ class GroupConsumer(BaseConsumer[K, V]):
     def commit_nowait(self, offsets: Mapping[tuple[str, int], int] | None = None) -> "asyncio.Task[None]":
         """Start a ``commit`` of the current positions, and return its task, which may be ignored."""
         work = self._commits.commit(self._offsets_to_commit(offsets), timeout_s=self._group_options.commit_timeout_s)
-        task = self._spawn(work)
+        task = self._tasks.begin(work)
         task.add_done_callback(lambda done: done.cancelled() or done.exception())
         return task
 

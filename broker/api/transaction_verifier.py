@@ -4,12 +4,12 @@ At most one request goes to the coordinator for each partition of a transaction.
 behind the first one, and those of other producers do not.
 """
 
-import asyncio
 from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
+from ottla.common.tasks import TaskSet
 from ottla.log.batch.records import RecordBatch
 from ottla.log.model import ProducerEpoch, ProducerId
 from ottla.protocol.committed_offsets import TransactionOf
@@ -36,7 +36,7 @@ class TransactionVerifier:
         self._join = join
         self._shared = AddPartitionsManager(join)
         self._queues: dict[tuple[Replica, ProducerId], deque[_PendingVerification]] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
 
     def admit(self, request: ProduceRequest, replica: Replica, batch: RecordBatch, then: OnVerified) -> None:
         """Call ``then`` when the batch can be appended, perhaps at once, or with the reason why it never can."""
@@ -54,9 +54,7 @@ class TransactionVerifier:
             return
         if queue is None:
             queue = self._queues[replica, producer] = deque()
-            task = asyncio.create_task(self._drain(replica, producer, queue), name=f"join-{replica.name}")
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._tasks.begin(self._drain(replica, producer, queue), f"join-{replica.name}")
         queue.append(_PendingVerification(request, epoch, then))
 
     def _is_joined(self, request: ProduceRequest, replica: Replica, producer: ProducerId, epoch: ProducerEpoch) -> bool:

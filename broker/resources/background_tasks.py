@@ -5,42 +5,27 @@ takes over its partitions, and a new start recovers from disk.
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from typing import Any
 
 import structlog
+
+from ottla.common.tasks import TaskSet
 
 log = structlog.get_logger(__name__)
 
 OnBug = Callable[[BaseException], None]
 
 
-class BackgroundTasks:
+class BackgroundTasks(TaskSet):
     """The background tasks of one owner. ``on_bug`` is called with the exception of a task that failed."""
 
     def __init__(self, on_bug: OnBug) -> None:
+        super().__init__()
         self._on_bug = on_bug
-        self._tasks: set[asyncio.Task[None]] = set()
 
-    def begin(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-        """Start ``work`` as a task. It runs from the next turn of the event loop on."""
-        task = asyncio.create_task(work, name=name)
-        self._tasks.add(task)
-        task.add_done_callback(self._ended)
-        return task
-
-    def cancel(self) -> None:
-        """Cancel all running tasks."""
-        for task in self._tasks:
-            task.cancel()
-
-    async def stop(self) -> None:
-        """Cancel all running tasks and wait until they have ended."""
-        self.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-
-    def _ended(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
+    def _ended(self, task: asyncio.Task[Any]) -> None:
+        super()._ended(task)
         if task.cancelled():
             return
         error = task.exception()

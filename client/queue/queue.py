@@ -12,6 +12,7 @@ from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
 from ottla.common.durations import Duration
+from ottla.common.tasks import TaskSet
 from ottla.protocol.features import POSTPONE_LEVEL
 from ottla.protocol.jobs import ACK, GIVE_BACK, POSTPONE, REJECT, RENEW, RETRY, OpenQueueRequest, OpenQueueResponse
 from ottla.protocol.message import FEW_MAX, pieces
@@ -79,7 +80,7 @@ class Queue(Generic[K, V]):
         self._fetchers = fetchers
         self._start = None if start is None else share_group_start(start)
         self._decoding = decoding
-        self._learning: set[asyncio.Task[None]] = set()
+        self._learning = TaskSet()
         self._coordinator = GroupCoordinatorClient(cluster, group)
         self._level = 0  # the cluster's feature level when the queue was last opened
         self._fetcher: SharedFetcher | None = None  # None until the queue is open
@@ -178,9 +179,10 @@ class Queue(Generic[K, V]):
             waiting.cancel()
         for runner in self._runners:
             runner.cancel()
-        for task in (self._renewing, self._opening, self._recalling, *self._learning):
+        for task in (self._renewing, self._opening, self._recalling):
             if task is not None:
                 task.cancel()
+        self._learning.cancel()
         with self._cluster.closing():
             await despite_cancellation(self._leave(self._fetcher))
 
@@ -230,9 +232,7 @@ class Queue(Generic[K, V]):
 
     def _arrived(self, found: Sequence[AcquiredJob]) -> None:
         if self._decoding.learns:
-            learning = asyncio.create_task(self._learn_and_accept(found), name="ottla-learn-schemas")
-            self._learning.add(learning)
-            learning.add_done_callback(self._learning.discard)
+            self._learning.begin(self._learn_and_accept(found), "ottla-learn-schemas")
         else:
             self._accept(found)
 

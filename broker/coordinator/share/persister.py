@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from functools import lru_cache
 
+from ottla.common.tasks import TaskSet
 from ottla.log.model import BrokerId, LeaderEpoch, Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.primitives import Malformed
@@ -63,7 +64,7 @@ class RemotePersister:
         self._find_start = find_start
         self.forget = forget
         self._next: dict[BrokerId, dict[SharePartitionKey, tuple[StateOperation, asyncio.Future[StateResult]]]] = {}
-        self._sending: set[asyncio.Task[None]] = set()
+        self._sending = TaskSet()
 
     async def execute(self, operation: StateOperation) -> StateResult:
         """Return the share coordinator's result.
@@ -85,9 +86,7 @@ class RemotePersister:
     def _begin(
         self, broker: BrokerId, waiting: dict[SharePartitionKey, tuple[StateOperation, "asyncio.Future[StateResult]"]]
     ) -> None:
-        task = asyncio.create_task(self._send(broker, waiting), name=f"queue-states-{broker}")
-        self._sending.add(task)
-        task.add_done_callback(self._sending.discard)
+        self._sending.begin(self._send(broker, waiting), f"queue-states-{broker}")
 
     async def _send(
         self, broker: BrokerId, waiting: dict[SharePartitionKey, tuple[StateOperation, "asyncio.Future[StateResult]"]]
@@ -178,9 +177,7 @@ class RemotePersister:
 
     async def stop(self) -> None:
         """Cancel all requests in flight."""
-        for task in list(self._sending):
-            task.cancel()
-        await asyncio.gather(*self._sending, return_exceptions=True)
+        await self._sending.stop()
 
 
 def _check(result: StateResult) -> None:

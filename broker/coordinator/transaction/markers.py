@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 import structlog
 
 from ottla.common.backoff import Backoff
+from ottla.common.tasks import TaskSet
 from ottla.log.batch.markers import Marker
 from ottla.log.model import BrokerId, Offset, ProducerEpoch, TopicIdPartition, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
@@ -50,7 +51,7 @@ class MarkerSender:
         self._peers = peers
         self._count = count
         self._outbox: defaultdict[BrokerId, list[tuple[PartitionMarker, Written]]] = defaultdict(list)
-        self._sending: set[asyncio.Task[None]] = set()
+        self._sending = TaskSet()
 
     async def end(
         self, name: str, transaction: TransactionMetadata, coordinator_epoch: int, leads: Callable[[], bool]
@@ -105,9 +106,7 @@ class MarkerSender:
     def _flush(self, leader: BrokerId) -> None:
         posted = self._outbox.pop(leader, [])
         for start in range(0, len(posted), MARKERS_MAX):
-            task = asyncio.create_task(self._send(leader, posted[start : start + MARKERS_MAX]), name="send-markers")
-            self._sending.add(task)
-            task.add_done_callback(self._sending.discard)
+            self._sending.begin(self._send(leader, posted[start : start + MARKERS_MAX]), "send-markers")
 
     async def _send(self, leader: BrokerId, posted: list[tuple[PartitionMarker, Written]]) -> None:
         errors: tuple[ErrorCode, ...] = ()
@@ -136,9 +135,7 @@ class MarkerSender:
 
     async def stop(self) -> None:
         """Stop sending."""
-        for task in self._sending:
-            task.cancel()
-        await asyncio.gather(*self._sending, return_exceptions=True)
+        await self._sending.stop()
 
 
 def _exists(image: MetadataImage, partition: TopicPartition) -> bool:
