@@ -24,10 +24,11 @@ with without_collector():
     from .cluster.option_names import check_names, fields_of, only_known_arguments
     from .cluster.tasks import CLEANUP_S, awaited, despite_cancellation, name_of, named
     from .cluster.tls import scheme_of
-    from .consume.arguments import Subscribed, chosen_functions, chosen_topics
+    from .consume.arguments import chosen_functions, chosen_topics
     from .consume.options import ConsumerOptions, check_name
     from .consume.reader import Decoding, OnConsume, OnError
     from .consume.starts import Start
+    from .consume.subscribed import Subscribed
     from .consumer import Consumer
     from .errors import ConfigError, DeliveryFailed
     from .group.options import GroupOptions

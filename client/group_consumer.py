@@ -19,11 +19,12 @@ from ottla.protocol.offsets import EARLIEST, LATEST
 from .base_consumer import BaseConsumer
 from .cluster.metadata import Cluster
 from .cluster.tasks import despite_cancellation
-from .consume.arguments import Subscribed, by_pair, check_batches, check_offset, check_times, pair
+from .consume.arguments import by_pair, check_batches, check_offset, check_times, pair
 from .consume.options import ConsumerOptions, NotAssigned, PartitionState, check_name, consumer_closed
 from .consume.reader import Decoding
 from .consume.start_offsets import StartOffsets
 from .consume.starts import Start
+from .consume.subscribed import Subscribed
 from .consume.unfinished_records import ColumnDelivery
 from .errors import ConfigError, ConnectFailed, OttlaError
 from .grants import advising_grants, to_consume

@@ -8,9 +8,9 @@ from ottla.log.model import TopicPartition
 
 from .cluster.coordinator import GroupCoordinatorClient
 from .cluster.metadata import Cluster
-from .consume.arguments import Subscribed
 from .consume.options import ConsumerOptions
 from .consume.reader import Decoding
+from .consume.subscribed import Subscribed
 from .errors import ConfigError
 from .group.membership import Membership, RebalanceListener, StandaloneMembership
 from .group.options import GroupOptions

@@ -35,8 +35,8 @@ from ..cluster.backoff import backoff_s
 from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.metadata import NOT_FOUND_TIMEOUT_S
 from ..cluster.tasks import CallbackFailed, failed
-from ..consume.arguments import Subscribed
 from ..consume.fetch_exchange import METADATA_AGE_S
+from ..consume.subscribed import Subscribed
 from ..errors import OttlaError, error_for
 from .assignors import Assignment, Assignor
 from .commits import MemberIdentity

@@ -14,7 +14,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ..cluster.backoff import backoff_s
 from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.tasks import CallbackFailed
-from ..consume.arguments import Subscribed
+from ..consume.subscribed import Subscribed
 from ..errors import OttlaError
 from . import silent_members
 from .commits import MemberIdentity

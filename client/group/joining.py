@@ -1,8 +1,8 @@
 """Chooses the protocol with which a consumer joins its group. It is imported with a process's first such consumer."""
 
 from ..cluster.coordinator import GroupCoordinatorClient
-from ..consume.arguments import Subscribed
 from ..consume.options import ConsumerOptions
+from ..consume.subscribed import Subscribed
 from .classic_membership import ClassicMembership, ClassicSubscription
 from .consumer_member import Subscription
 from .consumer_membership import ConsumerMembership

@@ -10,8 +10,8 @@ from ottla.log.model import TopicPartition
 
 from ..cluster.backoff import backoff_s
 from ..cluster.metadata import Cluster
-from ..consume.arguments import Subscribed
 from ..consume.fetch_exchange import METADATA_AGE_S
+from ..consume.subscribed import Subscribed
 from ..errors import OttlaError
 from .commits import MemberIdentity
 

@@ -1,0 +1,37 @@
+"""A consumer's subscription: topic names, or a regular expression that is matched against the cluster's topics."""
+
+from ottla.log.model import TopicId
+
+from ..cluster.metadata import Cluster
+
+
+class Subscribed:
+    """The subscribed topics.
+
+    ``topics`` has their names; with a pattern it is empty until the first ``refresh_matches``.
+    """
+
+    def __init__(self, cluster: Cluster, topics: tuple[str, ...], pattern: str | None = None) -> None:
+        self._cluster = cluster
+        self.pattern = pattern
+        self.topics = topics
+        self._noted: list[tuple[str, TopicId | None, int]] | None = None
+
+    async def refresh_matches(self) -> bool:
+        """Refresh the topics' metadata. Returns whether topics or partition counts differ from those at ``note``.
+
+        Raises ConnectFailed.
+        """
+        if self.pattern is None:
+            await self._cluster.refresh(self.topics)
+        else:
+            self.topics = await self._cluster.matching(self.pattern)
+        return self._noted is not None and self._noted != self._state()
+
+    def note(self) -> None:
+        """Remember the current topics and partition counts, for ``refresh_matches`` to compare with."""
+        self._noted = self._state()
+
+    def _state(self) -> list[tuple[str, TopicId | None, int]]:
+        known = [(name, self._cluster.known_topic(name)) for name in self.topics]
+        return [(name, found.topic_id, len(found.partitions)) for name, found in known if found is not None]
