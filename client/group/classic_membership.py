@@ -40,7 +40,7 @@ from ..consume.subscribed import Subscribed
 from ..errors import OttlaError, error_for
 from .assignors import Assignment, Assignor
 from .commits import MemberIdentity
-from .membership import PartitionNames, RebalanceListener
+from .membership import PartitionNames, RebalanceListener, as_ottla_error
 from .silent_members import warn_of_slow_join
 
 PROTOCOL_TYPE = "consumer"
@@ -156,11 +156,8 @@ class ClassicMembership:
             self._reader.end(error)
             await self._give_up()
         except Exception as error:  # a fatal error of the coordinator, or a bug
-            ended = error if isinstance(error, OttlaError) else OttlaError(f"{type(error).__name__}: {error}")
-            if ended is not error:
-                ended.__cause__ = error
             self._generation = None
-            self._reader.end(ended)
+            self._reader.end(as_ottla_error(error))
 
     async def _give_up(self) -> None:
         """Leave the group after a callback or assignor failed.

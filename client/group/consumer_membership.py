@@ -19,7 +19,7 @@ from ..errors import OttlaError
 from . import silent_members
 from .commits import MemberIdentity
 from .consumer_member import Assign, Lose, MemberStateMachine, PartitionSet, RebalanceStep, Revoke, Subscription
-from .membership import PartitionNames, RebalanceListener
+from .membership import PartitionNames, RebalanceListener, as_ottla_error
 
 HEARTBEAT_TIMEOUT_S = 5.0
 LEAVE_TIMEOUT_S = 2.0
@@ -91,10 +91,7 @@ class ConsumerMembership:
             await self._reader.give_up()
             await self.leave()
         except Exception as error:  # also after a bug the reader must not wait for ever
-            ended = error if isinstance(error, OttlaError) else OttlaError(f"{type(error).__name__}: {error}")
-            if ended is not error:
-                ended.__cause__ = error
-            self._reader.end(ended)
+            self._reader.end(as_ottla_error(error))
 
     # --- heartbeats --------------------------------------------------------------------------------------------------
 

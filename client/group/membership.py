@@ -67,6 +67,15 @@ class Membership(Protocol):
         """Leave the group, after the last commit. Never raises."""
 
 
+def as_ottla_error(error: Exception) -> OttlaError:
+    """Return the error for ``RebalanceListener.end``. Any other exception becomes the cause of an OttlaError."""
+    if isinstance(error, OttlaError):
+        return error
+    wrapped = OttlaError(f"{type(error).__name__}: {error}")
+    wrapped.__cause__ = error
+    return wrapped
+
+
 # --- standalone membership --------------------------------------------------------------------------------------------
 # A membership without a group, for consumers that read all partitions of the topics that match a pattern.
 
@@ -111,10 +120,7 @@ class StandaloneMembership:
         try:
             await self._follow()
         except Exception as error:  # also after a bug the reader must not wait for ever
-            ended = error if isinstance(error, OttlaError) else OttlaError(f"{type(error).__name__}: {error}")
-            if ended is not error:
-                ended.__cause__ = error
-            self._reader.end(ended)
+            self._reader.end(as_ottla_error(error))
 
     async def _follow(self) -> None:
         attempt = 0
