@@ -414,11 +414,6 @@ class _Overtaken(OttlaError):
     """A record with the key of a dead letter was written while the topic was read."""
 
 
-async def retry_dead_letters(client: Client, name: str, dead_letters: list[DeadLetter]) -> int:
-    """Write dead letters into their topics again, as ``retry`` does, and return how many."""
-    return (await retry(client, name, dead_letters)).written
-
-
 async def retry(
     client: Client, name: str, dead_letters: list[DeadLetter], source: Configured | None = None
 ) -> RetryResult:

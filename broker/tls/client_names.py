@@ -16,7 +16,6 @@ from typing import Any, NamedTuple
 from ottla.common.errors import ConfigError
 
 OFF, OPTIONAL, REQUIRED = "off", "optional", "required"
-PATTERN_MAX = 1_000
 _SHORT = {
     "commonName": "CN",
     "organizationalUnitName": "OU",

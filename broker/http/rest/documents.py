@@ -307,6 +307,3 @@ class GroupList(msgspec.Struct):
     total: int
     next: str | None
     unanswered: list[Unanswered]
-
-
-JsonObject = dict[str, Any]
