@@ -102,7 +102,7 @@ class RecordWriter:
             oldest_ms, index = min(stored)
             topic = shown[index].get("topic") or shown[index]["topic_name"]
             client = await self._get_client()
-            if warning := await expiry_reason(client.admin, topic, oldest_ms, client.cluster.clock.now_ms()):
+            if warning := await expiry_reason(client.cluster, topic, oldest_ms):
                 shown[index]["warning"] = warning
         return shown
 

@@ -371,7 +371,7 @@ async def _longest_transaction_s(client: "Client", transactional_id: str) -> flo
 async def _warn(client: "Client", topic: str, oldest_ms: int) -> None:
     from ottla.client.expiry import expiry_reason
 
-    if warning := await expiry_reason(client.admin, topic, oldest_ms, client.cluster.clock.now_ms()):
+    if warning := await expiry_reason(client.cluster, topic, oldest_ms):
         eprint(f"Warning: {warning}")
 
 

@@ -24,6 +24,7 @@ from ottla.log.batch.batch_format import Header
 
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError, RecordTooLarge
+from ..expiry import warn_of_retention
 from ..produce.appender import encode_with
 from ..produce.encoding import EncodedColumns, OutgoingColumns, RecordEncoding
 from ..records import timestamp_error
@@ -33,7 +34,6 @@ from .cells import Convert
 from .frames import Column, Float32, check_schema, from_array, from_object, is_plain, open_frame, shortest
 from .layout import FIELD_KEY, RECORD_COLUMNS
 from .number_header import types_headers
-from .retention import warn_of_retention
 from .row_codecs import RowCodec, as_json, row_codec, schema_text
 from .table import Table
 from .values import DayNanos, JsonText, LocalNanos, UtcNanos
