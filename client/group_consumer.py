@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any
 
 from ottla.common.durations import Duration
-from ottla.common.tasks import TaskSet
+from ottla.common.tasks import TaskSet, retrieve_exception
 from ottla.log.model import Offset, TopicPartition
 from ottla.protocol.offsets import EARLIEST, LATEST
 
@@ -256,7 +256,7 @@ class GroupConsumer(BaseConsumer[K, V]):
         """Start a ``commit`` of the current positions, and return its task, which may be ignored."""
         work = self._commits.commit(self._offsets_to_commit(offsets), timeout_s=self._group_options.commit_timeout_s)
         task = self._tasks.begin(work)
-        task.add_done_callback(lambda done: done.cancelled() or done.exception())
+        task.add_done_callback(retrieve_exception)
         return task
 
     def _offsets_to_commit(

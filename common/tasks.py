@@ -19,6 +19,12 @@ async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
         await asyncio.gather(*started, return_exceptions=True)
 
 
+def retrieve_exception(future: asyncio.Future[Any]) -> None:
+    """Keep asyncio from logging a done future's exception as never retrieved. Awaiting it still raises."""
+    if not future.cancelled():
+        future.exception()
+
+
 class TaskSet:
     """The running tasks of one owner. The event loop refers to a task only weakly, so its owner must keep it."""
 

@@ -9,6 +9,7 @@ import aiohttp
 import msgspec
 
 from ottla.common.randomness import RandomSource
+from ottla.common.tasks import retrieve_exception
 from ottla.log.model import BrokerId
 from ottla.raft.controller.controller import SubmitOutcome
 from ottla.raft.controller.log_elections import LogReport
@@ -105,7 +106,7 @@ def _expire(response: asyncio.Future[Any]) -> None:
 def hang_up(stream: WebSocketStream) -> None:
     """Close a stream in the background, without waiting for a peer that may be gone."""
     closing = asyncio.create_task(stream.close())
-    closing.add_done_callback(lambda task: task.cancelled() or task.exception())
+    closing.add_done_callback(retrieve_exception)
 
 
 # --- node streams -----------------------------------------------------------------------------------------------------

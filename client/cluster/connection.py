@@ -9,12 +9,13 @@ import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import PurePath
-from typing import Any, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
 import aiohttp
 
 from ottla.common.clock import Clock
 from ottla.common.randomness import RandomSource
+from ottla.common.tasks import retrieve_exception
 from ottla.log.model import new_tuple
 from ottla.protocol.addresses import Address
 from ottla.protocol.frames import (
@@ -470,7 +471,7 @@ class ConnectionPool:
         if task is None:
             task = asyncio.create_task(self._open(key), name=f"open-{address}")
             self._opening[key] = task
-            task.add_done_callback(retrieve)
+            task.add_done_callback(retrieve_exception)
             task.add_done_callback(lambda _: self._opening.pop(key, None))
         return await asyncio.shield(task)
 
@@ -536,12 +537,6 @@ class ConnectionPool:
             session, self._session = self._session, None
             if session is not None:
                 await session.close()
-
-
-def retrieve(task: "asyncio.Task[Any]") -> None:
-    """Mark a shared task's error as retrieved. All who await the task see the error, unless they were cancelled."""
-    if not task.cancelled():
-        task.exception()
 
 
 # --- outages ----------------------------------------------------------------------------------------------------------

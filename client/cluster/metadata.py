@@ -11,7 +11,7 @@ import msgspec
 
 from ottla.common.clock import Clock, SystemClock
 from ottla.common.randomness import RandomSource, SystemRandomSource
-from ottla.common.tasks import cancel_and_wait
+from ottla.common.tasks import cancel_and_wait, retrieve_exception
 from ottla.log.model import BrokerId, LeaderEpoch, TopicId, TopicIdPartition
 from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
@@ -39,7 +39,6 @@ from .connection import (
     LoginRefused,
     Outage,
     log,
-    retrieve,
 )
 from .login import Login
 from .reachability import Reachability
@@ -380,7 +379,7 @@ class Cluster:
         running = self._refreshing
         if running is None or not running.serves(wanted, auto_create, self.metadata_index):
             task = asyncio.create_task(self._refresh(wanted, auto_create), name="refresh-metadata")
-            task.add_done_callback(retrieve)
+            task.add_done_callback(retrieve_exception)
             running = self._refreshing = _Refresh(wanted, auto_create, self.metadata_index, task)
         await asyncio.shield(running.task)
 

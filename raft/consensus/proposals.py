@@ -9,6 +9,8 @@ from typing import NamedTuple
 import msgspec
 from pysyncobj.config import FAIL_REASON
 
+from ottla.common.tasks import retrieve_exception
+
 from .compaction import CompactionSettings
 from .engine import SafeSyncObj
 from .pysyncobj_core import Applied
@@ -109,13 +111,13 @@ class OpenProposals:
     async def read_barrier(self, core: SafeSyncObj, timeout_s: float | None) -> int:
         if self._barrier is None:
             self._barrier = self._submit(core, b"", no_op=True)
-            self._barrier.add_done_callback(_retrieve)
+            self._barrier.add_done_callback(retrieve_exception)
         return await self._shared_index(self._barrier, timeout_s)
 
     async def read_index(self, core: SafeSyncObj, timeout_s: float | None) -> int:
         if self._read is None or not core.has_queued_read:
             future = self._read = self._new_future()
-            future.add_done_callback(_retrieve)
+            future.add_done_callback(retrieve_exception)
             core.read_index(lambda index: None if future.done() else future.set_result(_read_at(index)))
             self._wake()
         return await self._shared_index(self._read, timeout_s)
@@ -167,11 +169,6 @@ class OpenProposals:
 
 def _read_at(index: int | None) -> Applied:
     return Applied(0, None, FAIL_REASON.NOT_LEADER) if index is None else Applied(index, None, FAIL_REASON.SUCCESS)
-
-
-def _retrieve(future: "asyncio.Future[Applied]") -> None:
-    if not future.cancelled():
-        future.exception()
 
 
 # --- applied index ----------------------------------------------------------------------------------------------------

@@ -24,6 +24,7 @@ from pysyncobj.node import Node
 
 from ottla.common.backoff import Backoff
 from ottla.common.randomness import RandomSource
+from ottla.common.tasks import retrieve_exception
 from ottla.wire.accept import accept_stream
 from ottla.wire.frames import CloseCode, Payload
 from ottla.wire.stream import StreamEnded, WebSocketStream
@@ -438,7 +439,7 @@ class RaftTransport(BarrierTransport):
         old = self._inbound.pop(node_id, None)
         if old is not None:
             closing = asyncio.create_task(old.close())
-            closing.add_done_callback(lambda task: task.cancelled() or task.exception())
+            closing.add_done_callback(retrieve_exception)
 
     def _welcome(self, peer: PeerIdentity) -> bool:
         """Return whether messages of this node can get a response. The log of a voter that was away may not name it."""
