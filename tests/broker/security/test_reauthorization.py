@@ -35,6 +35,7 @@ from ottla.broker.share.share_partition_manager import SharePartitionManager
 from ottla.client import TransactionAborted, sync
 from ottla.client.cluster import worker_authentication
 from ottla.client.testing import LocalCluster, cluster
+from ottla.connect.workers.rest.access import _Access
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.protocol.backups import HoldForBackupRequest, ReadLogRequest, ReadMetadataRequest
 from ottla.protocol.classic_groups import JoinGroupRequest, JoinProtocol, SyncGroupRequest
@@ -486,19 +487,18 @@ async def connector_with_a_slow_body(scene: Scene) -> Start:
     url = await scene.opened.enter_async_context(
         worker(worker_authentication.HttpAuthenticator(scene.admin.cluster), None)
     )
-    check = worker_authentication.HttpAuthenticator.check
+    authorize = _Access.authorize
 
-    async def noted(*arguments: Any, **more: Any) -> Any:
-        visit = await check(*arguments, **more)
+    async def noted(*arguments: Any) -> None:
+        await authorize(*arguments)  # all of its checks, so that the revocation cannot fall between two of them
         scene.waits.set()
-        return visit
 
     async def body() -> AsyncIterator[bytes]:
         yield b"{"
         await asyncio.to_thread(scene.released.wait)
         yield b"}"
 
-    scene.patch.setattr(worker_authentication.HttpAuthenticator, "check", noted)
+    scene.patch.setattr(_Access, "authorize", noted)
     return lambda: scene.http("PUT", url, data=body())
 
 
