@@ -114,7 +114,7 @@ async def test_a_move_takes_all_positions_once_and_only_the_connectors_own(
 
 
 async def test_a_team_is_told_how_its_workers_continue_at_the_positions_of_the_default_group(
-    shared: Shared, monkeypatch: pytest.MonkeyPatch
+    shared: Shared, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     await shared.add_user("ops", is_team=True)
     async with shared.client("ops") as team:
@@ -141,6 +141,10 @@ async def test_a_team_is_told_how_its_workers_continue_at_the_positions_of_the_d
         monkeypatch.setattr(offsets_commands, "_restart", restart := Mock(wraps=offsets_commands._restart))
         assert await shared.command("ops", move) == 0
         assert [each.args[2].name for each in restart.call_args_list] == ["connect", "ops.w"]
+        said = capsys.readouterr().err
+        assert "Moved 1 position. ops.x continues in the worker group ops.w at its next start." in said
+        assert "ottla connect stop ops.x --group connect" in said
+        assert "move it again, with --move-from ops.w" in said
         assert list((await ClusterOffsetStore(team, "ops.x", group.name, group.offsets).positions()).values()) == [1]
         with pytest.raises(ConfigError, match="moved already"):
             await move_to_group(team, "ops.x", default, own)
@@ -157,6 +161,7 @@ async def test_a_team_is_told_how_its_workers_continue_at_the_positions_of_the_d
         await run([lines_source("ops.x", Path("none"))], shared.servers, group=group)
     assert Status(ConnectorStatus.FAILED, "", "", str(refused.value)).advice[-1].endswith("--reset --group ops.w")
     assert await shared.command("ops", "connect offsets ops.x --reset --group ops.w --yes") == 0
+    assert "Its positions in the worker group connect are unchanged." in capsys.readouterr().err
     async with shared.client("ops") as team:
         assert await ClusterOffsetStore(team, "ops.x", group.name, group.offsets).positions() == {}
 
@@ -207,6 +212,22 @@ async def test_postgres_does_not_recreate_the_slot_of_another_group(shared: Shar
     source.stored_positions = [position]
     assert source.shares_resources(position)
     assert not source.shares_resources({**position, "system": "8"})
+
+
+async def test_postgres_recreates_a_slot_only_after_a_reset_if_it_cannot_see_all_groups(shared: Shared) -> None:
+    source = check_connector("eu.db", {"use": "postgres-source", "url": "postgresql://", "tables": ["t"]}).make()
+    positions = {unit_key("eu.db", ""): {"lsn": "0/1", "slot": "s", "publication": "s", "system": "7"}}
+    await shared.add_user("eu", is_team=True)
+    async with shared.client() as admin, shared.client("eu") as team:
+        for group in ("hidden", "eu.w"):
+            await create_topics(admin, group_of(group))
+        await change_positions(admin, "eu.db", positions, "hidden", "hidden-offsets")
+        source.attach(team)
+        with pytest.raises(ConfigError, match=r"(?s)may not read.*--move-from GROUP.*pg_drop_replication_slot"):
+            await source._check_other_groups("eu.w-offsets", "7", "s")
+        await change_positions(team, "eu.db", positions, "eu.w", "eu.w-offsets")
+        await forget_positions(team, "eu.db", "eu.w", "eu.w-offsets")
+        await source._check_other_groups("eu.w-offsets", "7", "s")
 
 
 @pytest.mark.parametrize(("user", "first", "second"), [("up", "connect", "up.w"), ("down", "down.w", "connect")])

@@ -11,13 +11,14 @@ from typing import Any, Literal
 import psycopg
 from msgspec.structs import replace
 
-from ottla.client import Client, ConfigError, OttlaError, TopicNotFound
+from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, TopicNotFound
+from ottla.client.spi.cluster import check_permission
 
 from ...connector import Source
 from ...model import Item, Items, Position, Waiting
 from ...secrets import Secret
 from ...tasks.encoding import unit_key
-from ...tasks.offset_store import OFFSETS
+from ...tasks.offset_store import OFFSETS, records_in_group
 from ...tasks.other_groups import positions_elsewhere
 from . import publication as server
 from .catalog import NamePattern, TypeCache, any_of, read_tables
@@ -429,7 +430,8 @@ class PostgresSource(Source):
                 other = (candidate.comment or "").removeprefix(server.COMMENT)
                 raise refusal(f"the slot and the publication {candidate.name} belong to the source {other}.", hint=OWN)
         offsets = OFFSETS if self.capture_topics is None else self.capture_topics.offsets()
-        await self._check_other_groups(offsets, system, origin.slot, exists=slot is not None)
+        if slot is not None:
+            await self._check_other_groups(offsets, system, origin.slot)
         is_own = (namesake.exists and namesake.is_ours) or origin.slot == server.named_slot(self.connector_name)
         if slot is None:
             await server.check_free_slots(session)
@@ -450,9 +452,9 @@ class PostgresSource(Source):
             )
         return slot
 
-    async def _check_other_groups(self, offsets: str, system: str, slot: str, *, exists: bool = True) -> None:
-        """Raise ConfigError if this source's namesake in another worker group needs a slot that would be recreated."""
-        if self._client is None or not exists:
+    async def _check_other_groups(self, offsets: str, system: str, slot: str) -> None:
+        """Raise ConfigError if a source of this name in another worker group may need the existing slot."""
+        if self._client is None:
             return
         name = self.connector_name
         async for group, positions in positions_elsewhere(self._client, name, offsets):
@@ -464,6 +466,19 @@ class PostgresSource(Source):
                     "To begin anew here, and lose the slot's unread changes, stop it there, delete its positions "
                     f"there, and restart it here: ottla connect offsets {name} --group {group} --reset",
                 )
+        if await records_in_group(self._client, name, offsets):  # the tombstones of a reset show that it ran here
+            return
+        try:
+            await check_permission(self._client.cluster, "read", "topic")
+        except NotAuthorized:
+            raise ConfigError(
+                f"{name} has no position in this worker group, but the slot {slot} exists. It may be that of a source "
+                "in a group whose offsets this user may not read.",
+                hint=f"To continue that source here: ottla connect offsets {name} --move-from GROUP\n"
+                "To run both, set another slot and publication.\n"
+                "If no source needs the slot, drop it, which loses its unread changes: "
+                f"SELECT pg_drop_replication_slot('{slot}')",
+            ) from None
 
     async def _replicate(self) -> Replication:
         """Open the connection for changes. Raises ConfigError if the user may not replicate."""
@@ -503,11 +518,9 @@ class PostgresSource(Source):
                 has_waited = True
                 yield Waiting(str(reason))
                 await asyncio.sleep(RETRY_S)
-        # A reset or a crash before the first position looks the same as a namesake in an unreadable group.
         if await server.read_slot(session, origin.slot) is not None:
             log.warning(
-                "%s has no position, so it recreates the slot %s, whose unread changes are lost. "
-                "A source of this name in another worker group cannot continue in that slot.",
+                "%s has no position, so it recreates the slot %s, whose unread changes are lost.",
                 self.connector_name,
                 origin.slot,
             )
