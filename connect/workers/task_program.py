@@ -207,8 +207,11 @@ class _Reports:
         lag_s = task.progress.lag_s(report.is_idle)
         report.lag_s, report.waiting = lag_s if task.progress.was_complete else None, hide(task.progress.waiting)
         if (task.has_begun or report.waiting) and report != self._sent:
+            line = msgspec.json.encode(report) + b"\n"
             with suppress(BlockingIOError):
-                self._channel.send(msgspec.json.encode(report) + b"\n", socket.MSG_DONTWAIT)
+                count = self._channel.send(line, socket.MSG_DONTWAIT)
+                if count < len(line):  # a report with thousands of topics; a partial line would damage the next one
+                    self._channel.sendall(line[count:])
                 self._sent = report
 
 
