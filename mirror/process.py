@@ -338,8 +338,9 @@ class MirrorProcess:
             if forks and forks != origin.forks:
                 changes[name] = replace(origin, forks=forks)
         targets = {name: self._copier.copies[name, 0].target.topic_id for name in changes}
-        await self._destination.alter_origins(OriginChange(targets[n], writer, writer, changes[n]) for n in changes)
-        copied.update(changes)
+        wanted = (OriginChange(targets[name], writer, writer, origin) for name, origin in changes.items())
+        refused = await self._destination.alter_origins(wanted)
+        copied.update({name: origin for name, origin in changes.items() if targets[name] not in refused})
 
     def _all_notices(self, state: MirrorState) -> tuple[Notice, ...]:
         notices = [*self._topics.notices]

@@ -58,10 +58,11 @@ class Plan(NamedTuple):
 
 
 class Returned(NamedTuple):
-    """What was sent."""
+    """What was sent. ``deleted`` names the offsets since the fork that retention or a trim had deleted here."""
 
     records: int
     groups: int
+    deleted: list[str]
 
 
 class WayBack:
@@ -173,7 +174,12 @@ class WayBack:
             await _with_kafka(destination, self._kafka, partial(_commit, self._kafka, group, group_type, translated))
         done = {name: replace(self._store.state.returns[name], is_done=True) for name in topics}
         await self._store.update(lambda state: replace(state, returns=state.returns | done))
-        return Returned(sum(each.count for each in senders.values()), len(progress))
+        deleted = [
+            f"{fork} to {start - 1} of {name}-{number}"
+            for (name, number), target in sorted(targets.items())
+            if (start := described[target].start) > (fork := topics[name].fork(number))
+        ]
+        return Returned(sum(each.count for each in senders.values()), len(progress), deleted)
 
     async def _batch_limits(self, topics: list[str]) -> dict[str, int]:
         """Return the bytes of records in a batch, for the topics whose configs Kafka shows."""

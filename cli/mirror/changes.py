@@ -160,6 +160,8 @@ async def go_back(
                 "Schemas, ACLs, users and configs that were changed here since the promotion were not sent.\n"
                 "Offsets may be lower in Kafka, so first delete the state directories of Kafka Streams applications."
             )
+            if sent.deleted:
+                eprint(f"The offsets {some_of(sent.deleted)} were already deleted here, so Kafka lacks their records.")
             if plan.foreign:
                 eprint(f"Groups that had read later records here skip the offsets {some_of(plan.foreign)} in Kafka.")
         elif not plan.staying:

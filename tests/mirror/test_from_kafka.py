@@ -191,6 +191,13 @@ def limit_batches(servers: str) -> None:
     done(admin.incremental_alter_configs([ConfigResource("topic", "orders", incremental_configs=[entry])]))
 
 
+def create_topic(servers: str, name: str) -> None:
+    from confluent_kafka.admin import AdminClient, NewTopic
+
+    admin = AdminClient({"bootstrap.servers": servers})
+    done(admin.create_topics([NewTopic(name, 1, 1)]))
+
+
 def forgotten_producer(servers: str) -> None:
     producer = confluent.Producer({"bootstrap.servers": servers})
     producer.produce("orders", b"forgotten", partition=0)
@@ -252,9 +259,15 @@ async def test_a_move_keeps_all_offsets_and_the_way_back_repeats_no_record(
         refused = await asyncio.to_thread(mirror, "return", str(file), "-y")
         assert "only Kafka has the offsets" in refused.stderr
         await asyncio.to_thread(limit_batches, old)
-        for _ in range(2):
+        await asyncio.to_thread(create_topic, old, "trimmed")
+        async with connect(servers) as client, client.producer() as producer:
+            await client.admin.create_topic("trimmed", 1)
+            await producer.send("trimmed", b"deleted before the return")
+            await client.admin.delete_records("trimmed", {0: None})
+        for is_first in (True, False):
             returned = await asyncio.to_thread(mirror, "return", str(file), "--append", "-y")
             assert "these topics stay here, because Kafka lacks them: only-here" in returned.stderr
+            assert ("The offsets 0 to 0 of trimmed-0 were already deleted" in returned.stderr) == is_first
         in_kafka = read(old, "orders")
         known = [each for each in in_kafka if b"forgotten" not in each]
         assert len(known) == len(in_kafka) - 1
