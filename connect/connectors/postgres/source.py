@@ -430,8 +430,7 @@ class PostgresSource(Source):
                 other = (candidate.comment or "").removeprefix(server.COMMENT)
                 raise refusal(f"the slot and the publication {candidate.name} belong to the source {other}.", hint=OWN)
         offsets = OFFSETS if self.capture_topics is None else self.capture_topics.offsets()
-        if slot is not None:
-            await self._check_other_groups(offsets, system, origin.slot)
+        await self._check_other_groups(offsets, system, origin.slot, exists=slot is not None)
         is_own = (namesake.exists and namesake.is_ours) or origin.slot == server.named_slot(self.connector_name)
         if slot is None:
             await server.check_free_slots(session)
@@ -452,9 +451,9 @@ class PostgresSource(Source):
             )
         return slot
 
-    async def _check_other_groups(self, offsets: str, system: str, slot: str) -> None:
+    async def _check_other_groups(self, offsets: str, system: str, slot: str, *, exists: bool = True) -> None:
         """Raise ConfigError if a source of this name in another worker group may need the existing slot."""
-        if self._client is None:
+        if self._client is None or not exists:
             return
         name = self.connector_name
         async for group, positions in positions_elsewhere(self._client, name, offsets):
