@@ -25,7 +25,7 @@ SUFFIX = ".json"
 _DIGITS = 16
 """Characters of the manifest's SHA-256 in its name."""
 _NAME = re.compile(rf"[0-9]{{8}}-[0-9]{{6}}-[0-9]{{3}}-[0-9a-f]{{{_DIGITS}}}")
-"""Date, time in UTC with milliseconds, and those characters. So the newest backup has the last name."""
+"""A backup's name: the date, the time in UTC with milliseconds, and the start of the SHA-256. Names sort by age."""
 
 _Sha256 = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{64}\Z")]
 _Number = Annotated[int, msgspec.Meta(ge=0)]
@@ -46,7 +46,7 @@ class StoredFile(msgspec.Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """The name of the file."""
+        """The path of the file within the backup location."""
         return DATA + self.sha256
 
 
@@ -59,7 +59,7 @@ class LogPart(StoredFile, frozen=True):
 
 
 class LogManifest(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A partition's records from ``start`` up to ``end``, without it.
+    """A partition's records from the offset ``start`` up to, but not including, ``end``.
 
     The first part may begin earlier, with the batch that contains ``start``. ``uncommitted`` has the producers of
     transactions that were aborted or open, with the first and last offset of each. ``has_gaps`` means that compaction
@@ -99,7 +99,7 @@ class TopicCopy(msgspec.Struct, frozen=True):
 
 
 class Backup(msgspec.Struct, frozen=True):
-    """A manifest.
+    """The manifest of one backup, which names all its files.
 
     ``metadata`` is a file with all metadata: topics, settings, users and permissions. ``pattern`` chose the topics; it
     is None for all. ``topics`` also has the internal ones with the progress of groups, and is empty if only metadata
@@ -130,7 +130,7 @@ def encode_backup(backup: Backup) -> tuple[str, bytes]:
 
 
 def decode_backup(name: str, data: bytes) -> Backup:
-    """Return the backup with this name. Raises BackupDamaged."""
+    """Check and decode the manifest ``data`` of the backup ``name``. Raises BackupDamaged."""
     where = f"{BACKUPS}{name}{SUFFIX}"
     if hashlib.sha256(data).hexdigest()[:_DIGITS] != name.rpartition("-")[2]:
         raise BackupDamaged(f"{where} is damaged: its content does not match its checksum.")

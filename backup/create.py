@@ -106,7 +106,7 @@ class RetentionHold:
         self._is_broken = False
 
     async def choose(self, first: Collection[TopicIdPartition], then: Collection[TopicIdPartition]) -> ConsistentCut:
-        """Return a consistent cut. The extent of the logs in ``first`` is from just before it.
+        """Return a consistent cut of the logs in ``first`` and ``then``. Those in ``first`` are described earlier.
 
         Raises OttlaError.
         """
@@ -159,7 +159,7 @@ class RetentionHold:
         return list((await self._nodes.send_to_all(request, HeldForBackup)).values())
 
     async def check(self) -> None:
-        """Raise Interrupted if a node may have replaced something since ``choose``."""
+        """Raise Interrupted if a node has lost the hold since ``choose``, and so may have compacted records."""
         self._is_broken |= not all(each.kept for each in await self._hold())
         if self._is_broken:
             raise Interrupted("a node has restarted while compacted topics were copied.")
@@ -177,7 +177,7 @@ def _ending(held: list[HeldForBackup]) -> frozenset[ProducerId]:
 
 
 def _committed(log: DescribedLog, ending: frozenset[ProducerId]) -> DescribedLog:
-    """Return the log as if it had the markers of these producers' open transactions, which are committed."""
+    """Return the log's description, in which the open transactions of the producers ``ending`` count as committed."""
     left = tuple(each for each in log.uncommitted if each[0] not in ending or each[2] < log.end)
     return replace(log, uncommitted=left)
 
@@ -207,7 +207,7 @@ EARLIER = 10
 
 
 class BackupSelection(NamedTuple):
-    """The part to copy: all topics, or those that match ``pattern``; at most ``rate`` bytes per second."""
+    """What to back up: all topics, or those that match ``pattern``. ``rate`` limits the bytes read per second."""
 
     pattern: str | None = None
     has_records: bool = True
@@ -298,7 +298,7 @@ async def make_backup(client: "Client", location: BackupLocation, wanted: Backup
 
 
 def _pointers(location: BackupLocation, image: MetadataImage) -> RemoteStorage:
-    """Return the pointers whose records a backup at this location need not copy. Raises Interrupted."""
+    """Return the remote pointers, whose records a backup in the remote store need not copy. Raises Interrupted."""
     if not isinstance(location, StoreLocation):
         return NO_REMOTE_STORAGE
     if any(each.is_unverified for topic in image.remote.pointers.values() for each in topic.values()):
@@ -307,7 +307,7 @@ def _pointers(location: BackupLocation, image: MetadataImage) -> RemoteStorage:
 
 
 async def _check_not_pruned(location: StoreLocation, name: str, backup: Backup) -> None:
-    """Withdraw a backup and raise Interrupted if the periodic one has removed some of its files meanwhile."""
+    """Remove a new manifest and raise Interrupted if the periodic backup has pruned some of its files meanwhile."""
     if backup.files().keys() - (await location.sizes(DATA)).keys():
         await location.remove(f"{BACKUPS}{name}{SUFFIX}")
         raise Interrupted("another backup has removed files of this one.")

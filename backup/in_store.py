@@ -1,4 +1,4 @@
-"""Backups in the remote store of tiered topics. They have the pointers to the parts there, and copy only the rest.
+"""Backups in the remote store of tiered topics. They refer to the uploaded parts, and copy only the later records.
 
 store-id                             marks the location as such a store
 CLUSTER/backups/, CLUSTER/data/      the backups of one cluster (contents.py)
@@ -129,7 +129,7 @@ class StoreLocation:
 
 
 async def read_store_id(store: RetryingStore) -> str:
-    """Return the id of a remote store, or "" if this location is none. Raises OttlaError."""
+    """Return the id of a remote store, or "" if the location has no ``store-id`` file. Raises OttlaError."""
     try:
         return (await store.read(STORE_ID, 0, 100)).decode("ascii", "replace").strip()
     except ObjectMissing:
@@ -137,7 +137,10 @@ async def read_store_id(store: RetryingStore) -> str:
 
 
 async def store_at(location: BackupLocation, cluster_id: str | None = None) -> RetryingStore | None:
-    """Return the remote store that a location is, or None. Full backups there come first, unless a cluster is named."""
+    """Return the location as a remote store, or None if it is not one.
+
+    A store that also has full backups at its top level counts as a plain location, unless ``cluster_id`` is given.
+    """
     try:
         await location.read(STORE_ID)
     except BackupDamaged as error:
@@ -171,7 +174,7 @@ async def require_store(nodes: Nodes, store: RetryingStore) -> None:
 
 
 async def diverged_topics(client: "Client") -> list[tuple[str, bool]]:
-    """Return the topics that have diverged from the store, and whether the cluster is out of date.
+    """Return each topic that has diverged from the store, with a flag: whether the store has later records of it.
 
     This waits a little for new leaders to compare their logs with the store. Raises OttlaError.
     """
@@ -199,7 +202,7 @@ async def own_location(client: "Client", store: RetryingStore) -> StoreLocation:
 
 
 async def locations_in(store: RetryingStore) -> dict[StoreLocation, list[str]]:
-    """Return the locations of all clusters that have backups in a store, with the names of these."""
+    """Return the backup location of each cluster that has backups in a store, with the names of its backups."""
     found, after = {}, ""
     while page := await store.list("", after, 1):
         first, is_folder, _ = page[0].name.partition("/")
@@ -212,9 +215,9 @@ async def locations_in(store: RetryingStore) -> dict[StoreLocation, list[str]]:
 async def choose_location(
     store: RetryingStore, cluster_id: str | None, name: str | None = None, *, target_id: str | None = None
 ) -> StoreLocation:
-    """Return the location of that cluster, of the backup ``name``, or of the only cluster besides ``target_id``.
+    """Return the location of the cluster ``cluster_id``, else of the backup ``name``, else of the only other cluster.
 
-    Raises NotFound and UsageProblem.
+    ``target_id`` is the cluster into which the backup is restored. Raises NotFound and UsageProblem.
     """
     found = await locations_in(store)
     if cluster_id is not None:

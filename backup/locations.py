@@ -19,7 +19,7 @@ from .contents import BACKUPS, DAMAGED, DATA, SUFFIX, Backup, BackupDamaged, Sto
 
 
 class BackupLocation(Protocol):
-    """A store of files, whose names have a folder. They are written whole, and never changed."""
+    """A directory or bucket with backups. Files are named ``folder/name``, are written whole, and never change."""
 
     async def sizes(self, folder: str) -> dict[str, int | None]:
         """Return the sizes of all files in a folder by name. None: it is not an ordinary file."""
@@ -144,14 +144,14 @@ async def names_of(location: BackupLocation) -> list[str]:
 
 
 async def existing_names(location: BackupLocation) -> list[str]:
-    """Return the same. Raises NotFound if there is none."""
+    """Return the names of all backups, the oldest first. Raises NotFound if there is none."""
     if not (names := await names_of(location)):
         raise NotFound(f"{location} has no backup.", hint=f"Create one: ottla backup create {location}")
     return names
 
 
 async def read_backup(location: BackupLocation, name: str | None = None) -> tuple[str, Backup]:
-    """Return a backup with its name: the newest one, or that with this name. Raises BackupDamaged and NotFound."""
+    """Return the name and manifest of the backup ``name``, by default the newest. Raises BackupDamaged and NotFound."""
     names = await existing_names(location)
     if name is not None and name not in names:
         raise NotFound(f"{location} has no backup {name}.", hint=f"List all: ottla backup ls {location}")
@@ -176,7 +176,7 @@ async def newest_with_records(location: BackupLocation) -> str | None:
 
 
 async def newest_complete(location: BackupLocation) -> str | None:
-    """Return the same for backups that have the records of all topics."""
+    """Return the name of the newest intact backup that has the records of all topics, or None."""
     return await _newest(location, lambda backup: backup.has_records and backup.pattern is None)
 
 

@@ -31,10 +31,11 @@ Uncommitted = tuple[ProducerId, Offset, Offset]
 
 
 def parts_to_keep(before: LogManifest | None, log: DescribedLog, sizes: Mapping[str, int | None]) -> list[LogPart]:
-    """Return the parts of an earlier backup that are as they would be copied now. ``sizes`` has the files that exist.
+    """Return the parts of the earlier backup ``before`` that can be reused. ``sizes`` has the files that exist.
 
-    Two logs are equal up to an offset that both have written in the same leader epoch. Small parts at the end are left
-    out if what follows is as long, so that a log that grows has few parts, and its records are copied few times.
+    Two logs are equal up to an offset that both have written in the same leader epoch. A small last part is copied
+    again if at least as many new records follow it. So a growing log has few parts, and each record is copied few
+    times.
     """
     if before is None or before.has_gaps or log.has_gaps:
         return []
@@ -55,9 +56,9 @@ def parts_to_keep(before: LogManifest | None, log: DescribedLog, sizes: Mapping[
 
 
 def known_aborted(before: LogManifest | None, start: Offset, kept_end: Offset) -> tuple[set[Uncommitted], Offset]:
-    """Return the aborted transactions that an earlier backup has, and the offset from which it may lack some.
+    """Return the aborted transactions known from the earlier backup, and the offset from which others must be listed.
 
-    Its records from ``start`` up to ``kept_end`` are unchanged. A transaction that ends later may have been open.
+    The records from ``start`` up to ``kept_end`` are reused. A transaction that ends later may have been open then.
     """
     if before is None or before.start > start:
         return set(), start
@@ -109,7 +110,7 @@ class TopicGone(Exception):
 
 
 class ReadThrottle:
-    """Limits the bytes that are read in a second. None: no limit."""
+    """Limits reading to ``rate`` bytes per second. None means no limit."""
 
     def __init__(self, clock: Clock, rate: int | None) -> None:
         self._clock = clock
@@ -117,7 +118,7 @@ class ReadThrottle:
         self._free_s = -inf
 
     async def read(self, size: int) -> None:
-        """Wait as long as reading ``size`` bytes may take."""
+        """Sleep for the time that ``size`` bytes take at the limited rate."""
         if self._rate is not None:
             now_s = self._clock.monotonic()
             self._free_s = max(self._free_s, now_s) + size / self._rate
@@ -125,9 +126,9 @@ class ReadThrottle:
 
 
 class LogCopier:
-    """The copier of logs. ``sizes`` has the files in ``data/`` that exist. ``copied`` counts the bytes of new ones.
+    """Copies logs into a backup. ``sizes`` has the existing files in ``data/``, and ``copied`` counts new bytes.
 
-    The records that the pointers in ``remote`` cover are not copied. These must be from before the cut.
+    Records that the pointers in ``remote`` cover are not copied. The pointers must be from before the consistent cut.
     """
 
     def __init__(
@@ -150,11 +151,11 @@ class LogCopier:
         self.copied = 0
 
     def expect(self, logs: Iterable[DescribedLog]) -> None:
-        """Show that these logs will be copied."""
+        """Add the size of these logs to the total of the progress bar."""
         self._bar.expect(sum(log.size_bytes for log in logs))
 
     async def copy(self, log: DescribedLog, before: LogManifest | None) -> LogManifest:
-        """Copy a log up to its ``end``, as far as an earlier backup does not have it.
+        """Copy a log up to its ``end``, reusing parts of the earlier backup ``before``, and return its manifest.
 
         Retention may delete records meanwhile. The copy then begins later, with a warning.
 
@@ -196,7 +197,7 @@ class LogCopier:
             return LogManifest(log.partition, start, log.end, log.has_gaps, uncommitted, tuple(parts))
 
     async def _uncommitted(self, log: DescribedLog, found: set[Uncommitted], offset: Offset) -> tuple[Uncommitted, ...]:
-        """Return the uncommitted transactions, with the aborted ones in the remote store from ``offset`` on."""
+        """Return the log's uncommitted transactions: ``found``, and those that the leader lists from ``offset`` on."""
         if not log.unlisted_end:
             return log.uncommitted
         key, until_s = TopicIdPartition(log.topic_id, log.partition), self._clock.monotonic() + LEADER_TIMEOUT_S

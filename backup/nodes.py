@@ -144,8 +144,9 @@ class Nodes:
             missing = {topic_partition for topic_partition in missing if topic_partition.topic_id in self.topics}
 
     async def until_all_begin_at(self, topic_partition: TopicIdPartition, start: Offset) -> None:
-        """Return when all replicas of an empty log begin there, as after a deletion. Otherwise they report it later,
-        and get some batches twice. Raises OttlaError.
+        """Wait until all replicas of an empty log have ``start`` as their log start offset. Raises OttlaError.
+
+        A follower that learns of it later would get some batches twice.
         """
         try:
             await self._client.admin.delete_records(
@@ -156,7 +157,7 @@ class Nodes:
                 raise
 
     async def behind(self, topic_partitions: Collection[TopicIdPartition]) -> dict[TopicIdPartition, list[BrokerId]]:
-        """Return the nodes whose replicas lack records or are not in sync."""
+        """Return, for each partition, the nodes whose replicas lack records or are not in sync."""
         topics = [
             self.topics[topic_id] for topic_id in {topic_partition.topic_id for topic_partition in topic_partitions}
         ]
@@ -223,7 +224,7 @@ T = TypeVar("T")
 
 
 async def bounded_gather(at_once: int, calls: Iterable[Callable[[], Awaitable[T]]]) -> list[T]:
-    """Return the results of all calls, in their order. The first error ends the others, and is raised."""
+    """Make the calls, ``at_once`` at a time, and return their results in order. The first error cancels the others."""
     left = iter(enumerate(calls))
     results: dict[int, T] = {}
 

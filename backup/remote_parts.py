@@ -29,7 +29,7 @@ READS = 3
 
 
 class UnusablePart(Exception):
-    """An object is missing, or ``is_damaged``. The message is the reason."""
+    """A part is damaged, or it is missing if ``is_damaged`` is false. The message has the reason."""
 
     def __init__(self, reason: str, *, is_damaged: bool = True) -> None:
         super().__init__(reason)
@@ -37,7 +37,10 @@ class UnusablePart(Exception):
 
 
 class IndexedPart(NamedTuple):
-    """A part that the index has. With ``hides_earlier`` it may stand for a group, whose last part has the problem."""
+    """A part that a walk of the index has reached, and why it cannot be used, if so.
+
+    With ``hides_earlier``, the entry may summarize a group of parts, of which the last one has the problem.
+    """
 
     part: RemotePart
     problem: UnusablePart | None
@@ -54,11 +57,11 @@ class PartitionParts:
         self._store = store
 
     def name_of(self, name: PartName) -> str:
-        """Return the whole name of an object."""
+        """Return the object name of a part, with its folder."""
         return name.within(folder_of(name.number, self.folder, self.pointer))
 
     async def list_restored(self) -> None:
-        """List the objects that the partition keeps in the folders of other topics."""
+        """Add to ``sizes`` the parts that a restored partition still has in the folders of its original topics."""
         first = self.pointer.kept_number
         for origin in self.pointer.origins:
             if first < origin.end_number:
@@ -66,7 +69,7 @@ class PartitionParts:
                 first = origin.end_number
 
     async def list_all(self) -> None:
-        """List all objects from the first part that is kept."""
+        """Add to ``sizes`` all parts of the partition, from the oldest one that the pointer keeps."""
         await self.list_restored()
         restored = self.pointer.origins[-1].end_number if self.pointer.origins else 0
         await self._list(self.folder, max(restored, self.pointer.kept_number), None)
@@ -136,7 +139,7 @@ class PartitionParts:
 
 
 async def _reread(read: Callable[[], Awaitable[T]]) -> T:
-    """Return the first result that is not damaged. Raises UnusablePart."""
+    """Return the result of ``read``, which is tried up to READS times if it finds damage. Raises UnusablePart."""
     attempt = 0
     while True:
         attempt += 1

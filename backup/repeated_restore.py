@@ -42,7 +42,7 @@ BESIDE = "Restore beside the existing topics with --as PREFIX and without --take
 
 
 class _Partition(NamedTuple):
-    """A partition of the backup with its latest parts, and the one with its name in this cluster."""
+    """A partition's ``log`` in the backup, with its later parts, and the ``present`` log of its restored copy."""
 
     topic: str
     key: TopicIdPartition
@@ -69,7 +69,7 @@ async def add_later_parts(
     topics: Sequence[RestoreTarget],
     configs: Mapping[str, str],
 ) -> bool:
-    """Give the topics their later parts and ``configs``. False: they are no earlier restore, and nothing has changed.
+    """Give restored topics their later parts and ``configs``. Returns False, changing nothing, for other topics.
 
     Raises TopicExists if a partition with later parts has got other records, and OttlaError.
     """
@@ -141,7 +141,7 @@ async def _partitions(
 def _advanced_origins(
     cluster: MetadataImage, topics: Sequence[RestoreTarget], partitions: Sequence[_Partition]
 ) -> dict[TopicId, TopicOrigin]:
-    """Return the origins whose fork offsets rise to the ends of later parts, also those of an interrupted attempt."""
+    """Return the topic origins whose fork offsets must rise, because this or an interrupted attempt has added parts."""
     ends = {each.key: each.log.log_end if each.gain else each.restored_end or 0 for each in partitions}
     changed = {}
     for each in topics:

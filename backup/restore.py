@@ -58,7 +58,7 @@ CONCURRENCY = 4
 
 
 class RestoreSelection(NamedTuple):
-    """The part to restore: the newest backup or the one with this ``name``, and all topics or those like ``pattern``.
+    """What to restore: the backup ``name`` or the newest one, and all topics or those that match ``pattern``.
 
     Topics and groups get ``prefix`` before their names, and the topics ``configs`` besides their own. The last three
     fields are for backups in a remote store (restored_parts.py).
@@ -74,7 +74,7 @@ class RestoreSelection(NamedTuple):
 
     @property
     def is_whole(self) -> bool:
-        """Whether the cluster gets the settings and users of the other one, too."""
+        """Whether the whole cluster is restored, including its settings and users."""
         return self.pattern is None and not self.prefix
 
 
@@ -199,7 +199,7 @@ async def _warn_of_differences(client: "Client", image: MetadataImage, topics: S
 async def _checked_plan(
     nodes: Nodes, location: BackupLocation, image: MetadataImage, chosen: list[RestoreTarget], wanted: RestoreSelection
 ) -> PartsPlan:
-    """Return the topics with the pointers that they get. Raises OttlaError if the restore cannot be complete."""
+    """Return the plan with the topics' remote pointers. Raises OttlaError if the restore cannot be complete."""
     if not isinstance(location, StoreLocation):
         if wanted.is_latest or wanted.takes_over or wanted.skips_missing or with_parts(chosen):
             problem = "this backup needs" if with_parts(chosen) else "--latest, --take-over and --skip-missing need"
@@ -216,7 +216,7 @@ async def _checked_plan(
 
 
 async def _without_tiering(nodes: Nodes, chosen: list[RestoreTarget]) -> list[RestoreTarget]:
-    """Return the topics without ``remote.storage.enable=true`` if the cluster has no store, and would refuse that."""
+    """Return the topics, without ``remote.storage.enable=true`` if this cluster has no remote store."""
     names = [target.name for target in chosen if target.topic.configs.get(REMOTE_ENABLE) == "true"]
     if not names or (await nodes.read_metadata())[1].remote.store_id:
         return chosen

@@ -73,11 +73,9 @@ async def _logs(location: BackupLocation, backup: Backup, name: str) -> list[byt
 async def restore_offsets(
     client: Client, progress: BackedUpGroups, names: Mapping[tuple[str, TopicId], str], prefix: str
 ) -> set[str]:
-    """Commit the offsets for restored topics, whose new names are given by old name and id.
+    """Commit the offsets of restored topics. ``names`` maps each topic's old name and id to its new name.
 
-    Returns the names that the groups had.
-
-    Raises OttlaError if a group has members.
+    Returns the restored groups, without ``prefix``. Raises OttlaError if a group has members.
     """
     groups = set()
     new_names: dict[tuple[str, TopicId | None], str] = {}
@@ -111,9 +109,9 @@ async def restore_offsets(
 async def restore_queues(
     client: Client, nodes: Nodes, progress: BackedUpGroups, topics: Mapping[TopicId, tuple[str, TopicId]], prefix: str
 ) -> set[str]:
-    """Rewrite the state of queues. ``topics`` has the new names and ids by the old ids.
+    """Write the state of the queues on restored topics. ``topics`` maps each old topic id to the new name and id.
 
-    Returns the names that the groups had. Raises OttlaError.
+    Returns the restored groups, without ``prefix``. Raises OttlaError.
     """
     groups, opened = set(), set[tuple[str, str]]()
     for (old, topic_id, partition), value in sorted(progress.queues.items()):

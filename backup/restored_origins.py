@@ -19,7 +19,7 @@ from .contents import LogManifest
 from .nodes import TIMEOUT_S
 
 COMMAND_PARTITIONS = 20_000
-"""The origins of so many partitions fit into a command of the quorum."""
+"""The most partitions whose fork offsets go into one command of the quorum."""
 WITHOUT_ORIGINS = (
     "Warning: below feature level 5, restored topics do not remember their origin. Sinks take them for new topics: "
     "they write all records again, or stop. To avoid that, run `ottla upgrade finalize` before a restore."

@@ -70,7 +70,7 @@ class _Chain(NamedTuple):
 
 @dataclass
 class PartsPlan:
-    """The topics of a backup, with the pointers that their partitions get. The other lists have a sentence each."""
+    """The topics of a backup with the remote pointers that they get, and the warnings and problems to print."""
 
     topics: list[RestoreTarget] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
@@ -105,7 +105,7 @@ async def plan_parts(
 
 
 class LatestParts(NamedTuple):
-    """A pointer with origins, or None if no part is usable. The other fields are as in ``PartsPlan``."""
+    """The result of ``latest_parts``. ``pointer`` is None if no part is usable. The lists are as in ``PartsPlan``."""
 
     pointer: RemotePointer | None
     warnings: list[str]
@@ -129,7 +129,7 @@ def _is_untiered(configs: Mapping[str, str]) -> bool:
 
 
 class _LogPlanner:
-    """Finds the pointer for one partition, and adds to ``plan`` what it lacks."""
+    """Finds the remote pointer for one partition, and reports missing parts in ``plan``."""
 
     def __init__(
         self, name: str, parts: PartitionParts, configs: Mapping[str, str], now_ms: int, plan: PartsPlan
@@ -160,7 +160,7 @@ class _LogPlanner:
         return chain.pointer
 
     async def later_parts(self, tail_start: Offset) -> _Chain | None:
-        """Return the longest chain that continues the pointer of the backup. Failed uploads may have left others."""
+        """Return the longest chain of later parts that continues the backup's pointer, and warn of unused parts."""
         await self._parts.list_all()
         later = sorted((each for each in self._parts.sizes if each.number >= self._old.next_number), reverse=True)
         found = None
@@ -268,7 +268,7 @@ def report(plan: PartsPlan, *, skips_missing: bool) -> None:
 
 
 def with_parts(topics: Collection[RestoreTarget]) -> list[RestoreTarget]:
-    """Return those topics that begin with parts in the store."""
+    """Return the topics that have records in the remote store."""
     return [each for each in topics if any(log.remote for log in each.logs)]
 
 
@@ -320,9 +320,9 @@ async def restore_pointers(
     *,
     advances: bool = False,
 ) -> list[RestoreTarget]:
-    """Give the new topics their pointers. Returns them with the actual ones: an earlier attempt's stay.
+    """Set the new topics' remote pointers, and return the topics with those in effect. An earlier attempt's stay.
 
-    With ``advances``, those that end earlier are replaced, and their logs dropped: see repeated_restore.py.
+    With ``advances``, a pointer that ends earlier is replaced, and its log dropped: see repeated_restore.py.
     """
     kind = AdvancePointersRequest if advances else RestorePointersRequest
     next_producer_id = image.next_producer_id + PRODUCER_IDS_LEAP  # the old cluster has assigned more since
@@ -349,7 +349,10 @@ async def names_with_parts(nodes: Nodes) -> list[str]:
 
 
 async def restored_names(nodes: Nodes, wanted: Collection[str]) -> list[str]:
-    """Return these topics, or all that were restored from the store. Raises NotFound if one was not, or none."""
+    """Return ``wanted``, or if it is empty all topics that were restored from the remote store.
+
+    Raises NotFound if a wanted topic was not restored from there, or if no topic was.
+    """
     found = await names_with_parts(nodes)
     if unknown := [name for name in wanted if name not in found]:
         raise NotFound(f"no topic {unknown[0]} was restored from parts in the remote store.")
@@ -403,7 +406,7 @@ def warn_of_later_records(plan: PartsPlan, topics: Collection[RestoreTarget]) ->
 
 
 async def warn_of_later_topics(location: StoreLocation, image: MetadataImage) -> None:
-    """Name the folders with parts of topics that a backup with this metadata lacks: later ones, and deleted ones."""
+    """Warn of parts in the store whose topics are not in the backup, because they were created later or deleted."""
     deleted = {each.note.folder: each.note.topic for each in await read_notes(location.store, location.folder)}
     after = ""
     while page := await location.store.list(location.folder, after, 1):

@@ -44,7 +44,7 @@ def has_registry(nodes: Nodes) -> bool:
 
 
 async def check_without_registry(location: BackupLocation, topics: Sequence[RestoreTarget]) -> OttlaError | None:
-    """Return the error for topics that need the registry which their backup lacks, or None. Raises BackupDamaged."""
+    """Return an error if records have schema ids although the backup has no registry, or None. Raises BackupDamaged."""
     names = [each.name for each in topics if await _ids_in(location, each.logs)]
     if not names:
         return None
@@ -89,9 +89,9 @@ async def check_subjects(
     topics: Sequence[RestoreTarget],
     configs: Mapping[str, str],
 ) -> OttlaError | None:
-    """Name the subjects that ``topics`` lack after the restore, which gives them ``configs``. Raises OttlaError.
+    """Warn of subjects that ``topics`` lack under their new names and with ``configs``. Raises OttlaError.
 
-    Returns the error for the topics that refuse their producers without them, or None.
+    Returns an error instead of the warning if schema validation would refuse producers for that reason, else None.
     """
     stored = _versions([record async for record in _stored_records(location, registry.logs)])
     present = _versions([record async for record in _present_records(nodes)]) if has_registry(nodes) else stored

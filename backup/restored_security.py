@@ -66,7 +66,7 @@ async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, r
 
 
 def _name_existing_users(image: MetadataImage, present: MetadataImage, now_ms: int) -> None:
-    """Name the existing users that differ from the backup, and count what the backup has and they lack."""
+    """Print each existing user that differs from the backup, with the numbers of skipped tokens, ACLs and quotas."""
     security = image.security
     tokens = [token for digest, token in security.tokens.items() if digest not in present.security.tokens]
     entries = security.acls - present.security.acls
@@ -85,7 +85,7 @@ def _name_existing_users(image: MetadataImage, present: MetadataImage, now_ms: i
 
 
 def _acls_to_add(stored: Security, present: Security, topics: Collection[str]) -> list[AclEntry]:
-    """Return the entries to add, and name the withheld ones. ``topics`` exist and were not restored.
+    """Return the ACL entries to add, and print the withheld ones. ``topics`` existed before the restore.
 
     Denials come first, so that an interrupted restore allows no more than a complete one.
     """
@@ -147,7 +147,7 @@ def shown_acl(entry: AclEntry | requests.AclEntry) -> str:
 
 
 def _quotas_to_add(stored: Quotas, present: Quotas, users: Mapping[str, User]) -> list[QuotaEntity]:
-    """Return the entities whose quotas are added, and name the others, except those of the existing ``users``."""
+    """Return the entities whose quotas are added, and print the withheld ones. Existing ``users`` are skipped."""
     added, kept = [], []
     for entity, limits in sorted(stored.items()):
         user = dict(entity).get("user")
@@ -163,7 +163,7 @@ def _quotas_to_add(stored: Quotas, present: Quotas, users: Mapping[str, User]) -
 
 
 def user_change(name: str, user: User) -> UserChange:
-    """Return the change that adds a user with these keys."""
+    """Return the change that creates this user with its SCRAM credentials."""
     credentials = tuple(ScramCredential(**msgspec.structs.asdict(each)) for each in user.credentials)
     return UserChange(name, False, user.is_super, credentials)
 

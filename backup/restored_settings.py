@@ -38,9 +38,10 @@ POLICY, BY_AGE, BY_SIZE = "cleanup.policy", "retention.ms", "retention.bytes"
 async def keep_inherited(
     client: Client, image: MetadataImage, topics: Sequence[RestoreTarget], applied: Mapping[str, str] | None
 ) -> dict[str, dict[str, str]]:
-    """Set the values that the topics would otherwise lose, and name them. Returns each topic's effective configs.
+    """Set on each topic the values that it inherited in the backup, where this cluster has other defaults.
 
-    ``applied`` has the cluster settings that a whole restore has just set, and is None for others. Raises OttlaError.
+    Returns each topic's effective configs. ``applied`` has the cluster settings that a restore of the whole cluster has
+    just set, and is None for a partial restore. Raises OttlaError.
     """
     try:
         defaults = await _defaults(client, applied or {})
@@ -125,7 +126,7 @@ async def _defaults(client: Client, just_set: Mapping[str, str]) -> dict[str, se
 async def warn_of_retention(
     restorer: LogRestorer, topics: Collection[RestoreTarget], effective: Mapping[str, Mapping[str, str]], now_ms: int
 ) -> None:
-    """Name the topics with records beyond their limits. Raises BackupDamaged."""
+    """Warn of topics whose restored records already exceed their retention. Raises BackupDamaged."""
     beyond: dict[str, list[str]] = defaultdict(list)
     for each in topics:
         configs = effective[each.name]
@@ -154,7 +155,7 @@ ResponseT = TypeVar("ResponseT", bound=Response)
 async def groups_without_progress(
     client: Client, nodes: Nodes, image: MetadataImage, groups: Collection[str], prefix: str
 ) -> set[str]:
-    """Return those of these groups that get their settings, and name the others: they exist in this cluster."""
+    """Return the ``groups`` whose settings may be restored: those that do not exist here. Print the others."""
     if not groups:
         return set()
     _, present = await nodes.read_metadata()
@@ -176,7 +177,7 @@ async def restore_group_settings(
     topics: Collection[str],
     existing: Collection[str],
 ) -> None:
-    """Give these groups the settings that they had, and name those that change. Raises OttlaError.
+    """Restore the settings of these groups, and print the changes to existing groups. Raises OttlaError.
 
     Only the pauses of ``topics``, which were restored, come from the backup. ``existing`` are the cluster's groups
     before the restore.
@@ -210,7 +211,7 @@ async def restore_group_settings(
 async def restore_cluster_settings(
     client: Client, nodes: Nodes, image: MetadataImage, restored: Collection[str]
 ) -> dict[str, str]:
-    """Set what was set for all nodes, unless it would change a topic that is not ``restored``.
+    """Restore each cluster-wide setting, unless it would change a topic that is not in ``restored``.
 
     Returns the settings that were applied. Raises OttlaError.
     """

@@ -31,7 +31,7 @@ from .nodes import LEADER_TIMEOUT_S, PAUSE_S, Nodes, bounded_gather
 
 RESTORING, RESTORED = "restoring:", "restored:"
 REPEATED = "-add"
-"""Follows the backup's name in these marks while a repeated restore adds later parts. Marks have only hex digits."""
+"""Follows the backup's name in ``restore.backup`` while a repeated restore adds parts. Its rule allows only a to f."""
 OF_OLD_NODES = ("follower.replication.throttled.replicas", "leader.replication.throttled.replicas")
 """Configs that name nodes of the cluster that was backed up."""
 NOT_RESTORED = (*OF_OLD_NODES, MIRROR_WRITER)
@@ -50,10 +50,9 @@ class RestoreTarget(NamedTuple):
 async def begin_topics(
     client: Client, backup: str, topics: Iterable[RestoreTarget], configs: Mapping[str, str], prefix: str = ""
 ) -> dict[str, TopicId] | None:
-    """Create all topics, and return their new ids by name. None: an earlier attempt has restored all records.
+    """Create the topics and return their new ids by name, or None if an earlier attempt has restored all records.
 
     All but the registry get ``configs``, also those of an earlier attempt. Groups in their configs get ``prefix``.
-
     Raises TopicExists if another topic has one of the names. Nothing is changed then.
     """
     topics = list(topics)
@@ -115,13 +114,13 @@ def count_machines(client: Client) -> int:
 
 
 async def pause_topics(client: Client, backup: str, names: Iterable[str]) -> None:
-    """Let existing topics take no other records until ``finish_topics``."""
+    """Mark existing topics as being restored, so that they refuse producers until ``finish_topics``."""
     calls = (partial(client.admin.alter_topic_config, name, {RESTORE_BACKUP: RESTORING + backup}) for name in names)
     await bounded_gather(CONCURRENCY, calls)
 
 
 async def finish_topics(client: Client, backup: str, names: Iterable[str]) -> None:
-    """Let the topics take other records. All of theirs must have been restored."""
+    """Remove the mark of this restore from the topics, so that they accept producers. Call it after the last record."""
     marks = await _marks(client)
     ours = [name for name in names if marks.get(name, "").endswith(f":{backup}")]
 
@@ -145,14 +144,14 @@ async def _marks(client: Client) -> dict[str, str]:
 # --- Writing the logs -------------------------------------------------------------------------------------------------
 
 CHUNK_BYTES = 256 << 10
-"""The leader checks each batch in its event loop, so that much at a time."""
+"""The size of one write. It is small because the leader checks each batch in its event loop."""
 ENDS_ELSEWHERE = "OTTLA-OFFSET-OUT-OF-RANGE"
 NOT_PAUSED = "OTTLA-POLICY-VIOLATION"
 REPORT_S = 10.0
 
 
 class LogRestorer:
-    """Writes logs. What is there already, from an attempt before, is not written again."""
+    """Writes the logs of a backup to their leaders. It skips records that an earlier attempt has written."""
 
     def __init__(self, nodes: Nodes, location: BackupLocation, bar: Bar) -> None:
         self._nodes = nodes
@@ -185,7 +184,7 @@ class LogRestorer:
                 await self._nodes.refresh()
 
     async def has_final_end(self, location: TopicIdPartition, end: Offset) -> bool:
-        """Wait until the leader of a paused log takes no other records, and return whether the log ends at ``end``."""
+        """Wait until a paused log's leader refuses producers, and return whether the log ends at ``end``."""
         until_s = self._nodes.clock.monotonic() + LEADER_TIMEOUT_S
         while True:
             try:
@@ -237,7 +236,7 @@ class LogRestorer:
         ].log_end
 
     async def until_whole(self, logs: Collection[tuple[TopicIdPartition, LogManifest]]) -> None:
-        """Return when all replicas of these logs have everything."""
+        """Wait until all replicas of these logs are in sync and have all restored records."""
         clock = self._nodes.clock
         report_s = clock.monotonic() + REPORT_S
         left = dict(logs)

@@ -38,7 +38,7 @@ from .in_store import RetryingStore, StoreLocation, own_location
 from .locations import names_of, read_backup
 
 KEPT = 3
-"""So many backups of a cluster stay in the store."""
+"""The number of a cluster's backups that stay in the store."""
 
 
 async def back_up_and_prune(client: Client, store: RetryingStore) -> str:
@@ -67,9 +67,10 @@ def failure_of(error: OttlaError, created: str = "") -> BackupFailed:
 
 
 async def _require_one_history(location: StoreLocation, name: str, backup: Backup) -> None:
-    """Raise BackupFailed if earlier backups may have records that the cluster has lost, until the operator decides.
+    """Raise BackupFailed if the cluster has diverged from its earlier backups, which must then not be pruned.
 
-    The parts tell nothing about topics that upload none, such as quiet and compacted ones. But no log gets shorter.
+    A log never gets shorter, so one that ends before its previous backup has lost records. This check also covers
+    topics that upload no parts, such as quiet and compacted ones. ``ottla remote resume`` ends the state.
     """
     folders = {topic.name: topic_folder(location.cluster_id, topic.topic_id) for topic in backup.topics}
     for previous in [each for each in await names_of(location) if each < name][-1:]:

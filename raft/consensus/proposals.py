@@ -133,7 +133,7 @@ class OpenProposals:
         return outcome.index
 
     def turn_begins(self) -> None:
-        """Note that the barrier's no-op enters the log now, so later readers need another one."""
+        """Note that the engine now appends the queued no-op of ``read_barrier``, so later reads cannot share it."""
         self._barrier = None
 
     def end(self) -> None:
@@ -187,9 +187,7 @@ class AppliedIndex:
 
     @contextlib.contextmanager
     def exchanged(self) -> Iterator[None]:
-        """Keep waiters waiting during a role change, when one source of entries replaces another: ``stop`` has no
-        effect.
-        """
+        """Make ``stop`` do nothing in this block, so that waiting calls survive a change between voter and observer."""
         self._is_exchanged = True
         try:
             yield

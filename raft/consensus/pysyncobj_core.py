@@ -220,7 +220,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
     # The voters
 
     def _count_voters(self, node_id: int) -> None:
-        """Use the newest voter record for everything that counts them."""
+        """Take the other voters, and whether this node votes, from the newest voter record."""
         voters = self._history.newest.voters
         self._others = tuple(Node(other) for other in voters if other != node_id)
         self._votes_itself = node_id in voters

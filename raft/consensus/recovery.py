@@ -91,7 +91,7 @@ def find_damage(
 def set_aside(directory: Path, storage: Storage) -> None:
     """Move a damaged log and its snapshots away, so that the node starts as an observer. Blocks. Raises OSError.
 
-    The node may have lost votes, so it is marked as one that went back. The next start finishes an interrupted call.
+    The node may have lost votes, so it gets the marker ``went-back``. The next start finishes an interrupted call.
     """
     storage.mkdir(directory, private=True)
     storage.sync_directory(directory.parent)

@@ -246,6 +246,6 @@ class SnapshotStore:
 
 
 def judge_damage(found: RecoveredSnapshot) -> None:
-    """Log the damage of newer snapshots. It does no harm, because the log reaches back to ``found.snapshot``."""
+    """Log the damaged newer snapshots as errors. The node continues, since its log reaches back to an intact one."""
     for damage in found.damaged:
         log.error(f"{damage}. This node continues, because its log has all entries after the snapshot before it.")

@@ -49,9 +49,9 @@ _NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 
 
 class Captured(NamedTuple):
-    """A state that no longer changes.
+    """The state machine's state at one moment, to be encoded for a snapshot.
 
-    ``encode`` runs in an executor. It returns all bytes at once, or pieces, between which the log is synced.
+    ``encode`` runs in an executor. It returns all bytes at once, or pieces, between which the log can be synced.
     """
 
     feature_level: int
@@ -131,7 +131,7 @@ class SnapshotManager:
         return opened.wal, None if snapshot is None else snapshot.id, voters
 
     async def seed(self, entry_id: EntryId, voters: VoterRecord) -> None:
-        """Begin, or continue after a gap, with the current state, which is that after the entry at ``entry_id``.
+        """Write the current state as a snapshot at ``entry_id``, from which a former observer's Raft log continues.
 
         Call this before ``recover``. A log that this directory has already keeps its term and vote. Raises WalDamaged,
         SnapshotDamaged and OSError.
@@ -150,7 +150,7 @@ class SnapshotManager:
         )
 
     def _begin_log(self, term: int) -> None:
-        """Create the log if there is none, and reach the term of the entry after which it is to continue."""
+        """Create the log if there is none, and raise its stored term to at least ``term``."""
         wal = self._open().wal
         try:
             if wal.getCurrentTerm() < term:

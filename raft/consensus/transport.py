@@ -442,7 +442,7 @@ class RaftTransport(BarrierTransport):
             closing.add_done_callback(retrieve_exception)
 
     def _welcome(self, peer: PeerIdentity) -> bool:
-        """Return whether messages of this node can get a response. The log of a voter that was away may not name it."""
+        """Note the address in a peer's handshake, and return whether this node has a link on which to respond to it."""
         if peer.host:
             self.seen(peer.node_id, peer.host, peer.port)
             # Even if the log names this node now: a snapshot may replace the voters by others.

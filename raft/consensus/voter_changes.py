@@ -82,7 +82,7 @@ class VoterChanges(Compaction):
         return index > self._wal.base_index and not self._wal.holds(EntryId(index, entry_term))
 
     def responsive_nodes(self) -> set[int]:
-        """Return the voters and learners that have responded this leader recently, and itself.
+        """Return this leader, and the voters and learners that have responded to it recently.
 
         A new leader waits for each voter as if it had just responded. Here only those count that have accepted an
         entry.
@@ -152,7 +152,7 @@ class VoterChanges(Compaction):
             self._update_progress()  # nodes that left get no more heartbeats
 
     def _update_progress(self) -> None:
-        """Follow the log of all voters and learners, and of nodes whose removal is not committed."""
+        """Keep a ``Progress`` for exactly the voters, the learners, and the nodes whose removal is not committed."""
         self._has_new_partners = True
         now = self._clock.monotonic()
         before = self._progress
@@ -183,7 +183,7 @@ class VoterChanges(Compaction):
             self._learners_term = max(self._learners_term, term)
 
     def _follow_learners_term(self) -> None:
-        """Lead in a term above a learner's, because it obeys no leader of an older one. It voted before it was removed.
+        """Campaign for a term above a learner's. A former voter may have a higher term, and then ignores this leader.
 
         The voters respond to this candidate although they have a live leader, since the leader itself is the candidate.
         """

@@ -100,14 +100,14 @@ class VoterSet(Mapping[int, VoterEndpoint]):
 
 
 class VoterRecord(NamedTuple):
-    """A set, and the index of the entry that brought it. That of the founders is 0."""
+    """A voter set, and the index of the log entry that contains it. The founders have index 0."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not used
     voters: VoterSet
 
 
 class VoterHistory:
-    """The sets that a log has, from that of its snapshot on. ``newest`` is in effect."""
+    """The successive voter sets of a log, from that of its snapshot on. ``newest`` is in effect."""
 
     def __init__(self, founders: VoterSet, snapshot: VoterRecord | None = None) -> None:
         self._founders = VoterRecord(0, founders)
@@ -124,7 +124,7 @@ class VoterHistory:
         return self._records[-2]
 
     def at(self, index: int) -> VoterRecord:
-        """Return the set that was the newest one at an entry which is no older than the snapshot."""
+        """Return the voter record in effect at the entry ``index``, which must not be older than the snapshot."""
         return next(record for record in reversed(self._records) if record.index <= index)
 
     def recover(self, entries: Iterable[tuple[bytes, int, int]]) -> None:
@@ -155,5 +155,5 @@ class VoterHistory:
         self._records = self._records[self._records.index(self.at(index)) :]
 
     def replaced(self, snapshot: VoterRecord | None) -> None:
-        """Continue from a snapshot whose last entry this log did not have. None: it has the founders."""
+        """Forget all voter records for that of an installed snapshot. None stands for the founders."""
         self._records = [snapshot or self._founders]

@@ -191,7 +191,7 @@ class WriteAheadLog(Journal):  # type: ignore[misc]
         self._files.close()
 
     def follow_level(self, cluster_level: Callable[[], int]) -> None:
-        """Write from now on what the cluster's feature level allows."""
+        """Record the durable end of the log in ``wal.made`` as soon as ``cluster_level()`` allows that format."""
         self._files.notes_end = lambda: cluster_level() >= WAL_END_LEVEL
 
     # Compaction
@@ -264,9 +264,9 @@ class WriteAheadLog(Journal):  # type: ignore[misc]
 
     def batch(self, first: int, max_bytes: int) -> list[Entry]:
         """Return entries from ``first`` on, up to ``max_bytes`` in the file, but at least one if there is one."""
-        start, entry_id = self.end_of(first - 1), first - 1 - self._base.index
-        stop = bisect.bisect_right(self._ends, start + max_bytes, lo=entry_id)
-        return self._entries[entry_id : max(stop, entry_id + 1)]
+        start, skipped = self.end_of(first - 1), first - 1 - self._base.index
+        stop = bisect.bisect_right(self._ends, start + max_bytes, lo=skipped)
+        return self._entries[skipped : max(stop, skipped + 1)]
 
     # Interface pysyncobj.journal.Journal. Its positions count from entry 1, even if that entry was dropped.
 

@@ -72,7 +72,7 @@ PROOF_HEADER = "X-Ottla-Proof"
 REQUEST_TIMEOUT_S = 2.0
 BODY_BYTES_MAX = 64 << 10
 RESPONSE_BYTES_MAX = 512 << 10
-"""With the addresses of all members."""
+"""A response may be larger than a request, because it may list the addresses of all members."""
 STRANGERS_MAX = 8
 OTHER_SECRET = "it has another cluster secret, or none; give each node the same --secret-file"
 
@@ -185,7 +185,7 @@ class BootstrapHandler:
             self.known.newest = newest
 
     def addresses(self, more: Iterable[str]) -> list[str]:
-        """Return the addresses of all nodes that this one knows, and ``more``."""
+        """Return the addresses of all nodes that this one knows, followed by ``more``, without duplicates."""
         identity = self.directory.identity
         voters = () if self.known.newest is None else self.known.newest.voters.values()
         known = (str(Address(each.host, each.port)) for each in voters)
@@ -193,16 +193,16 @@ class BootstrapHandler:
         return list(dict.fromkeys((*self.local.join, *identity.joined_by, *known, *founders, *more)))
 
     async def find_voters(self, session: aiohttp.ClientSession, addresses: Iterable[str]) -> VoterRecord:
-        """Query these nodes, and those that this one knows, for the newest voters, and where they are now."""
+        """Query ``addresses`` and all known nodes, and return the newest voters with their current addresses."""
         await self.query_nodes(session, self.addresses(addresses))
         newest = self.known.newest or VoterRecord(0, founders_of(self.directory.identity.voters))
         return VoterRecord(newest.index, VoterSet({number: self._located(at) for number, at in newest.voters.items()}))
 
     async def locate(self, session: aiohttp.ClientSession, voters: VoterSet, addresses: Iterable[str]) -> VoterSet:
-        """Return where ``voters`` are now, and the newest ones, too. This queries the same nodes as ``find_voters``.
+        """Return ``voters`` and the newest voters, all with their current addresses. It queries as ``find_voters``.
 
-        A voter passes those of its log, because this handler knows only committed ones. It may need the vote of a node
-        that its last leader was about to add.
+        A voter passes the set in its log, because this handler knows only committed sets. It may need the vote of a
+        node that its last leader was about to add.
         """
         newest = await self.find_voters(session, addresses)
         return VoterSet({**{number: self._located(at) for number, at in voters.items()}, **newest.voters})
@@ -212,7 +212,7 @@ class BootstrapHandler:
         return known._replace(host=host, port=port)
 
     async def query_nodes(self, session: aiohttp.ClientSession, addresses: Iterable[str]) -> None:
-        """Exchange with these nodes what each knows of the quorum."""
+        """Query these nodes, learn their newest voters and generation, and remember the address of each data directory."""
         asked = list(addresses)
         responses = await asyncio.gather(*(query_node(self, session, address) for address in asked))
         peer = {
@@ -226,9 +226,10 @@ class BootstrapHandler:
     async def find_original(
         self, session: aiohttp.ClientSession, own: Callable[[], Collection[str]]
     ) -> OriginalCluster | None:
-        """Return the cluster to which one with members at the addresses ``own`` must yield, if it has queried here.
+        """Query the nodes of other clusters that have queried this one. Return a cluster that this one must join instead.
 
-        Only a response counts, because its proof covers a new nonce.
+        That is a cluster with members at all the addresses ``own``, and at more. Only a response counts, not the other
+        node's query, because only the proof of a response covers a new nonce.
         """
         strangers, self._strangers = list(self._strangers), {}
         self.queried_by_stranger.clear()
@@ -247,10 +248,10 @@ class BootstrapHandler:
             self._strangers[address] = None
             self.queried_by_stranger.set()
 
-    def _note(self, tail_client: str) -> None:
+    def _note(self, asker: str) -> None:
         # A new node ends the pause between queries, so that the cluster forms as soon as the last node starts.
-        if tail_client not in self._askers and len(self._askers) < 1000:
-            self._askers.add(tail_client)
+        if asker not in self._askers and len(self._askers) < 1000:
+            self._askers.add(asker)
             self.asked.set()
 
 
@@ -411,7 +412,7 @@ async def _original_cluster(
 
 
 def _absence(handler: BootstrapHandler, host: str, port: int) -> str:
-    """Return a warning if no address in the list is this node's, and none has led to it; otherwise ""."""
+    """Return a warning if no address in ``--join`` is this node's or has led to it; otherwise ""."""
     if handler.found_itself or (host.lower(), port) in map(split_address, handler.local.join):
         return ""
     return (
@@ -433,9 +434,9 @@ async def _pause(handler: BootstrapHandler, poll_s: float) -> float:
 
 
 async def _has_moved(handler: BootstrapHandler, session: aiohttp.ClientSession) -> bool:
-    """Return whether this node's cluster is at the addresses in the list now, which are all new.
+    """Return whether this node's cluster has moved to the addresses in ``--join``, none of which a founder had.
 
-    This waits for another node of it for a while, because all of them may be starting.
+    This waits a while for a response from another member, because all of them may be starting.
     """
     identity, join = handler.directory.identity, handler.local.join
     if {split_text(voter.address) for voter in identity.voters} & {split_text(address) for address in join}:

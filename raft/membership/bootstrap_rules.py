@@ -57,9 +57,9 @@ class BootstrapResponse(msgspec.Struct, frozen=True, kw_only=True):
 
 @dataclass(frozen=True, slots=True)
 class LocalState:
-    """This node.
+    """What this node knows about itself during the bootstrap.
 
-    ``join`` is its normalized list, and ``address`` the one at which others reach it, as far as it knows.
+    ``join`` is its normalized ``--join`` list, and ``address`` the one at which others reach it, as far as it knows.
     """
 
     node_nonce: str

@@ -30,7 +30,7 @@ PAUSE_S = 1.0
 
 
 class RecoveredQuorum(NamedTuple):
-    """A generation of the quorum, and voters of it."""
+    """The generation that a recovery of the quorum has begun, and its newest known voters."""
 
     generation: Generation
     voters: VoterRecord
@@ -56,18 +56,14 @@ class PeerGeneration(Protocol):
 
     @property
     def newest_voters(self) -> bytes:
-        """The content of that record."""
+        """The encoded voters of the record at ``newest_index``."""
         ...
 
 
-def reported_voters(responses: PeerGeneration) -> VoterRecord | None:
-    """Return the newest voters that another node knows. None: the founders."""
+def reported_voters(peer: PeerGeneration) -> VoterRecord | None:
+    """Return the newest voter record that a peer reports, or None if it knows only the founders."""
     try:
-        return (
-            VoterRecord(responses.newest_index, VoterSet.decoded(responses.newest_voters))
-            if responses.newest_index
-            else None
-        )
+        return VoterRecord(peer.newest_index, VoterSet.decoded(peer.newest_voters)) if peer.newest_index else None
     except BadVoters:  # of a later release, which also refuses this one by its feature level
         return None
 
@@ -82,7 +78,7 @@ class KnownQuorum:
         self.outdated = asyncio.Event()  # set once ``recovered`` is
 
     def learn(self, responses: Iterable[PeerGeneration]) -> None:
-        """Note what others know. A node that belongs to a cluster ignores other clusters and older generations."""
+        """Note the newer voters or generation that peers report. A member ignores other clusters and old generations."""
         mine = self._directory.identity
         for each in responses:
             voters = reported_voters(each)
@@ -102,7 +98,7 @@ class KnownQuorum:
 
     @property
     def newest_voters(self) -> bytes:
-        """The content of that record."""
+        """The encoded voters of the newest record; empty for the founders."""
         return b"" if self.newest is None else self.newest.voters.encoded()
 
     @property
@@ -111,9 +107,10 @@ class KnownQuorum:
 
 
 def follow(directory: LockedDirectory, recovered: RecoveredQuorum) -> None:
-    """Let this directory's next start follow a newer generation. The last write decides. Blocks. Raises OSError.
+    """Store a newer generation and its voters, which the node follows from its next start. Blocks. Raises OSError.
 
-    Nothing changes if the directory has reached such a generation meanwhile.
+    The identity is written last, so a crash leaves the old generation in effect. Nothing changes if the directory has
+    reached such a generation meanwhile.
     """
     if directory.identity.generation.number >= recovered.generation.number:
         return

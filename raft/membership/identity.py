@@ -251,7 +251,7 @@ def read_known_voters(
 def save_known_voters(
     directory: Path, storage: Storage, known: VoterRecord, generation: Generation = FIRST_GENERATION
 ) -> None:
-    """Replace the file. Blocks. Raises OSError."""
+    """Write the newest known voters to ``voters.json``, durably and atomically. Blocks. Raises OSError."""
     home = _home(directory, generation)
     if not storage.exists(home):
         storage.mkdir(home, private=True)
@@ -302,7 +302,7 @@ class DowngradeGuard:
         return self._directory.identity.format_version
 
     def follow(self, level: int) -> None:
-        """Note the cluster's feature level after each applied command. This returns at once."""
+        """Note the cluster's feature level. Call it after each applied command; ``run`` writes a higher level to disk."""
         if level > self._wanted:
             self._wanted = level
             self._risen.set()

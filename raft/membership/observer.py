@@ -307,9 +307,9 @@ class MetadataObserver:
 
 
 class _LagTimer(msgspec.Struct):
-    """A timer that detects a voter that is behind the quorum or has no leader.
+    """Detects that the followed voter stays behind the quorum, or knows no leader.
 
-    ``aim`` is a commit index learned at ``since``.
+    ``aim`` is the commit index that was known at the time ``since``. The voter is behind until it has delivered it.
     """
 
     aim: int = 0

@@ -42,10 +42,10 @@ def read_copy(directory: Path, storage: Storage, cluster_id: str) -> Snapshot | 
 
 
 class ObserverSnapshots:
-    """Writes copies while the node is an observer.
+    """Writes the metadata to ``copy.snapshot`` periodically while the node is an observer.
 
-    ``get_position`` returns the node's position in the log, or None if it is no observer now. ``capture`` returns the
-    state there.
+    ``get_position`` returns the node's position in the log, or None if it is not an observer now. ``capture`` returns
+    the state at that position.
     """
 
     def __init__(

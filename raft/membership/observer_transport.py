@@ -142,9 +142,7 @@ class TailHandler:
         return web.Response(status=status, body=body, headers=headers, content_type="application/octet-stream")
 
     async def _wait_for_update(self, after: EntryId, known: LeaderAndTerm, wait_s: float) -> TailResponse | None:
-        """Return a response as soon as there are entries after ``after`` or a newer leader than ``known``, or after
-        ``wait_s``.
-        """
+        """Return a response once there are entries after ``after`` or a newer leader than ``known``, or at timeout."""
         self._waiting += 1
         try:
             async with asyncio.timeout(wait_s if self._waiting <= WAITING_MAX else 0):

@@ -174,12 +174,12 @@ class MetadataQuorum:
         await self._snapshot_manager.seed(entry_id, voters)
 
     async def leave(self, *, went_back: bool = False) -> None:
-        """Be an observer after the next start. Call this after ``stop``. Raises OSError."""
+        """Record on disk that this node starts as an observer from now on. Call this after ``stop``. Raises OSError."""
         await self._snapshot_manager.leave(went_back=went_back)
 
     @property
     def position(self) -> LogPosition:
-        """The last applied entry, and the voters in effect there. ``stop`` does not change it any more."""
+        """The last applied entry, and the voters in effect there. After ``stop`` it keeps its last value."""
         if self._left_at is not None:
             return self._left_at
         assert self._core is not None
@@ -433,14 +433,14 @@ class MetadataQuorum:
     # Addresses
 
     def found(self, voters: VoterSet) -> None:
-        """Try these addresses, too, because the voters may have moved."""
+        """Also try to reach these voters at the given addresses, because they may have moved."""
         for node_id, endpoint in voters.items():
             known = self.voters.get(node_id)
             if known is None or known[:2] != endpoint[:2]:
                 self._transport.seen(node_id, endpoint.host, endpoint.port)
 
     def address_of(self, node_id: int) -> VoterEndpoint | None:
-        """Return where this node reaches another voter or learner. None: it does not try."""
+        """Return the address at which this node contacts a voter or learner, or None if it does not contact it."""
         return self._transport.addresses.get(node_id)
 
     # Changing the voters
@@ -456,7 +456,7 @@ class MetadataQuorum:
         return self._core is not None and not self._ended and self._core.transfer_leadership()
 
     def is_responsive(self, node_id: int) -> bool:
-        """Return whether a voter or learner has responded this leader recently, from its address in the log.
+        """Return whether a voter or learner has responded to this leader recently, from its address in the log.
 
         The leader itself counts as responsive.
         """

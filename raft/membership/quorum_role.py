@@ -297,7 +297,7 @@ class QuorumRole:
         return isinstance(self._current, MetadataQuorum) and self._current.is_responsive(node_id)
 
     def found(self, voters: VoterSet) -> None:
-        """Try these addresses too, because the voters may have moved. An observer finds the voters by itself."""
+        """Also try to reach these voters at the given addresses. An observer ignores this: it searches by itself."""
         if isinstance(self._current, MetadataQuorum):
             self._current.found(voters)
 

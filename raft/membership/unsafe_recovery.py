@@ -31,7 +31,7 @@ from .identity import LockedDirectory
 from .observer_snapshots import read_copy
 
 INDEX_LEAP = 1_000_000
-"""The lost voters may have committed entries that this node lacks. Indexes are also broker epochs."""
+"""The new log skips this many indexes: the lost voters may have used more than this node knows, as broker epochs too."""
 TERM_LEAP = 1_000
 
 
@@ -52,7 +52,7 @@ class RecoverableState(Protocol):
 
 
 class RecoverableMetadata:
-    """The cluster's metadata."""
+    """The RecoverableState of a real cluster: its metadata state machine."""
 
     def __init__(self, cluster_id: str, founded_level: int, *, is_secured: bool = False) -> None:
         self._machine = MetadataStateMachine(empty_image(cluster_id, founded_level, is_secured=is_secured))
@@ -122,7 +122,7 @@ def _remove_unfinished(directory: LockedDirectory) -> None:
 
 
 def _inherit(directory: LockedDirectory, name: str, recoverable: RecoverableState) -> _End:
-    """Apply all that this node has to the state machine of the new quorum. Returns the end of that log."""
+    """Apply this node's snapshot and log to ``recoverable``. Returns the last entry and the node's term."""
     storage, identity = directory.storage, directory.identity
     home = directory.path / identity.generation.directory
     founder = identity.is_voter and identity.generation == FIRST_GENERATION
@@ -205,7 +205,7 @@ class RecoveryRefused(Exception):
 
 
 def recovery_error(own: Survivor, others: Sequence[Survivor]) -> str | None:
-    """Return why there is a quorum, or will be one without help. None: a majority of the voters does not respond."""
+    """Return why a recovery is refused: the quorum works, or can elect a leader. None if its majority is lost."""
     # A founder that has lost its disk may have begun a second cluster, whose leader is of no use.
     survivors = (own, *(each for each in others if each.cluster_id == own.cluster_id))
     for each in survivors:

@@ -45,7 +45,7 @@ from .results import Done, NodeIdAssigned, Registered
 MAX_BROKERS = 1000
 DECOMMISSIONED = "the node of this data directory was decommissioned; start it with an empty directory"
 DISK_EPOCHS_MAX = 16
-"""Number of remembered epochs of runs in a row that were never unfenced. After more of them the disk is not trusted."""
+"""The most broker epochs remembered for successive runs that died while fenced. An older one is an unclean stop."""
 
 
 def assign_node_id(context: DecisionContext, body: AssignNodeId) -> Decision:
@@ -72,9 +72,8 @@ def register(context: DecisionContext, body: Registration) -> Decision:
     """Register a new run of a broker, which starts fenced.
 
     The old run is fenced in the same step, so the broker keeps no leadership. After an unclean stop it leaves every ISR
-    and ELR before it may lead anything (docs/reference/guarantees.md). It always leaves those of partitions whose
-    data it has
-    lost.
+    and ELR before it may lead anything (docs/reference/guarantees.md). It always leaves those of partitions whose data
+    it has lost.
     """
     image = context.image
     old = image.brokers.get(body.broker_id)
@@ -240,7 +239,7 @@ def _disk_epochs(old: Broker) -> tuple[BrokerEpoch, ...]:
 
 
 def _disk_is_the_last(old: Broker, body: Registration) -> bool:
-    """Return whether the epoch on the disk can be that of the latest state of this disk.
+    """Return whether the broker epoch on the disk shows that the disk was not rolled back or replaced.
 
     The quorum assigns an epoch, the broker writes it to disk, and only then it is unfenced. A process that dies between
     these steps leaves an older epoch on the disk. That is harmless, because it was in no ISR. If it counted as an

@@ -412,7 +412,7 @@ class SetDrained(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="S
 
 
 class SetLevel(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="SetLevel/1"):
-    """Raise the cluster's feature level, so that it may use what only the newer release knows.
+    """Raise the cluster's feature level. Its features are used only after OpenLevel.
 
     ``retired`` are nodes that never come back.
     """
@@ -481,21 +481,21 @@ class RestoreRemotePointers(msgspec.Struct, frozen=True, forbid_unknown_fields=T
 
 
 class RestoreRemotePointers2(RestoreRemotePointers, frozen=True, tag="RestoreRemotePointers/2"):
-    """The same, but it also replaces a pointer that ends earlier. All replicas then drop their logs.
+    """Restore pointers. Version 2 also replaces a pointer that ends earlier; all replicas then drop their logs.
 
     The sender must know that these logs have only records that the new pointer has, too.
     """
 
 
 class NoteRemoteDeletion(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="NoteRemoteDeletion/1"):
-    """Note when the folder of a deleted topic was emptied, or without a time, forget the topic."""
+    """Record when a deleted topic's deletion was noted in the remote store. Without a time, forget the topic."""
 
     topic_id: _TopicId
     emptied_ms: _Count | None
 
 
 class AlterOrigins(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="AlterOrigins/1"):
-    """Set the mirror's writer and the origin of topics. Each change is decided by itself, by the present writer."""
+    """Set the mirror writer and the origin of topics. A change is refused if its topic has an unexpected writer."""
 
     changes: Annotated[tuple[OriginChange, ...], Many]
 

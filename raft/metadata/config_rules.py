@@ -34,7 +34,7 @@ class ConfigRule(NamedTuple):
     description: str = ""  # shown to users
 
     def validation_error(self, value: str) -> str | None:
-        """Return what the value should be, or None if it is valid."""
+        """Return a phrase that describes the valid values if ``value`` is not one of them, otherwise None."""
         if self.kind in ("int", "long"):
             legal = _INTEGER.match(value) and self.low <= int(value) <= self.high
             return None if legal else f"is a whole number from {self.low} to {self.high}"
@@ -151,9 +151,7 @@ _NOT_ABOVE = (("min.compaction.lag.ms", "max.compaction.lag.ms"), ("segment.jitt
 def validation_error(
     configs: Mapping[str, str], rules: Mapping[str, ConfigRule], what: str, level: int = 1
 ) -> str | None:
-    """Return why these configs of a ``what`` ("topic", "broker") are refused by a command of this feature level, or
-    None.
-    """
+    """Return why a command of this feature level refuses the configs, or None. ``what`` is "topic", for example."""
     for key, value in sorted(configs.items()):
         rule = rules.get(key)
         if rule is None:

@@ -38,7 +38,6 @@ class GroupListConfig(ConfigRule):
     __slots__ = ()
 
     def validation_error(self, value: str) -> str | None:
-        """Return what the value should be, or None if it is valid."""
         names = value.split(",")
         if not value or (len(names) <= GROUPS_MAX and all(name.strip() for name in names)):
             return None
@@ -116,7 +115,6 @@ class FixedConfig(ConfigRule):
     __slots__ = ()
 
     def validation_error(self, value: str) -> str | None:
-        """Return what the value should be, or None if it is valid."""
         return None if value == self.default else f"can only be {self.default}"
 
 
@@ -126,7 +124,6 @@ class ReplicaList(ConfigRule):
     __slots__ = ()
 
     def validation_error(self, value: str) -> str | None:
-        """Return what the value should be, or None if it is valid."""
         return None if _REPLICAS.match(value) else "is *, empty, or a list of PARTITION:BROKER with commas"
 
 
@@ -136,7 +133,6 @@ class RestoredBackup(ConfigRule):
     __slots__ = ()
 
     def validation_error(self, value: str) -> str | None:
-        """Return what the value should be, or None if it is valid."""
         return None if _RESTORED.match(value) else "is empty, or restoring: or restored: with the name of a backup"
 
 

@@ -19,7 +19,7 @@ from .results import CommandResult, Refused
 TraitT = TypeVar("TraitT")
 
 _Change = tuple[Partition | None, ElectedFrom | None]
-"""A partition's next state, or None if it does not change, and the group of its new leader."""
+"""A partition's next state, or None if it does not change, and where its new leader was elected from."""
 
 
 class Decision(NamedTuple):
@@ -71,11 +71,10 @@ def moved_each(
     trait: Callable[[TopicIdPartition], TraitT] | None,
     step: Callable[[TraitT, Partition, Rules], ElectionResult],
 ) -> list[Event]:
-    """Do the same as ``moved``, for a step that also depends on a trait of the partition's id.
+    """Apply ``step(trait(id), partition, rules)`` to every partition on this broker, and return the changes as events.
 
-    ``default`` is the trait of all partitions if ``trait`` is None.
-
-    A broker may have 100,000 replicas, but few kinds of them. So a step is taken once for all equal partitions.
+    ``default`` is passed for all partitions if ``trait`` is None. A broker may have 100,000 replicas, but few distinct
+    states. So ``step`` is called once for all partitions with equal state, configs and trait.
     """
     events: list[Event] = []
     taken: dict[tuple[TraitT, frozenset[tuple[str, str]]], dict[Partition, _Change]] = {}
@@ -108,7 +107,7 @@ def _change(
     topic: Topic,
     step: Callable[[Partition, Rules], ElectionResult],
 ) -> _Change:
-    """Take a step once for all partitions that differ only in their epochs, to which it can only add."""
+    """Return the result of ``step``, cached in ``steps`` for all partitions that differ only in their epochs."""
     alike = replace(partition, leader_epoch=LeaderEpoch(0), partition_epoch=PartitionEpoch(0))
     if alike not in steps:
         first = step(alike, context.image.rules(topic, alike))

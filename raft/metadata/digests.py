@@ -17,7 +17,7 @@ from .image import MetadataImage
 DIGEST_EVERY = 1_000
 """Number of commands between two digests."""
 STEPS_AT_ONCE = 6
-"""So many steps hash about 15,000 partitions, in 10 ms."""
+"""The steps of a digest that are computed at a time. They hash about 15,000 partitions, in 10 ms."""
 KEPT = 4
 """Number of remembered digest indexes. A slow node may be that many digests behind."""
 
@@ -31,7 +31,7 @@ class ImageDigest:
 
 
 def is_due(before: int, index: int) -> bool:
-    """Return whether the command at ``index`` is the first of another thousand. This is the same on every node."""
+    """Return whether a digest is due: a multiple of DIGEST_EVERY lies after the index ``before``, up to ``index``."""
     return index // DIGEST_EVERY != before // DIGEST_EVERY
 
 

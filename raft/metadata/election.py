@@ -40,7 +40,7 @@ ElectedFrom = Literal["isr", "elr", "last_known_leader", "unclean"]
 
 
 class ElectionResult(NamedTuple):
-    """A partition's next state. ``elected_from`` is the group of the new leader; None if there is no new one."""
+    """A partition's next state. ``elected_from`` says how the new leader qualified; None if there is no new one."""
 
     state: Partition
     elected_from: ElectedFrom | None

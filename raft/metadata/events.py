@@ -27,7 +27,7 @@ class BrokerChanged(msgspec.Struct, frozen=True, tag="BrokerChanged/1"):
 
 
 class SuccessorJoined(msgspec.Struct, frozen=True, tag="SuccessorJoined/1"):
-    """Another broker has taken the place of one, until that registers again."""
+    """A new broker, ``successor``, has the address of ``broker_id``. This holds until the latter registers again."""
 
     broker_id: BrokerId
     successor: BrokerId
@@ -75,7 +75,7 @@ class PartitionsAdded(msgspec.Struct, frozen=True, tag="PartitionsAdded/1"):
 
 
 class PartitionChanged(msgspec.Struct, frozen=True, tag="PartitionChanged/1", gc=False):
-    """A partition's new state. ``elected_from`` is the group of a new leader; None if there is no new one."""
+    """A partition's new state. ``elected_from`` says how a new leader qualified; None if there is no new one."""
 
     topic_id: TopicId
     partition: int
@@ -125,7 +125,7 @@ class BrokerRetired(msgspec.Struct, frozen=True, tag="BrokerRetired/1"):
 
 
 class RemoteStoreChanged(msgspec.Struct, frozen=True, tag="RemoteStoreChanged/1"):
-    """A broker has reported its store, or tiering has begun with this one."""
+    """The store ids that brokers have reported so far, or the ``store_id`` with which tiering has begun."""
 
     store_id: str
     reports: dict[BrokerId, str]
@@ -140,7 +140,7 @@ class RemotePointerChanged(msgspec.Struct, frozen=True, tag="RemotePointerChange
 
 
 class RemoteDeletionNoted(msgspec.Struct, frozen=True, tag="RemoteDeletionNoted/1"):
-    """The store knows of the deletion of a topic. Without a time, the topic is forgotten."""
+    """A topic's deletion was noted in the remote store at ``emptied_ms``. With None, the topic is forgotten."""
 
     topic_id: TopicId
     emptied_ms: int | None

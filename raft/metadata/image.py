@@ -30,8 +30,7 @@ ITERATIONS_MIN, ITERATIONS_MAX = 4_096, 16_384
 """Limits of Kafka for the iterations of a credential."""
 
 Mode = Literal["open", "trial", "on", "on-tls"]
-"""``on-tls`` is mode ``on`` with TLS for other machines. A cluster that was in mode ``on`` before its release knew TLS
-stays in that."""
+"""``on-tls`` is mode ``on``, with TLS required from other machines. Plain ``on`` remains from releases without TLS."""
 Mechanism = Literal["SCRAM-SHA-256", "SCRAM-SHA-512"]
 ResourceType = Literal["topic", "group", "cluster", "transactional-id", "delegation-token", "user"]
 PatternType = Literal["literal", "prefixed"]
@@ -140,7 +139,7 @@ NO_SECURITY = Security()
 
 
 class StoredSecurity(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """The same in a snapshot, in a fixed order."""
+    """``Security`` as a snapshot stores it, with sorted lists."""
 
     mode: Mode
     users: list[tuple[str, User]]
@@ -158,7 +157,7 @@ def stored(security: Security) -> StoredSecurity | None:
 
 
 def restored(found: StoredSecurity | None) -> Security:
-    """Return the state that was stored."""
+    """Return the ``Security`` of a snapshot; the inverse of ``stored``."""
     if found is None:
         return NO_SECURITY
     return Security(found.mode, dict(found.users), frozenset(found.acls), dict(found.tokens))
@@ -243,9 +242,9 @@ def selected(acls: AbstractSet[AclEntry], wanted: AclFilter) -> list[AclEntry]:
 EntityType = Literal["client-id", "ip", "user"]
 EntityName = Annotated[str, msgspec.Meta(max_length=HOST_MAX)]
 QuotaEntity = tuple[tuple[EntityType, EntityName], ...]
-"""Those for whom a quota counts: a user, a client id, both, or an IP address. Sorted by type.
+"""To whom a quota applies: a user, a client id, both, or an IP address, as (type, name) pairs sorted by type.
 
-An empty name stands for each one that has no quota of its own.
+An empty name is the default for all of that type that have no quota of their own.
 """
 ANY = ""
 
@@ -289,7 +288,7 @@ def stored_quotas(quotas: Quotas) -> list[tuple[QuotaEntity, list[tuple[str, flo
 
 
 def restored_quotas(found: list[tuple[QuotaEntity, list[tuple[str, float]]]]) -> Quotas:
-    """Return the quotas that were stored."""
+    """Return the quotas of a snapshot; the inverse of ``stored_quotas``."""
     return {entity: dict(limits) for entity, limits in found}
 
 
@@ -372,7 +371,7 @@ class Broker(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def willing(self) -> bool:
-        """Whether it may lead although others could, and may get new replicas."""
+        """Whether it is neither fenced, draining nor drained. Such brokers are preferred as leaders and for replicas."""
         return not (self.fenced or self.draining or self.drained)
 
 
@@ -421,7 +420,7 @@ class Partition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache
 
     @property
     def under_replicated(self) -> bool:
-        """Whether fewer replicas are in sync than it should have. As in Kafka, those being added are not missed."""
+        """Whether the ISR lacks a replica. As in Kafka, replicas that a reassignment is adding do not count."""
         return len(self.isr) < len(self.replicas) - len(self.adding)
 
     @property
@@ -504,7 +503,7 @@ class RemoteStorage(msgspec.Struct, frozen=True):
 
     @classmethod
     def restored(cls, found: "StoredRemoteStorage | None", details: list[DeletedTopic]) -> "RemoteStorage":
-        """Return the state that was stored."""
+        """Return the state that a snapshot has; the inverse of ``stored`` and ``stored_details``."""
         if found is None:
             return NO_REMOTE_STORAGE
         store_id, reports, pointers, deleted_topics = found

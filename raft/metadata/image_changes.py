@@ -1,4 +1,4 @@
-"""The differences between the topics of two metadata images (Kafka's TopicsDelta). They cost only what has changed."""
+"""The differences between the topics of two metadata images (Kafka's TopicsDelta), in time proportional to them."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, compress, count

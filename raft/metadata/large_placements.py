@@ -14,7 +14,7 @@ from .state_machine import MetadataStateMachine
 from .topic_decisions import placement_of
 
 PAIRS_MAX = 5_000
-"""A decision places the replicas itself up to so many pairs of a partition and a broker, which take 15 ms."""
+"""The largest product of partitions and brokers that a decision places by itself. That takes 15 ms."""
 
 
 async def with_placement(body: Body, machine: MetadataStateMachine, run_blocking: RunBlocking) -> Body:

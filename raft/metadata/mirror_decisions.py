@@ -20,7 +20,7 @@ from .image import LogTruncation, MetadataImage, Topic
 from .results import Done, OriginsChanged
 
 TRUNCATIONS_KEPT = 8
-"""A replica that has missed more of a partition's truncations finds the rest by its leader epochs, and reports them."""
+"""The truncations kept for a partition. A replica that has missed older ones detects them by its leader epochs."""
 
 
 def alter_origins(context: DecisionContext, body: AlterOrigins) -> Decision:

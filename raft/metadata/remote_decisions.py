@@ -117,7 +117,7 @@ def _updated(pointer: RemotePointer, update: PointerUpdate) -> RemotePointer | N
 
 
 def _normal(pointer: RemotePointer) -> RemotePointer:
-    """Forget the kept parts of a pointer whose records have all expired."""
+    """Return the pointer, with its oldest part and timestamps cleared if all its records have expired."""
     return pointer if pointer.has_records else replace(pointer, oldest=None, largest_timestamp_ms=-1, age_ms=-1)
 
 
@@ -171,7 +171,7 @@ def _is_restorable(pointer: RemotePointer) -> bool:
 
 
 def note_deletion(context: DecisionContext, body: NoteRemoteDeletion) -> Decision:
-    """Note that the store knows of the deletion of a topic, or forget the topic."""
+    """Record when a topic's deletion was noted in the remote store, or forget the topic if there is no time."""
     is_known = body.topic_id in context.image.remote.deleted_topics
     return Decision([RemoteDeletionNoted(body.topic_id, body.emptied_ms)] if is_known else [], Done())
 
@@ -231,7 +231,7 @@ def remote_configs_error(image: MetadataImage, topic: Topic | None, configs: Map
 
 
 def disabled_pointers(image: MetadataImage, topic: Topic, configs: Mapping[str, str]) -> list[Event]:
-    """Return the events by which the logs of a topic give up their parts, if these configs turn tiering off.
+    """Return the events that detach a topic's logs from their remote parts, if these configs turn tiering off.
 
     Each log then starts with its first local segment. Below DETACHED_POINTERS_LEVEL it starts at its remote end.
     """

@@ -131,7 +131,7 @@ class MetadataStateMachine:
 
     @property
     def replicas(self) -> ReplicaIndex:
-        """The index of the current image's replicas. After a snapshot they are recomputed."""
+        """The ReplicaIndex of the current image. It is rebuilt after a snapshot was restored."""
         if self._replicas.topics is not self.image.topics:
             self._replicas = ReplicaIndex(self.image.topics)
         return self._replicas
@@ -155,7 +155,7 @@ class MetadataStateMachine:
         return encode_result(decision.result)
 
     def restore(self, image: MetadataImage, replicas: ReplicaIndex | None = None) -> None:
-        """Replace the current image by a snapshot's, whose index may be given. The observer gets no events for it."""
+        """Replace the current image by a snapshot's, and its ReplicaIndex if given. The observer gets no events."""
         self.image, self._replicas = image, replicas or self._replicas
         if self._observer is not None:
             self._observer(image, ())

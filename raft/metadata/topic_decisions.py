@@ -80,7 +80,7 @@ _Replicas = tuple[tuple[BrokerId, ...], ...]
 
 
 class PlacementTask(NamedTuple):
-    """All that the replicas of new partitions depend on. None of it changes, so any thread may compute them."""
+    """The inputs for placing the replicas of new partitions. They are immutable, so any thread may call ``compute``."""
 
     brokers: Mapping[BrokerId, Broker]
     partition_count: int

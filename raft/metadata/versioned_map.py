@@ -18,11 +18,11 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 VERSIONS_KEPT = 64
-"""A version knows the keys that so many predecessors have changed. Older ones are compared entry by entry."""
+"""The number of earlier versions whose changed keys are remembered. Older versions are compared entry by entry."""
 
 
 class VersionedMap(Mapping[K, V]):
-    """See the module's docstring. No value is None. ``updated`` creates the versions."""
+    """One version of an immutable mapping: a shared base plus recent changes. No value is None. See ``updated``."""
 
     __slots__ = ("_history", "_layers", "_length", "_version")
 

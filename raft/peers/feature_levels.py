@@ -16,7 +16,7 @@ class SupportedLevels(NamedTuple):
         return str(self.oldest) if self.oldest == self.newest else f"{self.oldest} to {self.newest}"
 
     def compatibility_error(self, cluster: int) -> str | None:
-        """Return why a node of this release cannot be in a cluster at the feature level ``cluster``, and the remedy."""
+        """Return why this release cannot join a cluster at the feature level ``cluster``, with the remedy, or None."""
         if self.newest < cluster:
             return (
                 f"its release knows only level {self}, but the cluster is at level {cluster}. "

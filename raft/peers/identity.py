@@ -13,14 +13,14 @@ class ClusterSecret(bytes):
 
     @classmethod
     def of(cls, secret: bytes, other: bytes | None) -> "ClusterSecret":
-        """Return the secret with the other one that is accepted."""
+        """Return ``secret`` as a ClusterSecret that also accepts ``other``."""
         created = cls(secret)
         created.other = other
         return created
 
 
 def accepted(secret: bytes | None) -> tuple[bytes | None, ...]:
-    """Return all secrets that another node may prove."""
+    """Return the secrets with which a peer's proof may be made: two while the secret is being rotated."""
     other = secret.other if isinstance(secret, ClusterSecret) else None
     return (secret,) if other is None else (secret, other)
 
@@ -55,7 +55,7 @@ FIRST_GENERATION = Generation()
 
 
 def cluster_mismatch(one: str, other: str) -> str | None:
-    """Return why nodes with these names of one cluster do not belong together, or None if these are two clusters."""
+    """Return the problem if two cluster names have the same cluster id but different generations, otherwise None."""
     (first, _, mine), (second, _, theirs) = one.partition("."), other.partition(".")
     if first != second or mine == theirs:
         return None
@@ -71,7 +71,7 @@ def cluster_mismatch(one: str, other: str) -> str | None:
 # Recognizes copies of a voter's data directory: an old one, or one that runs beside the original. Pure.
 
 TWIN_SILENT_S = 5.0
-"""A process counts as ended if it has not connected for so long. One that is refused connects every second."""
+"""A process counts as ended after this long without a handshake. A refused process connects again every second."""
 RUNS_KEPT = 8
 
 
@@ -85,7 +85,7 @@ class Acknowledged(NamedTuple):
 
 @dataclass(slots=True)
 class _Run:
-    """The handshakes of one process. It was alive at some moment during each of them."""
+    """The times of one process's handshakes, which prove that it was alive then."""
 
     first_ended: float
     last_began: float

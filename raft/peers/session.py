@@ -65,7 +65,7 @@ PLAIN_S = 10.0
 TRY_S = 2.0
 HEALTH_PATH = "/health/live"
 TLS_REQUIRED = "only TLS"
-"""A part of the reason with which a node refuses plain text."""
+"""The text in the header ``Ottla-Problem`` by which a node's refusal of plain text is recognized."""
 
 
 class PeerTls(Protocol):
@@ -192,10 +192,10 @@ _callback: ContextVar[Callable[[], None]] = ContextVar("callback", default=lambd
 
 
 def when_proved(callback: Callable[[], None]) -> None:
-    """Call this as soon as the sender of the request that this task handles has proved the secret."""
+    """Register a callback for the moment at which the current request's sender proves the cluster secret."""
     _callback.set(callback)
 
 
 def has_proved() -> None:
-    """Note that the sender of the current request has proved the secret."""
+    """Call the callback of ``when_proved``: the current request's sender has proved the cluster secret."""
     _callback.get()()

@@ -42,7 +42,7 @@ def _row(record: WalRecord) -> WalDumpRow:
 
 
 def _command(data: bytes) -> Any:
-    """Return a command in JSON's types, or as hex if it is none, such as a new leader's empty one."""
+    """Return a command as JSON values without credentials, or as hex if the bytes cannot be decoded."""
     try:
         return without_secrets(msgspec.to_builtins(decode_command(data)))
     except (msgspec.MsgspecError, UnicodeDecodeError):

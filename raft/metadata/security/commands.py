@@ -43,7 +43,7 @@ class AlterUsers(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="A
 class RotatePassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="RotatePassword/1"):
     """Set a new password and keep the old one valid, or without ``credentials`` drop the old one. From level 5 on.
 
-    A SCRAM server names the salt before it knows which password the client has, so both passwords have the same.
+    Both passwords have the same salt, because a SCRAM server sends it before it knows which one the client has.
     """
 
     name: UserName
