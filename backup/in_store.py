@@ -21,7 +21,6 @@ from ottla.log.remote.access import StoreThreads
 from ottla.log.remote.directory_store import DirectoryStore
 from ottla.log.remote.store import (
     PAGE,
-    AccessDenied,
     ObjectExists,
     ObjectMissing,
     RemoteStore,
@@ -35,7 +34,7 @@ from .contents import BackupDamaged
 from .locations import BackupLocation, names_of
 from .log_copier import PART_BYTES
 from .nodes import Nodes
-from .object_store import BucketLocation
+from .object_store import BucketLocation, retried
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
@@ -43,7 +42,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 STORE_ID = "store-id"
-ATTEMPTS, PAUSE_S, REQUEST_S = 6, 0.2, 120.0
+PAUSE_S, REQUEST_S = 0.2, 120.0
 TIERING_S = 10.0
 """For how long a command waits for tiering to begin in a cluster that has just started."""
 
@@ -75,17 +74,7 @@ class RetryingStore:
     async def _retried(
         self, name: str, call: Callable[[], Awaitable[T]], expected: type[StoreError] = ObjectMissing, size: int = 0
     ) -> T:
-        attempt = 0
-        while True:
-            attempt += 1
-            try:
-                return await self._watchdog.limit(call(), size)
-            except expected:
-                raise
-            except StoreError as error:
-                if attempt == ATTEMPTS or isinstance(error, AccessDenied):
-                    raise OttlaError(f"{self}/{name}: {error}", code="OTTLA-UNREADABLE") from error
-            await asyncio.sleep(PAUSE_S * attempt)
+        return await retried(f"{self}/{name}", lambda: self._watchdog.limit(call(), size), expected)
 
 
 class StoreLocation:

@@ -13,7 +13,7 @@ from typing import Protocol
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import NotFound
 from ottla.common.system import sync_file
-from ottla.log.environment.storage import Buffer
+from ottla.log.environment.storage import Buffer, SystemStorage
 
 from .contents import BACKUPS, DAMAGED, DATA, SUFFIX, Backup, BackupDamaged, StoredFile, decode_backup, name_in
 
@@ -120,15 +120,7 @@ class DirectoryLocation:
     async def sync(self) -> None:
         written, self._written = self._written, set()
         for path in {each for folder in written for each in (folder, folder.parent)}:
-            await asyncio.to_thread(_sync, path)
-
-
-def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        sync_file(descriptor)
-    finally:
-        os.close(descriptor)
+            await asyncio.to_thread(SystemStorage().sync_directory, path)
 
 
 def _refused(path: Path, error: OSError) -> OttlaError:

@@ -108,11 +108,9 @@ class Nodes:
     def leader(self, topic_partition: TopicIdPartition) -> BrokerId | None:
         """Return the leader of a partition, as far as known."""
         topic = self.topics.get(topic_partition.topic_id)
-        return (
-            None
-            if topic is None or topic_partition.partition >= len(topic.partitions)
-            else _leader(topic, topic_partition.partition)
-        )
+        if topic is None or topic_partition.partition >= len(topic.partitions):
+            return None
+        return topic.partitions[topic_partition.partition].leader
 
     async def describe_logs(
         self, topic_partitions: Collection[TopicIdPartition]
@@ -188,16 +186,13 @@ class Nodes:
         for topic_partition in topic_partitions:
             if (leader := self.leader(topic_partition)) is not None:
                 by_leader.setdefault(leader, []).append(topic_partition)
-        requests = (
-            self._describe(leader, list(some)) for leader, led in by_leader.items() for some in pieces(led, PIECE)
-        )
+        requests = (self._describe(leader, some) for leader, led in by_leader.items() for some in pieces(led, PIECE))
         return [log for logs in await asyncio.gather(*requests) for log in logs]
 
-    async def _describe(self, leader: BrokerId, topic_partitions: list[TopicIdPartition]) -> tuple[DescribedLog, ...]:
-        request = DescribeLogsRequest(
-            tuple((topic_partition.topic_id, topic_partition.partition) for topic_partition in topic_partitions),
-            is_local=True,
-        )
+    async def _describe(
+        self, leader: BrokerId, topic_partitions: tuple[TopicIdPartition, ...]
+    ) -> tuple[DescribedLog, ...]:
+        request = DescribeLogsRequest(topic_partitions, is_local=True)
         try:
             return (await self.ask(leader, request, DescribeLogsResponse))[0].logs
         except ConnectionLost as lost:
@@ -212,10 +207,6 @@ def _refusal(response: ErrorResponse) -> OttlaError:
     if response.error is ErrorCode.INVALID_REQUEST:  # an older release cannot read the request
         error.hint = "Backups need this release on all nodes: ottla upgrade status"
     return error
-
-
-def _leader(topic: TopicMetadata, partition: int) -> BrokerId | None:
-    return topic.partitions[partition].leader
 
 
 # --- Bounded concurrency ----------------------------------------------------------------------------------------------

@@ -92,16 +92,24 @@ class BucketLocation:
 
     async def _retried(self, name: str, call: Callable[[], Awaitable[T]]) -> T:
         """Retry after transient errors. Raises BackupDamaged if there is no such object."""
-        attempt = 0
-        while True:
-            attempt += 1
-            try:
-                return await call()
-            except ObjectMissing as error:
-                if error.code == "NoSuchBucket":
-                    raise OttlaError(f"{self}: {error}", code="OTTLA-UNREADABLE") from error
-                raise BackupDamaged(f"{self}/{name} is missing.") from error
-            except StoreError as error:
-                if attempt == ATTEMPTS or isinstance(error, AccessDenied):
-                    raise OttlaError(f"{self}/{name}: {error}", code="OTTLA-UNREADABLE") from error
-            await asyncio.sleep(PAUSE_S * attempt)
+        try:
+            return await retried(f"{self}/{name}", call, ObjectMissing)
+        except ObjectMissing as error:
+            if error.code == "NoSuchBucket":
+                raise OttlaError(f"{self}: {error}", code="OTTLA-UNREADABLE") from error
+            raise BackupDamaged(f"{self}/{name} is missing.") from error
+
+
+async def retried(url: str, call: Callable[[], Awaitable[T]], expected: type[StoreError]) -> T:
+    """Return the result of a request for ``url``, after up to ATTEMPTS tries. Raises ``expected`` and OttlaError."""
+    attempt = 0
+    while True:
+        attempt += 1
+        try:
+            return await call()
+        except expected:
+            raise
+        except StoreError as error:
+            if attempt == ATTEMPTS or isinstance(error, AccessDenied):
+                raise OttlaError(f"{url}: {error}", code="OTTLA-UNREADABLE") from error
+        await asyncio.sleep(PAUSE_S * attempt)

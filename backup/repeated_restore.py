@@ -36,7 +36,16 @@ from .locations import BackupLocation, read_stored
 from .nodes import Nodes, bounded_gather
 from .restored_origins import store_origins
 from .restored_parts import restore_pointers
-from .restored_topics import CONCURRENCY, REPEATED, LogRestorer, RestoreTarget, chunks, finish_topics, pause_topics
+from .restored_topics import (
+    CONCURRENCY,
+    REPEATED,
+    LogRestorer,
+    RestoreTarget,
+    chunks,
+    configure_topics,
+    finish_topics,
+    pause_topics,
+)
 
 BESIDE = "Restore beside the existing topics with --as PREFIX and without --take-over."
 
@@ -99,8 +108,7 @@ async def add_later_parts(
             await finish_topics(client, backup + REPEATED, names)
         raise
     await store_origins(client, _advanced_origins(cluster, topics, partitions))
-    if configs:
-        await bounded_gather(CONCURRENCY, (partial(client.admin.alter_topic_config, n, dict(configs)) for n in names))
+    await configure_topics(client, names, configs)
     await finish_topics(client, backup + REPEATED, names)
     if gaining:
         count = counted(sum(each.gain for each in gaining), "record")

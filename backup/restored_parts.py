@@ -42,6 +42,7 @@ from ottla.protocol.backups import (
     TakenOver,
     TakeOverRequest,
 )
+from ottla.protocol.message import pieces
 from ottla.raft.metadata.commands import MAX_PARTITIONS_AT_ONCE
 from ottla.raft.metadata.config_rules import elements
 from ottla.raft.metadata.config_tables import REMOTE_ENABLE, RETENTION_GROUPS
@@ -328,8 +329,7 @@ async def restore_pointers(
     next_producer_id = image.next_producer_id + PRODUCER_IDS_LEAP  # the old cluster has assigned more since
     for each in topics:
         pointers = [(log.partition, log.remote) for log in each.logs if log.remote is not None]
-        for first in range(0, len(pointers), MAX_PARTITIONS_AT_ONCE):
-            some = tuple(pointers[first : first + MAX_PARTITIONS_AT_ONCE])
+        for some in pieces(pointers, MAX_PARTITIONS_AT_ONCE):
             await nodes.send_to_any(kind(ids[each.name], some, next_producer_id), PointersRestored)
     remote = (await nodes.read_metadata())[1].remote
 

@@ -1,7 +1,6 @@
 """Restores users, ACLs, tokens and quotas, without changing what the cluster's existing users may do."""
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import TypeVar
+from collections.abc import Collection, Mapping
 
 import msgspec
 
@@ -11,7 +10,7 @@ from ottla.client.errors import error_for
 from ottla.common.messages import counted, eprint, some_of
 from ottla.common.randomness import new_id
 from ottla.protocol.admin import ConfigsAltered
-from ottla.protocol.message import INTERNAL_TOPICS
+from ottla.protocol.message import INTERNAL_TOPICS, pieces
 from ottla.protocol.security import requests
 from ottla.protocol.security.hosts import host_error, overlap
 from ottla.protocol.security.requests import (
@@ -25,13 +24,20 @@ from ottla.protocol.security.requests import (
     UserChange,
     UsersAltered,
 )
-from ottla.raft.metadata.image import ANY as DEFAULT, AclEntry, MetadataImage, QuotaEntity, Quotas, Security, User
+from ottla.raft.metadata.image import (
+    ANY as DEFAULT,
+    AclEntry,
+    MetadataImage,
+    QuotaEntity,
+    Quotas,
+    Security,
+    User,
+    applies_to,
+)
 from ottla.raft.metadata.security.commands import ADMIN
 
 from .nodes import Nodes
 from .restored_settings import send_change
-
-T = TypeVar("T")
 
 
 async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, restored: Collection[str]) -> None:
@@ -44,15 +50,15 @@ async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, r
     security, rng, now_ms = image.security, client.cluster.rng, client.cluster.clock.now_ms()
     _name_existing_users(image, present, now_ms)
     others = [name for name in present.topics if name not in restored and name not in INTERNAL_TOPICS]
-    for entries in _pieces(_acls_to_add(security, present.security, others)):
+    for entries in pieces(_acls_to_add(security, present.security, others), AT_ONCE):
         created = tuple(requests.AclEntry(*msgspec.structs.astuple(entry)) for entry in entries)
         await send_change(client, requests.CreateAclsRequest(created, new_id(rng)), ConfigsAltered)
-    for entities in _pieces(_quotas_to_add(image.quotas, present.quotas, present.security.users)):
+    for entities in pieces(_quotas_to_add(image.quotas, present.quotas, present.security.users), AT_ONCE):
         changes = tuple(QuotaChange(entity, dict(image.quotas[entity])) for entity in entities)
         for problem in (await send_change(client, AlterQuotasRequest(changes), QuotasAltered)).failed:
             raise error_for(problem.error, problem.message)
     new = security.users.keys() - present.security.users.keys()
-    for names in _pieces(sorted(new)):
+    for names in pieces(sorted(new), AT_ONCE):
         request = AlterUsersRequest(tuple(user_change(name, security.users[name]) for name in names), new_id(rng))
         for failure in (await send_change(client, request, UsersAltered)).failed:
             raise error_for(failure.error, failure.message)
@@ -98,7 +104,7 @@ def _acls_to_add(stored: Security, present: Security, topics: Collection[str]) -
         for entry in missing
         if _is_shared(entry)
         if _is_in_use(present.users)
-        or (entry.resource_type == "topic" and any(_covers(entry, name) for name in topics))
+        or (entry.resource_type == "topic" and any(applies_to(entry, name) for name in topics))
     }
     wanted = missing - skipped - shared
     denials = [entry for entry in shared if entry.permission == "deny"]  # those in `skipped` limit no entry in `wanted`
@@ -122,10 +128,6 @@ def _is_shared(entry: AclEntry) -> bool:
     return entry.principal == EVERYBODY or entry.principal.startswith(ROLE)
 
 
-def _covers(entry: AclEntry, name: str) -> bool:
-    return name.startswith(entry.name) if entry.pattern_type == "prefixed" else entry.name in (ANY, name)
-
-
 def _limits(denial: AclEntry, entry: AclEntry) -> bool:
     """Return whether a denial for everybody or a role may refuse a request that ``entry`` allows."""
     implied = {"describe": ("read", "write", "delete", "alter"), "describe-configs": ("alter-configs",)}
@@ -135,7 +137,7 @@ def _limits(denial: AclEntry, entry: AclEntry) -> bool:
         and entry.resource_type == denial.resource_type
         and (denial.operation == "all" or entry.operation in operations)
         and overlap(denial.host, entry.host)
-        and (_covers(denial, entry.name) or _covers(entry, denial.name))
+        and (applies_to(denial, entry.name) or applies_to(entry, denial.name))
     )
 
 
@@ -166,8 +168,3 @@ def user_change(name: str, user: User) -> UserChange:
     """Return the change that creates this user with its SCRAM credentials."""
     credentials = tuple(ScramCredential(**msgspec.structs.asdict(each)) for each in user.credentials)
     return UserChange(name, False, user.is_super, credentials)
-
-
-def _pieces(whole: Sequence[T]) -> Iterator[Sequence[T]]:
-    for first in range(0, len(whole), AT_ONCE):
-        yield whole[first : first + AT_ONCE]

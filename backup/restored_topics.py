@@ -59,19 +59,12 @@ async def begin_topics(
     marks = await _marks(client)
     found = {each.name: marks[each.name] for each in topics if each.name in marks}
 
-    async def configure_found() -> None:
-        if configs:
-            names = (name for name in found if name != SCHEMA_TOPIC)
-            await bounded_gather(
-                CONCURRENCY, (partial(client.admin.alter_topic_config, name, dict(configs)) for name in names)
-            )
-
-    if RESTORED + backup in found.values():
-        await configure_found()
-        return None
-    if taken := sorted(name for name, mark in found.items() if mark != RESTORING + backup):
+    is_restored = RESTORED + backup in found.values()
+    if not is_restored and (taken := sorted(name for name, mark in found.items() if mark != RESTORING + backup)):
         raise _exists(taken[0], marks[taken[0]])
-    await configure_found()
+    await configure_topics(client, (name for name in found if name != SCHEMA_TOPIC), configs)
+    if is_restored:
+        return None
     machines = count_machines(client)
 
     async def make(each: RestoreTarget) -> None:
@@ -113,10 +106,16 @@ def count_machines(client: Client) -> int:
     return len({node.machine or node.broker_id for node in client.cluster.brokers.values()})
 
 
+async def configure_topics(client: Client, names: Iterable[str], configs: Mapping[str, str | None]) -> None:
+    """Set the same configs, if there are any, on all these topics. None removes a config."""
+    if configs:
+        calls = (partial(client.admin.alter_topic_config, name, dict(configs)) for name in names)
+        await bounded_gather(CONCURRENCY, calls)
+
+
 async def pause_topics(client: Client, backup: str, names: Iterable[str]) -> None:
     """Mark existing topics as being restored, so that they refuse producers until ``finish_topics``."""
-    calls = (partial(client.admin.alter_topic_config, name, {RESTORE_BACKUP: RESTORING + backup}) for name in names)
-    await bounded_gather(CONCURRENCY, calls)
+    await configure_topics(client, names, {RESTORE_BACKUP: RESTORING + backup})
 
 
 async def finish_topics(client: Client, backup: str, names: Iterable[str]) -> None:
@@ -124,11 +123,8 @@ async def finish_topics(client: Client, backup: str, names: Iterable[str]) -> No
     marks = await _marks(client)
     ours = [name for name in names if marks.get(name, "").endswith(f":{backup}")]
 
-    async def mark(name: str, value: str | None) -> None:
-        await client.admin.alter_topic_config(name, {RESTORE_BACKUP: value})
-
-    for value in (RESTORED + backup, None):
-        await bounded_gather(CONCURRENCY, (partial(mark, name, value) for name in ours))
+    for mark in (RESTORED + backup, None):
+        await configure_topics(client, ours, {RESTORE_BACKUP: mark})
 
 
 async def unfinished_topics(client: Client, backup: str) -> list[str]:
@@ -231,9 +227,8 @@ class LogRestorer:
         leader = self._nodes.leader(location)
         if leader is None:
             raise ConnectionLost("the partition has no leader.")
-        return (await self._nodes.ask(leader, RestoreLogRequest(*location, end, start, batches), LogRestored))[
-            0
-        ].log_end
+        response, _ = await self._nodes.ask(leader, RestoreLogRequest(*location, end, start, batches), LogRestored)
+        return response.log_end
 
     async def until_whole(self, logs: Collection[tuple[TopicIdPartition, LogManifest]]) -> None:
         """Wait until all replicas of these logs are in sync and have all restored records."""
