@@ -112,7 +112,7 @@ class SnapshotFetcher:
         proof = prove(self._secret, "snapshot-request", self._cluster_id, nonce, wanted.index, offset)
         headers = {"Range": f"bytes={offset}-", NONCE_HEADER: nonce, PROOF_HEADER: proof}
         try:
-            async with self.session.get(
+            async with await self.session.get(
                 f"{url}{SNAPSHOT_PATH}?index={wanted.index}",
                 headers=headers,
                 timeout=aiohttp.ClientTimeout(total=PIECE_TIMEOUT_S),

@@ -212,7 +212,7 @@ class BootstrapHandler:
         return known._replace(host=host, port=port)
 
     async def query_nodes(self, session: aiohttp.ClientSession, addresses: Iterable[str]) -> None:
-        """Query these nodes, learn their newest voters and generation, and remember the address of each data directory."""
+        """Query these nodes, learn their newest voters and generation, and remember where each one has responded."""
         asked = list(addresses)
         responses = await asyncio.gather(*(query_node(self, session, address) for address in asked))
         peer = {
@@ -226,7 +226,7 @@ class BootstrapHandler:
     async def find_original(
         self, session: aiohttp.ClientSession, own: Callable[[], Collection[str]]
     ) -> OriginalCluster | None:
-        """Query the nodes of other clusters that have queried this one. Return a cluster that this one must join instead.
+        """Query the nodes of other clusters that have queried this one. Return a cluster to join instead, or None.
 
         That is a cluster with members at all the addresses ``own``, and at more. Only a response counts, not the other
         node's query, because only the proof of a response covers a new nonce.
@@ -372,7 +372,14 @@ async def form(
     handler.local = replace(handler.local, address=f"{host.lower()}:{port}")
     if identity.state == "formed":
         known = _is_of(identity, handler.local.join) or handler.known.newest is not None
-        return _remembered(handler.local, identity, is_known=known or await _has_moved(handler, session))
+        if not known and not await _has_moved(handler, session):
+            raise BootstrapRefused(
+                JOIN_MISMATCH,
+                f"this node's cluster was formed by {','.join(voter.address for voter in identity.voters)}, but it was "
+                f"started with --join {','.join(handler.local.join)}. Use the former list, or none: the voters change "
+                "by themselves.",
+            )
+        return _result_of(identity)
     alone = WriteVoters((Voter(1, host, port, identity.directory_id),), 1, KNOWN.newest, handler.wants_secured)
     reported, poll_s = "", POLL_FIRST_S
     while True:
@@ -451,16 +458,9 @@ async def _has_moved(handler: BootstrapHandler, session: aiohttp.ClientSession) 
     return False
 
 
-def _remembered(local: LocalState, identity: DirectoryIdentity, *, is_known: bool) -> BootstrapResult:
+def _result_of(identity: DirectoryIdentity) -> BootstrapResult:
     assert identity.cluster_id is not None
     assert identity.node_id is not None
-    if not is_known:
-        raise BootstrapRefused(
-            JOIN_MISMATCH,
-            f"this node's cluster was formed by {','.join(voter.address for voter in identity.voters)}, but it was "
-            f"started with --join {','.join(local.join)}. Use the former list, or none: the voters change by "
-            "themselves.",
-        )
     return BootstrapResult(
         identity.cluster_id,
         identity.node_id,
@@ -525,9 +525,7 @@ async def _become(
             partial(save_known_voters, handler.directory.path, handler.directory.storage, newest, generation)
         )
     await run_blocking(lambda: handler.directory.save(identity))
-    return BootstrapResult(
-        cluster_id, decision.node_id, decision.voters, decision.founded_level, generation, decision.secured
-    )
+    return _result_of(identity)
 
 
 async def _query_all(handler: BootstrapHandler, session: aiohttp.ClientSession) -> BootstrapDecision:

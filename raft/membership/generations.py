@@ -78,7 +78,7 @@ class KnownQuorum:
         self.outdated = asyncio.Event()  # set once ``recovered`` is
 
     def learn(self, responses: Iterable[PeerGeneration]) -> None:
-        """Note the newer voters or generation that peers report. A member ignores other clusters and old generations."""
+        """Note newer voters or generations that peers report. A member ignores other clusters and old generations."""
         mine = self._directory.identity
         for each in responses:
             voters = reported_voters(each)

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from ottla.common.randomness import RandomSource, new_id
 from ottla.log.batch.checksum import crc32c
 from ottla.log.environment.storage import DirectoryLocked, Storage
+from ottla.log.partition.checkpoint import write_atomically
 from ottla.protocol.features import IDENTITY_CRC_LEVEL
 
 from ..consensus.barrier import RunSync
@@ -36,7 +37,6 @@ IDENTITY_DAMAGED = "OTTLA-IDENTITY-DAMAGED"
 FORMAT_UNKNOWN = "OTTLA-FORMAT-UNKNOWN"
 
 _IDENTITY_FILE = "identity.json"
-_IDENTITY_TEMPORARY = "identity.json.tmp"
 _LOCK = "lock"
 _REMEDY = "Restore the file from a backup, or move the directory away and let the node start empty."
 
@@ -103,23 +103,13 @@ def open_directory(path: Path, storage: Storage, rng: RandomSource) -> Iterator[
     """Lock the directory while the context lasts, and format it if it is new. Blocks. Raises IdentityRefused."""
     storage.mkdir(path)
     storage.sync_directory(path.parent)
-    with _locked(path, storage):
+    with contextlib.ExitStack() as stack:
+        try:
+            stack.enter_context(storage.lock(path / _LOCK))
+        except DirectoryLocked:
+            message = f"another process uses {path}. Stop that process, or give this node another directory."
+            raise IdentityRefused(DIRECTORY_LOCKED, message) from None
         yield LockedDirectory(path, storage, _read_or_format(path, storage, rng))
-
-
-@contextlib.contextmanager
-def _locked(path: Path, storage: Storage) -> Iterator[None]:
-    lock = storage.lock(path / _LOCK)
-    try:
-        lock.__enter__()
-    except DirectoryLocked:
-        raise IdentityRefused(
-            DIRECTORY_LOCKED, f"another process uses {path}. Stop that process, or give this node another directory."
-        ) from None
-    try:
-        yield
-    finally:
-        lock.__exit__(None, None, None)
 
 
 def _read_or_format(path: Path, storage: Storage, rng: RandomSource) -> DirectoryIdentity:
@@ -173,15 +163,7 @@ def _write(path: Path, storage: Storage, identity: DirectoryIdentity) -> None:
         del fields["founded_secured"]  # the file stays as earlier releases write it
     if identity.format_version >= IDENTITY_CRC_LEVEL:
         fields["crc"] = _crc(fields)
-    storage.remove(path / _IDENTITY_TEMPORARY)
-    file = storage.open(path / _IDENTITY_TEMPORARY, create=True)
-    try:
-        file.append(msgspec.json.format(msgspec.json.encode(fields)))
-        file.sync()
-    finally:
-        file.close()
-    storage.replace(path / _IDENTITY_TEMPORARY, path / _IDENTITY_FILE)
-    storage.sync_directory(path)
+    write_atomically(storage, path / _IDENTITY_FILE, msgspec.json.format(msgspec.json.encode(fields)))
 
 
 def forget_cluster(directory: LockedDirectory) -> None:
@@ -220,7 +202,7 @@ def cluster_id_of(voters: Sequence[Voter], founded_level: int = 1) -> str:
 # The founders are in its identity permanently, but all of them may have been replaced since. The file shows where to
 # find the quorum after a restart, and whether this node is likely to be a voter. Only the quorum's log decides that.
 
-_VOTERS_FILE, _VOTERS_TEMPORARY = "voters.json", "voters.json.tmp"
+_VOTERS_FILE = "voters.json"
 
 
 class _Stored(msgspec.Struct, frozen=True):
@@ -257,15 +239,8 @@ def save_known_voters(
         storage.mkdir(home, private=True)
         storage.sync_directory(directory)
     voters = tuple((number, each.host, each.port, each.directory_id) for number, each in known.voters.items())
-    storage.remove(home / _VOTERS_TEMPORARY)
-    file = storage.open(home / _VOTERS_TEMPORARY, create=True)
-    try:
-        file.append(msgspec.json.format(msgspec.json.encode(_Stored(known.index, voters))))
-        file.sync()
-    finally:
-        file.close()
-    storage.replace(home / _VOTERS_TEMPORARY, home / _VOTERS_FILE)
-    storage.sync_directory(home)
+    data = msgspec.json.format(msgspec.json.encode(_Stored(known.index, voters)))
+    write_atomically(storage, home / _VOTERS_FILE, data)
 
 
 # --- downgrade guard --------------------------------------------------------------------------------------------------
@@ -302,7 +277,7 @@ class DowngradeGuard:
         return self._directory.identity.format_version
 
     def follow(self, level: int) -> None:
-        """Note the cluster's feature level. Call it after each applied command; ``run`` writes a higher level to disk."""
+        """Note the cluster's feature level after each applied command. ``run`` then writes a higher level to disk."""
         if level > self._wanted:
             self._wanted = level
             self._risen.set()

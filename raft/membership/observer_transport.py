@@ -57,7 +57,7 @@ class TailClient:
         query["cluster"] = self._cluster_id
         proof = prove(self._secret, "tail-request", self._cluster_id, nonce, *numbers)
         try:
-            async with self._session.get(
+            async with await self._session.get(
                 url + TAIL_PATH,
                 params=query,
                 headers={NONCE_HEADER: nonce, PROOF_HEADER: proof},

@@ -31,7 +31,7 @@ from .identity import LockedDirectory
 from .observer_snapshots import read_copy
 
 INDEX_LEAP = 1_000_000
-"""The new log skips this many indexes: the lost voters may have used more than this node knows, as broker epochs too."""
+"""The indexes that the new log skips. The lost voters may have used later ones, also as broker epochs."""
 TERM_LEAP = 1_000
 
 
@@ -258,13 +258,13 @@ class RecoveryHandler:
             return self._proved(409, query, str(refused).encode())
         return self._proved(200, query, msgspec.json.encode(found))
 
-    async def _begin(self, begin: Callable[[BeginRecovery], Awaitable[Survivor]], policy: BeginRecovery) -> Survivor:
+    async def _begin(self, begin: Callable[[BeginRecovery], Awaitable[Survivor]], wanted: BeginRecovery) -> Survivor:
         expected, self._challenge = self._challenge, ""
-        if policy.challenge != expected:
+        if wanted.challenge != expected:
             raise RecoveryRefused(
                 "another recovery was attempted since your query. Check the nodes again, and repeat it if needed"
             )
-        return await begin(policy)
+        return await begin(wanted)
 
     def _proved(self, status: int, query: _Ask, body: bytes) -> web.Response:
         headers = {PROOF_HEADER: prove(self._secret, "recovery-answer", query.nonce, status, body)}

@@ -371,7 +371,7 @@ class Broker(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def willing(self) -> bool:
-        """Whether it is neither fenced, draining nor drained. Such brokers are preferred as leaders and for replicas."""
+        """Whether it is not fenced, draining or drained. Such brokers are preferred as leaders and for replicas."""
         return not (self.fenced or self.draining or self.drained)
 
 

@@ -21,7 +21,8 @@ WebSocket.
 import asyncio
 import hashlib
 import hmac
-from collections.abc import Callable, Container, Mapping
+from collections.abc import AsyncIterator, Callable, Container, Mapping
+from contextlib import asynccontextmanager, suppress
 from typing import Annotated, Literal, Protocol, TypeAlias, TypeVar
 
 import msgspec
@@ -284,11 +285,9 @@ class ServerHandshake:
         _check_directory(hello.identity, self._directories, admits_others=self._admits_others, retired=self._retired)
         _check_levels(hello, self._cluster_level)
         self.peer, self.purpose, self.acknowledged = hello.identity, hello.purpose, hello.acknowledged
-        self._theirs, self._mine = data, self._hello(hello.purpose)
+        self._theirs = data
+        self._mine = _make_hello(self._local, hello.purpose, self._secret, self._rng, self._certificate)
         return _ENCODE(_Answer(self._mine, _prove(self._secret, b"acceptor", self._theirs, self._mine)))
-
-    def _hello(self, purpose: StreamPurpose) -> bytes:
-        return _make_hello(self._local, purpose, self._secret, self._rng, self._certificate)
 
     def proof(self, data: bytes) -> bytes:
         """Process the peer's Proof and return the Welcome to send. Raises HandshakeRefused."""
@@ -385,7 +384,7 @@ async def accept(
         cluster_level=cluster_level,
         certificate=certificate,
     )
-    async with _Refusing(ws, timeout_s):
+    async with _refusing(ws, timeout_s):
         await ws.send_bytes(core.hello(await _receive(ws)))
         welcome = core.proof(await _receive(ws))
         has_proved()
@@ -424,7 +423,7 @@ async def introduce(
         certificate=certificate,
         acknowledged=acknowledged,
     )
-    async with _Refusing(ws, timeout_s):
+    async with _refusing(ws, timeout_s):
         await ws.send_bytes(core.hello())
         await ws.send_bytes(core.respond(await _receive(ws)))
         return core.welcome(await _receive(ws))
@@ -437,32 +436,19 @@ async def _receive(ws: WebSocket) -> bytes:
         raise HandshakeRefused(BAD_HANDSHAKE, "the connection ended before the handshake did") from None
 
 
-class _Refusing:
-    """Limits a handshake's time. If it is refused, sends the refusal and closes the connection."""
-
-    def __init__(self, ws: WebSocket, timeout_s: float) -> None:
-        self._ws = ws
-        self._timeout_s = timeout_s
-        self._timeout = asyncio.timeout(timeout_s)
-
-    async def __aenter__(self) -> None:
-        await self._timeout.__aenter__()
-
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: object) -> None:
+@asynccontextmanager
+async def _refusing(ws: WebSocket, timeout_s: float) -> AsyncIterator[None]:
+    """Limit a handshake's time. If it is refused, send the refusal and close the connection."""
+    try:
         try:
-            await self._timeout.__aexit__(kind, error, None)
+            async with asyncio.timeout(timeout_s):
+                yield
         except TimeoutError:
-            error = HandshakeRefused(BAD_HANDSHAKE, f"no handshake within {self._timeout_s:g} s")
-            await self._refuse(error)
-            raise error from None
-        if isinstance(error, HandshakeRefused):
-            await self._refuse(error)
-
-    async def _refuse(self, refused: HandshakeRefused) -> None:
-        if not self._ws.closed:
-            try:
+            raise HandshakeRefused(BAD_HANDSHAKE, f"no handshake within {timeout_s:g} s") from None
+    except HandshakeRefused as refused:
+        if not ws.closed:
+            with suppress(ConnectionError, TimeoutError):  # the peer has left, but it is refused all the same
                 async with asyncio.timeout(1):
-                    await self._ws.send_bytes(refusal(refused))
-                    await self._ws.close()
-            except (ConnectionError, TimeoutError):
-                pass  # the peer has left already, but the handshake is refused all the same
+                    await ws.send_bytes(refusal(refused))
+                    await ws.close()
+        raise

@@ -10,9 +10,8 @@ import asyncio
 import hashlib
 import hmac
 import ssl
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable
 from contextvars import ContextVar
-from types import TracebackType
 from typing import Any, Protocol
 
 import aiohttp
@@ -95,10 +94,6 @@ class PeerSession:
         self._tls = tls
         self._plain_until_s: dict[str, float] = {}  # by HOST:PORT
 
-    def get(self, url: str, **options: Any) -> "PeerRequest":
-        """Send a GET request. Await the result, or use it as a context manager, as with aiohttp."""
-        return PeerRequest(self._send(url, options))
-
     async def tls_problem(self, host: str, port: int) -> str:
         """Return why a node does not accept TLS, or "" if it does."""
         context = None if self._tls is None else self._tls.context()
@@ -111,7 +106,8 @@ class PeerSession:
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
             return f"{Address(host, port)}: {error or type(error).__name__}"
 
-    async def _send(self, url: str, options: dict[str, Any]) -> aiohttp.ClientResponse:
+    async def get(self, url: str, **options: Any) -> aiohttp.ClientResponse:
+        """Send a GET request with aiohttp's ``options``, by TLS if possible. The caller releases the response."""
         if self._tls is None:
             return await self._session.get(url, **options)
         context, authority = self._tls.context(), url.split("/", 3)[2]
@@ -144,27 +140,6 @@ class PeerSession:
 
 def _demands_tls(response: aiohttp.ClientResponse) -> bool:
     return response.status == 403 and TLS_REQUIRED in response.headers.get("Ottla-Problem", "")
-
-
-class PeerRequest:
-    """A request that is sent when it is awaited, or entered as a context."""
-
-    def __init__(self, sending: Coroutine[Any, Any, aiohttp.ClientResponse]) -> None:
-        self._sending = sending
-        self._response: aiohttp.ClientResponse | None = None
-
-    def __await__(self) -> Generator[Any, None, aiohttp.ClientResponse]:
-        return self._sending.__await__()
-
-    async def __aenter__(self) -> aiohttp.ClientResponse:
-        self._response = await self._sending
-        return await self._response.__aenter__()
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        assert self._response is not None
-        await self._response.__aexit__(kind, error, trace)
 
 
 # --- http body --------------------------------------------------------------------------------------------------------
