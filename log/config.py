@@ -11,7 +11,7 @@ _RECORD_BYTES_MAX = 2**31 - 9
 _LZ4_FAST = 9
 """In Kafka, this level selects the fast compressor, and all others the high compressor."""
 RESTORING = "restoring:"
-"""``restore.backup`` begins so until everything is restored."""
+"""The prefix of the config ``restore.backup`` until everything is restored."""
 
 
 class LogConfig(msgspec.Struct, frozen=True, dict=True):
@@ -115,7 +115,7 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
         return self.confluent_key_schema_validation or self.confluent_value_schema_validation
 
     def checks_schema_of(self, what: str) -> bool:
-        """Return whether this applies to the "key" or the "value"."""
+        """Return whether the "key" or the "value" of each record must have a registered schema."""
         return self.confluent_key_schema_validation if what == "key" else self.confluent_value_schema_validation
 
     @property

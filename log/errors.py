@@ -123,7 +123,7 @@ class StorageFull(LogError):
     code.
     """
     FILES_ADVICE = "Raise the hard limit (ulimit -Hn, or LimitNOFILE of systemd), and restart the node"
-    """The same at the limit of open files."""
+    """The end of the message if the cause is the limit of open files."""
 
     code = "KAFKA_STORAGE_ERROR"
 
@@ -144,7 +144,7 @@ class CorruptLog(LogError):
 
 
 class DivergentLog(CorruptLog):
-    """A majority of the replicas contradicts a log whose files are intact. That says nothing about its disk."""
+    """A log differs from the majority of its replicas although its files are intact. Its disk need not be faulty."""
 
 
 class FirstSegmentMissing(CorruptLog):

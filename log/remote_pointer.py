@@ -53,9 +53,9 @@ class RemotePointer(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def restored_end(self) -> Offset:
-        """The offset after the parts of other topics.
+        """The offset after the parts that were restored from other topics, or 0.
 
-        Their producers are not this cluster's, so no replica has them.
+        The producer ids in these parts are another cluster's, so no replica keeps their records locally.
         """
         return self.origins[-1].end_offset if self.origins else Offset(0)
 
@@ -87,7 +87,7 @@ class RemotePointer(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def kept_number(self) -> int:
-        """The parts with lower numbers have expired."""
+        """The number of the oldest part that has not expired, or of the next part if all have."""
         return self.next_number if self.oldest is None else self.oldest.number
 
     @property

@@ -22,7 +22,7 @@ _CHECKED = struct.Struct(">hiqqqhii")
 
 
 def _varint(number: int) -> bytes:
-    """Do what ``encode_varint`` does, without a Python call in the compiled form."""
+    """Return the encoded varint, as ``encode_varint`` does, but without a Python call in the compiled form."""
     return _varints[number] if 0 <= number < TABLE_SIZE else encode_varint(number)
 
 
@@ -112,7 +112,7 @@ class BatchBuilder:
         self.add(key, value, headers, timestamp_ms)
 
     def add(self, key: bytes | None, value: bytes | None, headers: Sequence[Header], timestamp_ms: int) -> None:
-        """Do the work of ``append``. Without keyword arguments, compiled modules can call this in C."""
+        """Add a record, as ``append`` does. It has no keyword arguments, so compiled modules can call it in C."""
         if headers:
             self._headers[len(self._values)] = self._encode_headers(headers)
         if timestamp_ms != self._time:

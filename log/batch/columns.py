@@ -30,7 +30,7 @@ ONE_BYTE_OFFSETS = 64
 RUN_MIN = 8
 """Shorter runs take longer to find than to decode one by one."""
 BLOCK = 16
-"""Number of records that one call cuts out."""
+"""The number of records whose keys and values one call of ``struct`` extracts."""
 
 
 class BatchHeader(Protocol):
@@ -207,7 +207,7 @@ class _Layout(NamedTuple):
 
     @property
     def cuts(self) -> tuple[int, int, int, int]:
-        """Sizes in bytes: before the key, the key, between key and value, the value."""
+        """Sizes in bytes of a record's four stretches: before the key, the key, between key and value, the value."""
         key_size, value_size = max(self.key_size, 0), max(self.value_size, 0)
         before = self.value_length_at - key_size - self.position
         return before, key_size, self.value_at - self.value_length_at, value_size

@@ -43,16 +43,16 @@ XERIAL_BLOCK = 32 * 1024
 
 DEFLATE_RATIO_MAX = 1032
 SNAPPY_RATIO_MAX = 22
-"""Three bytes copy at most 64."""
+"""Snappy's best compression: a copy instruction of three bytes produces at most 64."""
 LZ4_RATIO_MAX = 255
-"""Each further byte of a length copies at most so many."""
+"""LZ4's best compression: each further byte of a match length produces at most 255."""
 LZ4_MAGIC, ZSTD_MAGIC, ZSTD_SKIPPABLE_MAGIC = 0x184D2204, 0xFD2FB528, 0x184D2A5
 LZ4_PLAIN_HEADER = struct.pack("<IBBB", LZ4_MAGIC, 0x60, 0x40, 0x82)
 """Begins a frame of independent blocks of 64 KiB, without options. The last byte is the header's checksum."""
 ZSTD_BLOCK_BYTES_MAX = 128 << 10
 BLOCKS_MAX = 4096
 UNBOUNDED = 1 << 62
-"""The bound of data with more than BLOCKS_MAX blocks, which would take too long to count."""
+"""The size bound that is reported for data with more than BLOCKS_MAX blocks, which would take too long to count."""
 _UINT32, _LZ4_HEADER = struct.Struct("<I"), struct.Struct("<IBB")
 
 
@@ -83,7 +83,7 @@ def decompress(codec: Compression, data: Buffer, max_bytes: int) -> bytes:
 
 
 def decompress_produced(codec: Compression, data: memoryview, max_bytes: int) -> bytes:
-    """Do the work of ``decompress``, but refuse framing that some of Kafka's clients cannot read."""
+    """Return a producer's ``data`` decompressed. Unlike ``decompress``, refuse framing that some clients reject."""
     if decompressed_size_bound(codec, data) == UNBOUNDED and codec is Compression.LZ4:
         with suppress(struct.error):  # the data ends early, which its decompression reports
             _lz4_bound(data, UNBOUNDED)
@@ -122,7 +122,7 @@ def decompressed_size_bound(codec: Compression, data: memoryview) -> int:
 
 
 def _gzip_bound(data: memoryview) -> int:
-    """Use deflate's largest ratio for small data, and otherwise the trailer, which has the size modulo 2^32.
+    """Return a bound of the decompressed size: the size in the trailer, unless that may have wrapped at 2^32.
 
     The trailer is that of the last member. No known client writes several.
     """
@@ -164,7 +164,10 @@ def _lz4_frame(data: Buffer, blocks_max: int = BLOCKS_MAX) -> tuple[int, int]:
 
 
 def _zstd_bound(data: memoryview) -> int:
-    """Count the blocks of all frames (RFC 8878). A block's header is | length: 21 bits | type: 2 | is last: 1 |."""
+    """Return a bound of the decompressed size, from the number of blocks in all frames (RFC 8878).
+
+    A block's header is | length: 21 bits | type: 2 | is last: 1 |.
+    """
     position = blocks = 0
     while position < len(data) or not blocks:
         magic, flags = _UINT32.unpack_from(data, position)[0], data[position + 4]

@@ -1,4 +1,4 @@
-"""Decoding a batch piece by piece, for a node, whose memory and steps must not depend on what a producer has sent.
+"""Decodes a batch piece by piece, so that a node's memory and the length of its steps are bounded.
 
 A kilobyte of compressed data may hold millions of records or headers. The limits on produced batches do not suffice:
 they are far too high for one step, not every batch is validated, and stored batches may be older than the limits.
@@ -16,12 +16,12 @@ from .records import RecordBatch
 from .varints import decode_varint
 
 PIECE_BYTES = 64 << 10
-"""Limit of a piece with several records. So it has less than 10,000 records, or 33,000 headers."""
+"""The most bytes in a piece with several records. That allows fewer than 10,000 records, or 33,000 headers."""
 PIECE_RECORDS_MAX = 10_000
 
 
 class Piece(NamedTuple):
-    """Successive records of a batch. ``next_offset`` is that of the batch if they are its last ones."""
+    """Successive records of a batch. In the last piece, ``next_offset`` is the offset after the whole batch."""
 
     columns: DecodedColumns
     next_offset: Offset

@@ -36,7 +36,7 @@ from .varints import decode_varint, encode_varint
 # batch_format.py describes the layout.
 
 LISTED_SPANS_MAX = 20_000
-"""A span takes 200 bytes, and its record perhaps 7. So those of a larger batch are not all kept in memory."""
+"""The spans of a batch with more records are not kept in a list: a span takes 200 bytes, a record perhaps 7."""
 
 
 class RecordSpan(NamedTuple):
@@ -54,7 +54,7 @@ class RecordSpan(NamedTuple):
 
 
 def record_spans(data: bytes, position: int, count: int) -> list[RecordSpan]:
-    """Return the spans that ``each_span`` yields."""
+    """Return the spans of the ``count`` records from ``position`` on, as a list. Raises CorruptBatch."""
     return list(each_span(data, position, count))
 
 
@@ -119,7 +119,7 @@ def each_span(data: bytes, position: int, count: int) -> Iterator[RecordSpan]:
 
 
 class _UnlistedSpans(Sequence[RecordSpan]):
-    """The spans of a large batch, which are parsed at each use. An index needs four bytes for each record."""
+    """The spans of a large batch, parsed again at each use. Access by index stores four bytes for each record."""
 
     def __init__(self, data: bytes, count: int) -> None:
         self._data = data
@@ -151,7 +151,7 @@ class _UnlistedSpans(Sequence[RecordSpan]):
 
 
 def spans_in(data: bytes, count: int) -> Sequence[RecordSpan]:
-    """Return the spans of the ``count`` records in ``data``. This function or their use raises CorruptBatch."""
+    """Return the spans of the ``count`` records in ``data``. CorruptBatch is raised here, or when they are read."""
     return record_spans(data, 0, count) if count <= LISTED_SPANS_MAX else _UnlistedSpans(data, count)
 
 
@@ -293,7 +293,7 @@ _EPOCH_POSITION = 12
 _PRODUCER = struct.Struct(">qhi")
 _PRODUCER_POSITION = 43
 PIECE_BATCHES, PIECE_BYTES = 2_000, 4 << 20
-"""A leader checks and appends so many batches of a mirror, or so many bytes, in about 20 ms."""
+"""The most batches and bytes of a mirror that a leader checks and appends in one step, of about 20 ms."""
 
 
 def restored(batch: RecordBatch, *, is_committed: bool) -> Buffer:

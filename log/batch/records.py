@@ -244,7 +244,7 @@ class RecordBatch:
 
 
 def batch_at(buffer: Buffer, position: int) -> RecordBatch:
-    """Do the work of ``RecordBatch.parse``, as a function that compiled modules call in C."""
+    """Parse the batch at ``position``, as ``RecordBatch.parse`` does. Compiled modules can call a function in C."""
     batch = RecordBatch(buffer, position)
     end, size = position + batch.size_bytes, len(buffer)
     if end > size:

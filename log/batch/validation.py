@@ -298,7 +298,7 @@ def validated(data: Buffer | RecordBatch, rules: BatchRules, now_ms: int, by_coo
 
 
 def validated_header(data: Buffer | RecordBatch, max_message_bytes: int, by_coordinator: bool = False) -> RecordBatch:
-    """Do the checks of ``validated`` that hold before the header's timestamps are corrected."""
+    """Return the batch after those checks of ``validated`` that do not depend on its timestamps."""
     try:
         batch = data if isinstance(data, RecordBatch) else batch_at(data, 0)
     except CorruptBatch as error:  # clients would send the same bytes again after CORRUPT_MESSAGE
@@ -338,7 +338,7 @@ def validated_header(data: Buffer | RecordBatch, max_message_bytes: int, by_coor
 
 
 def check_stored(batch: RecordBatch) -> None:
-    """Raise CorruptBatch unless a stored batch has a valid position: magic 2, offsets and a leader epoch.
+    """Raise CorruptBatch unless a stored batch has magic 2, non-negative offsets and a leader epoch.
 
     Recovery and followers call this.
     """

@@ -34,16 +34,16 @@ class CleanableSegment:
 
     @classmethod
     def of(cls, segment: Segment) -> "CleanableSegment":
-        """Return the source for ``segment`` as it is now."""
+        """Return the current path, offsets and size of ``segment``."""
         return cls(segment.path, segment.base_offset, segment.next_offset, segment.size_bytes)
 
 
 def note_dirty(
     storage: Storage, sources: Sequence[CleanableSegment], keys: KeyMap, transactions: CleanedTransactions
 ) -> Iterator[None]:
-    """Add the keys of records from ``keys.end`` on, until ``sources`` end or the map is full.
+    """Add the keys of the uncompacted records from ``keys.end`` on to the map, and yield after each megabyte.
 
-    Aborted records do not count. Raises CorruptBatch.
+    It stops when ``sources`` end or the map is full. Aborted records do not count. Raises CorruptBatch.
     """
     first_dirty = keys.end
     for source in sources:

@@ -12,9 +12,9 @@ from ..segment.index import INT32_MAX
 from ..segment.segment import SegmentFacts
 
 SMALL_SEGMENT_BYTES = 16 << 20
-"""Only smaller segments are merged. Each segment takes an open file, which is not worth copying more."""
+"""Only smaller segments are merged. Merging saves an open file, which does not justify copying more than this."""
 TINY_SEGMENT_BYTES = 1 << 20
-"""To copy a segment of this size costs about as much as the syncs of a swap."""
+"""A segment up to this size is merged at once: copying it costs about as much as the syncs of a swap."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +89,7 @@ def groups_by_size(segments: Sequence[SegmentFacts], segment_bytes: int) -> list
 
 
 def _fitting_runs(segments: Sequence[SegmentFacts], segment_bytes: int) -> list[list[int]]:
-    """Return the segments' sizes, with those of small neighbours that fit into one segment in the same list."""
+    """Return the sizes of the segments, grouped into lists of small neighbours that fit into one segment."""
     runs: list[list[int]] = []
     total, base = 0, Offset(0)
     for segment in segments:

@@ -27,18 +27,21 @@ from ..segment.txn_index import AbortedTransaction
 from .key_map import KeyMap
 
 MARKER_RETENTION_MS_MAX = 30 * 86_400_000
-"""A topic that keeps tombstones for ever would otherwise grow with each transaction. A replica that has missed a
-removed marker copies the partition again."""
+"""The longest time for which a transaction marker is kept after its records are gone.
+
+Otherwise a topic that keeps tombstones for ever would grow with each transaction. A replica that has missed a removed
+marker copies the partition again.
+"""
 
 # --- transactions -----------------------------------------------------------------------------------------------------
 # The transactions in a log that is compacted: which batches were aborted, and which markers are still needed.
 
 
 class CleanedTransactions:
-    """The transactions of one pass, which reads a log from its first segment on.
+    """Tracks the transactions during one pass of compaction, which reads a log from its first segment on.
 
     All of them have ended. ``aborted`` is in the order of the log. ``epochs`` has the epoch of each producer of which
-    only markers are known: its last marker stays, because it keeps late batches out.
+    only markers are known: its last marker stays, because it fences late batches.
     """
 
     def __init__(
@@ -88,7 +91,7 @@ class CleaningStats:
     postponed: int = 0  # batches that have kept one only because of ``keeps_expired``
 
     def forget_removals(self) -> None:
-        """Begin a new segment, for which ``removed_below`` is reported on its own."""
+        """Reset ``removed_below`` before the next new segment, since it is reported for each segment."""
         self.removed_below = None
 
 

@@ -65,7 +65,7 @@ class BatchDigest:
         digest.update(b"a" if is_aborted else b"c")
 
     def end_pass(self) -> bool:
-        """One pass is enough."""
+        """Return False, because one pass over the batches is enough."""
         return False
 
     def result(self) -> tuple[bytes, ...]:

@@ -22,7 +22,7 @@ SALT_BYTES = blake2b.SALT_SIZE
 SLOT_BYTES = DIGEST_BYTES + 4
 BYTES_PER_KEY = 24
 OFFSETS_MAX = 2**32 - 1
-"""A pass ends after so many offsets."""
+"""The most offsets that one pass covers, because a slot stores a relative offset in four bytes."""
 _HALVES = struct.Struct("=QQ")
 
 

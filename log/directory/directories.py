@@ -63,16 +63,16 @@ class DirectoryOwner(NamedTuple):
 
 
 class KnownDirectories(msgspec.Struct, omit_defaults=True):
-    """The directories of a node."""
+    """The content of ``log-directories.json``: the log directories that the node had in its last run."""
 
     directories: dict[str, str]  # path by id
     replacements: dict[str, int] = {}  # by id: when a directory was found at the path of another one, in ms
 
 
 def claim(storage: Storage, path: Path, owner: DirectoryOwner, now_ms: int) -> tuple[str, bool]:
-    """Return the directory's id, and whether its file was damaged. Blocks. Raises ForeignDirectory and OSError.
+    """Check or write a directory's ``meta.properties``. Returns its id, and whether the file was damaged.
 
-    A directory without an id gets one, and so does one whose file is incomplete.
+    A missing or incomplete file is written with a new id. Blocks. Raises ForeignDirectory and OSError.
     """
     file = path / META_FILE
     exists = storage.exists(file)
@@ -93,7 +93,7 @@ def claim(storage: Storage, path: Path, owner: DirectoryOwner, now_ms: int) -> t
 
 
 def _new_id(path: Path, owner: DirectoryOwner, now_ms: int) -> str:
-    """Return a new directory id: 22 characters, as Kafka's ids. It depends on the time, so a successor differs."""
+    """Return a new directory id of 22 characters, as in Kafka. It hashes the time, so a replaced disk gets another."""
     digest = hashlib.blake2b(f"{owner.cluster_id} {owner.node_id} {path} {now_ms}".encode(), digest_size=16).digest()
     return base64.urlsafe_b64encode(digest).decode().rstrip("=")
 
@@ -287,7 +287,7 @@ class LogDirectories:
 
     @property
     def damaged_files(self) -> list[str]:
-        """The problem of each file that the start has found damaged, and that is written anew."""
+        """A message for each file that was found damaged at the start, and will be rewritten."""
         return [problem for manager in self.managers for problem in manager.damaged_files]
 
     def set_power_was_lost(self, lost: bool) -> None:
@@ -351,7 +351,7 @@ class LogDirectories:
         return None if home is None else home.path
 
     def home_of(self, topic_partition: TopicPartition) -> LogManager | None:
-        """Return the manager of the directory that ``path_of`` names."""
+        """Return the manager of the directory that has the partition's log, or None if no directory is known to."""
         return self._homes.get(topic_partition)
 
     def move_log(self, log: PartitionLog, target: LogManager, files: Sequence[File]) -> None:
@@ -363,7 +363,7 @@ class LogDirectories:
             self._homes[log.topic_partition] = target
 
     def keep_segments(self, name: TopicPartition, segments: Sequence[Path]) -> Path:
-        """Copy segment files of a log into a quarantined directory, and return that. Blocks. Raises OSError."""
+        """Copy segment files into a new quarantined directory, and return its path. Blocks. Raises OSError."""
         if (home := self._homes.get(name)) is None:
             raise FileNotFoundError(f"{name} was removed")
         return home.keep_segments(name, segments)
@@ -378,9 +378,9 @@ class LogDirectories:
         return Offset(0) if home is None else home.high_watermark(topic_partition)
 
     def rename_strays(self, current: Mapping[TopicPartition, TopicId]) -> list[Path]:
-        """Rename partition directories that do not belong to ``current`` topics; returns the new names.
+        """Rename the partition directories that do not belong to ``current`` topics, and return the new names.
 
-        If two directories have the same partition, the one that does not count is a stray too.
+        If two log directories have the same partition, the copy that is not in use is renamed too.
         """
         renamed: list[Path] = []
         for manager in self.healthy:
@@ -492,7 +492,7 @@ class LogDirectories:
         return managers[0].has_capacity if len(managers) == 1 else all(manager.has_capacity for manager in managers)
 
     def capacity_check(self) -> Callable[[], bool]:
-        """Return ``has_capacity`` as one function, for a caller that needs it for each request."""
+        """Return a function that evaluates ``has_capacity`` with the fewest calls, for the hot path."""
         return self.managers[0].capacity_check() if len(self.managers) == 1 else lambda: self.has_capacity
 
     async def wait_for_capacity(self) -> None:

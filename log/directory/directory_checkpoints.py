@@ -88,7 +88,7 @@ class DirectoryCheckpoints:
         self.write_recovery_points()
 
     def losses_reported(self) -> None:
-        """Drop the recovery points of lost logs: the empty logs that replaced them are now known as such.
+        """Drop the recovery points of lost logs, after the quorum has learned of their loss.
 
         Damaged files are replaced only now, so that a start that ends before its registration leaves them to the next.
         """
@@ -155,7 +155,7 @@ class DirectoryCheckpoints:
         self._write_one(self._cleaned_file, self.first_dirty, topic_partition, offsets.first_dirty)
 
     def expect_start(self, topic_partition: TopicPartition, log_start: Offset) -> None:
-        """Write the start offset of a log that is about to move here, unless the file has it."""
+        """Checkpoint the start offset of a log that is about to move here, unless the file has that offset already."""
         self._write_one(self._log_start_file, self.log_starts, topic_partition, log_start)
 
     def _write_one(

@@ -44,12 +44,12 @@ NOTE_FILE = "move.json"
 ID_BYTES = 16
 FUTURE, MOVED = "future", "moved"
 UNDECIDED = "undecided"
-"""A complete copy has this name while the source, which knows whether the copy counts, is out of service."""
+"""The suffix of a complete copy whose source directory is offline, so that it is unknown which of them is the log."""
 _NAME = re.compile(rf"\.(?P<id>[0-9a-f]{{{2 * ID_BYTES}}})-(?P<kind>{FUTURE}|{MOVED}|{UNDECIDED})$")
 
 
 class MoveNote(msgspec.Struct, frozen=True):
-    """Marks a directory as a copy. It counts only if another directory has the name ``MOVED`` with this id."""
+    """The file that marks a directory as a move's copy. The copy is the log only once the source is named ``MOVED``."""
 
     move_id: str
     topic: str
@@ -94,7 +94,7 @@ def read_note(storage: Storage, directory: Path) -> MoveNote | None:
 
 
 def remove_note(storage: Storage, directory: Path) -> None:
-    """Let a copy count by itself, durably. Its name becomes durable first. Blocks. Raises OSError."""
+    """Remove a copy's note durably, which makes it an ordinary log. Blocks. Raises OSError."""
     storage.sync_directory(directory.parent)
     storage.remove(directory / NOTE_FILE)
     storage.sync_directory(directory)
@@ -130,9 +130,9 @@ class InterruptedMoves:
         self._given_up: set[str] = set()  # moves whose source was quarantined while the target was lost
 
     def resolve(self) -> None:
-        """Leave a partition's own name only to directories that count. Blocks. Raises OSError and CorruptCheckpoint.
+        """Finish or undo each move, so that only one directory has a partition's plain name.
 
-        It may be repeated after a crash.
+        It may be repeated after a crash. Blocks. Raises OSError and CorruptCheckpoint.
         """
         for manager in self._managers:
             for name in self._storage.listdir(manager.path):
@@ -146,7 +146,7 @@ class InterruptedMoves:
             self._resolve_source(manager, path, move_id)
 
     def losses_reported(self) -> None:
-        """Let the ``doubtful`` copies count by themselves. Blocks. Raises OSError."""
+        """Remove the notes of the ``doubtful`` copies, once the quorum knows of the loss. Blocks. Raises OSError."""
         while self.doubtful:
             with suppress(FileNotFoundError):  # the log was removed
                 remove_note(self._storage, self.doubtful[-1])

@@ -33,7 +33,7 @@ NEAR_BYTES = 16 << 20
 LAST_BYTES = 1 << 20
 """Most bytes that the event loop copies at the switch, as many as one append may write."""
 LAST_PASSES = 8
-"""Most passes with which the copy tries to get that close while syncs are held."""
+"""The most passes, while syncs are held, with which the copy tries to get within LAST_BYTES of the log."""
 _END = object()
 
 
@@ -119,7 +119,7 @@ class LogMove:
                     await self._run_blocking(lambda: target.forget(log.topic_partition))
 
     async def confirm(self) -> None:
-        """Let the new directory count without the old one."""
+        """Remove the copy's note after the switch, so that a start no longer needs the old directory."""
         await self._run_blocking(self._confirm)
 
     async def clear_away(self) -> None:
@@ -196,7 +196,7 @@ class LogMove:
         self.has_switched = True
 
     def _decide(self) -> None:
-        """Give the copy the partition's name, and take that name from the source."""
+        """Rename the copy to the partition's name, and then the source to ``MOVED``, which commits the move."""
         storage, source = self._storage, self._source
         own_name = self._target.path / str(self._log.topic_partition)
         storage.replace(self.copy.path, own_name)

@@ -64,7 +64,7 @@ from .directory_checkpoints import DirectoryCheckpoints, LogOffsets
 
 FLUSH_SECONDS = 1.0
 LOGS_PER_CALL = 16
-"""Logs that one call in the executor syncs. For a few records, the call costs as much CPU time as the sync."""
+"""The logs that one call in the executor syncs. A call costs as much CPU time as the sync of a few records."""
 
 
 class Flusher:
@@ -479,7 +479,7 @@ class LogManager:
         return target
 
     def keep_segments(self, name: TopicPartition, segments: Sequence[Path]) -> Path:
-        """Copy segment files of a log into a quarantined directory, and return that. Blocks. Raises OSError."""
+        """Copy segment files into a new quarantined directory, and return its path. Blocks. Raises OSError."""
         storage = self._storage
         if sum(storage.file_size(path) or 0 for path in segments) > self.usable_bytes():
             raise OSError(errno.ENOSPC, "there is no space for a copy")
@@ -509,7 +509,7 @@ class LogManager:
 
     @property
     def lacks_log_starts(self) -> bool:
-        """Whether there are logs, but no valid checkpoint of their start offsets, until ``damage_reported``."""
+        """Whether there are logs but no valid checkpoint of their start offsets. ``damage_reported`` writes it."""
         return not self._checkpoints.has_log_starts and bool(self._logs)
 
     def _free_path(self, topic_partition: TopicPartition, mark: str, kind: str) -> Path:
@@ -534,7 +534,7 @@ class LogManager:
         self._checkpoints.expect(topic_partition, offsets)
 
     def expect_start(self, topic_partition: TopicPartition, log_start: Offset) -> None:
-        """Write the start offset of such a log again if it has changed. Only then it blocks. Raises OSError."""
+        """Checkpoint the start offset of a log that is about to move here, if it has changed. Raises OSError."""
         self._checkpoints.expect_start(topic_partition, log_start)
 
     def move_log(self, log: PartitionLog, target: "LogManager", files: Sequence[File]) -> None:
@@ -634,7 +634,7 @@ class LogManager:
         return self._flusher.has_capacity
 
     def capacity_check(self) -> Callable[[], bool]:
-        """Return ``has_capacity`` as one function, for a caller that needs it for each request."""
+        """Return a function that evaluates ``has_capacity`` with the fewest calls, for the hot path."""
         return self._shared.has_capacity
 
     async def wait_for_capacity(self) -> None:
@@ -661,7 +661,7 @@ FREE_SPACE_FACTOR = 4
 
 
 def restore_ballast(storage: Storage, directory: Path, size_bytes: int) -> None:
-    """Write the file if it is missing and the disk has space. Blocks. After an error, the next call tries again."""
+    """Write the ballast file if it is missing and the disk has space. Blocks. Errors are ignored."""
     path = directory / FILE_NAME
     with suppress(OSError):
         if size_bytes and not storage.exists(path) and storage.free_bytes(directory) >= FREE_SPACE_FACTOR * size_bytes:
@@ -670,7 +670,7 @@ def restore_ballast(storage: Storage, directory: Path, size_bytes: int) -> None:
 
 
 def release_ballast(storage: Storage, directory: Path) -> bool:
-    """Delete the file. Returns whether that has freed space. Blocks. Raises OSError."""
+    """Delete the ballast file, and return whether there was one. Blocks. Raises OSError."""
     path = directory / FILE_NAME
     if not storage.exists(path):
         return False

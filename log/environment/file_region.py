@@ -8,7 +8,7 @@ from ottla.common.system import send_from_file
 from .page_cache import LoadableFile, PageLoader
 
 CACHED_S = 0.05
-"""For so long after a check, the bytes of a region are not checked again for eviction."""
+"""For this long after a check, the bytes of a region are assumed to be still in the page cache."""
 
 
 class DescriptorOwner(LoadableFile, Protocol):
@@ -42,7 +42,7 @@ class FileRegion:
     __slots__ = ("_checked_s", "_cuts", "_file", "_left", "_loader", "_position")
 
     def __init__(self, file: DescriptorOwner, position: int, size: int, loader: PageLoader | None = None) -> None:
-        """With a ``loader``, the bytes are cached now."""
+        """With a ``loader``, the caller has just checked that the bytes are in the page cache."""
         self._loader = loader
         self._checked_s = 0.0 if loader is None else loader.now_s()
         self._file = file
@@ -117,7 +117,7 @@ Content: TypeAlias = bytes | FileRegion
 
 
 def content_bytes(content: Content) -> bytes:
-    """Return the bytes themselves. Raises OSError."""
+    """Return the content as bytes, reading a FileRegion from its file. Raises OSError."""
     return content.read() if isinstance(content, FileRegion) else content
 
 

@@ -159,7 +159,7 @@ class PageLoader:
         raise ReadPending(callbacks)
 
     def read_ahead(self, file: LoadableFile, position: int, size: int) -> None:
-        """Start to load what a sequential reader needs next, who has just read ``size`` bytes up to ``position``."""
+        """Start loading the bytes after ``position``, for a sequential reader that has just read ``size`` bytes."""
         end = min(position + min(2 * size, READ_AHEAD_BYTES_MAX), file.size())
         if position < end and self.loads < READ_AHEAD_LOADS_MAX and not file.is_cached(position, end - position):
             missing = [
@@ -217,7 +217,7 @@ class PageLoader:
             del self._assumed[next(iter(self._assumed))]
 
     def _admit_overflow(self) -> None:
-        """Wake a reader for each free load. They may be gone, so the last load to end wakes all."""
+        """Wake as many waiting readers as loads may start. Some may have left, so the last load to end wakes all."""
         count = min(LOADS_MAX - self.loads, len(self._overflow)) if self.loads else len(self._overflow)
         for _ in range(count):
             for callback in self._overflow.popleft():

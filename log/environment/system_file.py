@@ -16,9 +16,9 @@ WRITE_BYTES_MAX = 1 << 20
 WRITE_PARTS_MAX = 1024
 """Linux's IOV_MAX: the most buffers that one pwritev call accepts."""
 NOWAIT_BYTES_MAX = 64 << 10
-"""A non-blocking read copies its bytes twice. For more of them, it costs less to ask whether they are cached."""
+"""The largest non-blocking read. It copies its bytes twice, so larger reads first ask whether they are cached."""
 RECENT_BYTES = 8 << 20
-"""If a file system does not report what is cached, so many of the bytes that this process appended last count."""
+"""If a file system does not report what is cached, this many of the last appended bytes are assumed to be."""
 
 
 class SystemFile:
@@ -122,7 +122,7 @@ class SystemFile:
         return _Load(self)
 
     def _stop_kernel_read_ahead(self) -> None:
-        """The kernel reads ahead in the thread that reads a marked page, even a cached one: in the event loop."""
+        """Turn off the kernel's read-ahead, which runs in the reading thread and so could block the event loop."""
         self._kernel_reads_ahead = False
         stop_read_ahead(self.descriptor)
 

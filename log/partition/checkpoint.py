@@ -41,8 +41,7 @@ def write_atomically(storage: Storage, path: Path, data: bytes, *, durable: bool
     """Replace the content of ``path`` by ``data``. After an OSError the old content is still there.
 
     ``durable`` waits for two syncs. Without it a power failure may leave the file torn, so use that only for files that
-    the reader checks and can rebuild. Other users of the machine cannot read a ``private`` file.
-    """
+    the reader checks and can rebuild."""
     temporary = path.with_name(path.name + ".tmp")
     storage.remove(temporary)
     file = storage.open(temporary, create=True)
@@ -170,7 +169,7 @@ def write_partition_metadata(storage: Storage, directory: Path, topic_id: TopicI
 
 
 def is_of_another_topic(found: TopicId | None, topic_id: TopicId) -> bool:
-    """Return whether a stored id is another topic's. Ids are random, so one that differs in one place is damaged."""
+    """Return whether a stored id is another topic's. Ids are random, so a single wrong character means damage."""
     return found is not None and sum(map(ne, found, topic_id)) > 1
 
 

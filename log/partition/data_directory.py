@@ -29,7 +29,7 @@ UNSYNCED_BYTES_MAX = 256 << 20
 
 
 EPOCH_FILES_AT_ONCE = 50
-"""So many files of leader epochs take about 20 ms. After a failover, one request may need thousands of them."""
+"""The leader epoch files that one step may write, in about 20 ms. After a failover, thousands may be due."""
 
 
 class CheckpointLimit:

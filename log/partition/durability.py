@@ -197,7 +197,7 @@ class Durability:
             raise StorageFull(f"{self._directory}: the disk is full, so the files beside the log could not be written")
 
     def write_start(self, offset: Offset, producers: list[SnapshotEntry]) -> None:
-        """Sync the epochs, and the producers where an empty log will begin, but not their names. Raises OSError."""
+        """Sync the epoch file, and a producer snapshot at ``offset``, but not the directory. Raises OSError."""
         self._snapshots.write_now(offset, producers)
         self._epochs.sync()
 

@@ -39,7 +39,7 @@ class EpochFile:
         self.cache = epochs
 
     def assign_later(self, starts: Iterable[EpochStart]) -> None:
-        """Do the same without writing the file, which ``try_to_save`` must do before the next sync."""
+        """Store where epochs start, in memory only. ``try_to_save`` must write the file before the next sync."""
         epochs = self._with(starts)
         if epochs.entries != self.cache.entries:
             self.cache, self.is_saved = epochs, False
@@ -55,7 +55,7 @@ class EpochFile:
         self.is_saved = not self.cache.assign(epoch, start) and self.is_saved
 
     def take_back(self, cache: LeaderEpochCache) -> None:
-        """Restore ``cache`` after an append failed for which epochs had been assigned."""
+        """Replace the epochs in memory by ``cache``, for example by those from before a failed append."""
         self.is_saved = self.is_saved and cache is self.cache
         self.cache = cache
 

@@ -16,7 +16,7 @@ class IndexCheck:
     """The indexes of one segment at one moment. Call ``note`` with each batch that it had then, and then ``finish``."""
 
     def __init__(self, log: PartitionLog, segment: Segment) -> None:
-        """Call this on the event loop, as a read. Raises CorruptLog and OSError."""
+        """Capture the indexes. Call this on the event loop. Raises CorruptLog and OSError."""
         self._path = segment.path
         self._largest_ms = segment.largest_timestamp_ms or 0
         self._aborted = {each.last_offset: each for each in segment.aborted.ended_from(Offset(0))}
@@ -48,6 +48,6 @@ class IndexCheck:
             self._markers[batch.producer_id] = batch.base_offset
 
     def finish(self) -> None:
-        """Raise CorruptBatch unless all batches were noted. A file that is deleted while it is open gives none."""
+        """Raise CorruptBatch unless all batches were noted. The scrub reads none of a segment whose file is missing."""
         if self._read_to != self._end:
             raise CorruptBatch(f"{self._path} is missing")

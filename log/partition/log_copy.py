@@ -59,7 +59,7 @@ class FileList(NamedTuple):
         return cls(files, log.epochs.entries, log.cuts)
 
     def continues(self, name: str, earlier: SegmentFile) -> bool:
-        """Return whether the file of this name still begins with the bytes that it had ``earlier``."""
+        """Return whether the file of this name still begins with the bytes that ``earlier`` describes."""
         now = self.files.get(name)
         return now is not None and now.segment is earlier.segment and now.cuts == earlier.cuts
 

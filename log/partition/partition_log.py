@@ -87,7 +87,7 @@ class RemoteRecords(Protocol):
     pointer: RemotePointer
 
     def read(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> bytes:
-        """See ``PartitionLog.read``."""
+        """Return whole batches from the one that contains ``offset``, within the limits of ``PartitionLog.read``."""
 
     def aborted_transactions(self, start: Offset, end: Offset) -> list[AbortedTransaction]:
         """Return the aborted transactions with remote records in [start, end)."""
@@ -236,13 +236,13 @@ class PartitionLog:
 
     @property
     def recovery_point_to_checkpoint(self) -> Offset:
-        """The recovery point, or less after ``prepare_truncation``."""
+        """The recovery point that the checkpoint may have. It is lower while a prepared truncation is pending."""
         limit, point = self._durability.checkpoint_limit, self._sync_point.recovery_point
         return point if limit is None else min(point, limit.offset)
 
     @property
     def log_start_to_checkpoint(self) -> Offset:
-        """The log start offset, or less while segments are missing, so that the next start notices them too."""
+        """The log start offset for the checkpoint. It stays lower while first segments are missing, as evidence."""
         return self.log_start_offset if self.missing_from is None else self.missing_from
 
     @property
@@ -476,7 +476,7 @@ class PartitionLog:
         return self._producers.capture()
 
     def captured_producers(self) -> Iterable[SnapshotEntry]:
-        """Return the same as ``producers``, but leave most of the work to whoever iterates, in any thread."""
+        """Return the entries of ``producers`` as they are now. They are created lazily, in any thread."""
         return self._producers.capture_lazily()
 
     def producer_ids(self) -> frozenset[ProducerId]:
@@ -493,7 +493,7 @@ class PartitionLog:
         return self._snapshots.first_unwritten
 
     def epochs_of_markers(self) -> dict[ProducerId, ProducerEpoch]:
-        """Return the epoch of each producer of which no batches are remembered, but a marker."""
+        """Return the epoch of each producer that is known only from a transaction marker, without cached batches."""
         return self._producers.epochs_without_batches()
 
     def is_in_transaction(self, producer_id: ProducerId, epoch: ProducerEpoch) -> bool:
@@ -575,7 +575,7 @@ class PartitionLog:
         return stored is not None
 
     def note_refused(self, batch: RecordBatch) -> None:
-        """See ``ProducerStateManager.note_refused``."""
+        """Note a batch that was refused with a retriable error, so that its producer's later batches cannot pass it."""
         self._producers.note_refused(batch)
 
     def append_marker(self, marker: Marker, leader_epoch: LeaderEpoch, *, raises_epoch: bool) -> Offset:
@@ -718,7 +718,7 @@ class PartitionLog:
             self._forget_from(Offset(0))
 
     def marked_truncation(self) -> LeaderEpoch:
-        """Return the epoch that ``mark_truncation`` has stored, or -1. Blocks. Raises StorageFailed."""
+        """Return the leader epoch of the last mirror truncation applied here, or -1. Blocks. Raises StorageFailed."""
         with self._shared.guarded():
             return marked_epoch(self._storage, self.directory)
 
@@ -791,7 +791,7 @@ class PartitionLog:
         return True
 
     def accept_start(self) -> None:
-        """Let the log start with its first segment, because the missing ones are not needed or cannot be restored."""
+        """Accept that the first segments are missing for good, and store the present start as the log start offset."""
         self.missing_from = None
         self._save_start()
 
@@ -925,7 +925,7 @@ class PartitionLog:
 
     @property
     def counts_once_durable(self) -> bool:
-        """Whether records may be acknowledged only below the recovery point.
+        """Whether records may be acknowledged only once they are synced, that is, below the recovery point.
 
         This is so while the topic requires it, and afterwards until the flush marker is durably removed.
         """
@@ -957,7 +957,7 @@ class PartitionLog:
 
     @failpoint("log.delete_segments")
     def detach_first(self, count: int) -> list[Segment]:
-        """Remove the first ``count`` segments from the log, and return them. It starts above them, unless it is tiered.
+        """Remove the first ``count`` segments and return them. The log start offset rises, unless the log is tiered.
 
         The caller deletes their files. If these are all segments, a new one is started. Raises StorageFull and
         StorageFailed.
@@ -1007,7 +1007,7 @@ class PartitionLog:
 
     @failpoint("log.swap")
     def swap(self, old: Sequence[Segment], new: Segment) -> bool:
-        """Replace ``old``, whose files the caller then deletes. Call it after the directory is synced.
+        """Put ``new`` in the place of ``old``, whose files the caller then deletes. Sync the directory first.
 
         Returns False if the log was truncated meanwhile; ``new`` is deleted then.
         """
@@ -1030,7 +1030,7 @@ class PartitionLog:
 
     @contextmanager
     def syncs_held(self) -> Iterator[None]:
-        """Let ``sync`` and ``store_flush_policy`` do nothing meanwhile. Afterwards, their callers must call them again.
+        """Make ``sync`` and ``store_flush_policy`` do nothing in this block. Their callers must repeat them later.
 
         Once ``wait_for_syncs`` has returned, the recovery point does not rise, and no sync uses the log's files.
         """

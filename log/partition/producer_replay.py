@@ -15,7 +15,7 @@ from ..segment.segment import SCAN_BYTES, Segment
 from .producer_state import ProducerStateManager
 
 ON_LOOP_ITEMS_MAX = 5000
-"""The event loop replays so many producers and batches in about 20 ms."""
+"""The most producers and batches that are replayed on the event loop. That takes about 20 ms."""
 
 
 def replayed(

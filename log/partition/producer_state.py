@@ -123,7 +123,7 @@ IDLE_PRODUCERS_MAX = 10_000
 PRODUCERS_MAX = 120_000
 """Limit per partition, which takes about 45 MB."""
 STEP_PRODUCERS = 1000
-"""The producers that one append forgets or examines at most, and the refused ones that are remembered."""
+"""The most producers that one append expires or examines, and the most refused producers that are remembered."""
 
 
 class DuplicateBatch(NamedTuple):
@@ -463,7 +463,7 @@ class ProducerStateManager:
         return list(self.capture_lazily())
 
     def capture_lazily(self) -> Iterable[SnapshotEntry]:
-        """Return the same as ``capture``, but leave most of the work to whoever iterates."""
+        """Return the entries of ``capture`` as they are now. They are created lazily, so a thread can do that."""
         rows = [producer.row(number) for number, producer in self._producers.items()]
         return CapturedProducers(rows, dict(self.transactions.open))
 

@@ -292,7 +292,7 @@ class _Recovery:
         return None
 
     def _find_aborted(self, segment: Segment) -> None:
-        """Rebuild the index of aborted transactions, if the producers' state is newer than some of its markers."""
+        """Rebuild a segment's index of aborted transactions, replaying from the producer snapshot before it."""
         start, entries = self._snapshots.newest(segment.base_offset) or (Offset(0), [])
         producers = ProducerStateManager()
         producers.restore(entries, self._now_ms, start)

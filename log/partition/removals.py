@@ -1,4 +1,4 @@
-"""Below which offset compaction may have removed tombstones and transaction markers from a log.
+"""The offset below which compaction may have removed tombstones and transaction markers from a log.
 
 A replica whose log ends below that offset may have the records that they deleted or ended, and would never learn of
 it. So the offset is durable before anything is removed, and a replica that copies such a log takes it over.

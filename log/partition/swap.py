@@ -76,9 +76,10 @@ def _finish(storage: Storage, directory: Path, base: Offset, index_interval_byte
 
 
 def is_deleting(storage: Storage, directory: Path, log_start_offset: Offset) -> bool:
-    """Return whether retention has renamed segments that the checkpoint with ``log_start_offset`` still covers.
+    """Return whether a crash interrupted retention: a ``.deleted`` segment is not below ``log_start_offset``.
 
-    This explains the start of a log whose epochs were not written before: the disk was full, or the release was older.
+    The missing first segments are then no damage, even if the epoch file lacks the new start because the disk was full
+    or the release was older.
     """
     names = storage.listdir(directory)
     gone = (_BASE.match(name) for name in names if name.endswith(LOG_SUFFIX + DELETED))

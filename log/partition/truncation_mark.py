@@ -14,7 +14,7 @@ _NAME = re.compile(r"truncated-for-epoch-([0-9]{1,10})")
 
 
 def is_truncation_mark(name: str) -> bool:
-    """Return whether a file in a partition's directory is such a mark."""
+    """Return whether a file name is that of a truncation mark, ``truncated-for-epoch-N``."""
     return _NAME.fullmatch(name) is not None
 
 

@@ -22,7 +22,7 @@ LIKE_URL = re.compile(r".*://|[\s'\"]*[a-z][\w+.-]*:[/\\]|\s*(s3[an]?|gcs|gs|az|
 
 
 class BadAccess(Exception):
-    """The URL, the keys or another setting of a store is wrong. Neither text contains a key."""
+    """The URL, the keys or another setting of a store is wrong. Neither the message nor the hint contains a key."""
 
     def __init__(self, message: str, hint: str = "") -> None:
         super().__init__(message)
@@ -34,7 +34,7 @@ class BadAccess(Exception):
 
 
 def is_bucket_url(text: str) -> bool:
-    """Tell a bucket from a directory. Raises BadAccess for a mistyped URL, which must not become a local directory."""
+    """Return whether ``text`` names a bucket, not a directory. Raises BadAccess for a mistyped URL."""
     if re.match(r"s3://[^/\s]+(/|$)", text):
         return True
     if not text.strip() or LIKE_URL.match(text):

@@ -64,7 +64,10 @@ class BlockCache:
         return key in self._entries
 
     def get(self, key: Hashable, size: int, download: Callable[[], Awaitable[T]]) -> T:
-        """Return a value of about ``size`` bytes. Raises ReadPending, and the RemoteUnavailable of ``download``."""
+        """Return the cached value, or start its ``download`` of about ``size`` bytes and raise ReadPending.
+
+        Shortly after a failed download, this raises its RemoteUnavailable.
+        """
         entry = self._entries.get(key)
         if entry is not None and entry.error is not None:
             if self._now_s() - entry.used_s < FAILED_S:
@@ -86,7 +89,7 @@ class BlockCache:
         return value
 
     def read_ahead(self, key: Hashable, size: int, download: Callable[[], Awaitable[object]]) -> bool:
-        """Start a download that no reader needs yet. Returns False if it would take the place of one that they need."""
+        """Start a download that no reader needs yet. Returns False if memory or downloads are too scarce for that."""
         if key in self._entries:
             return True
         protected = self.size_bytes - sum(entry.size for entry in self._read.values())

@@ -63,7 +63,7 @@ UPLOADS_AT_ONCE, DELETIONS_AT_ONCE = 4, 8
 LIBRARY_ERRORS = (exceptions.BaseError, OSError, ValueError)
 MESSAGE_MAX = 500
 HIDDEN_MIN = 4
-"""Shorter keys are not hidden in messages, since they are found in every text."""
+"""Shorter secrets are not masked in messages, since they would match ordinary text."""
 
 
 # --- connecting -------------------------------------------------------------------------------------------------------
@@ -162,7 +162,7 @@ class Bucket:
         self._use(read_keys())
 
     def client(self, upload_bytes: int = 0, *, has_bulk_delete: bool = True) -> ObjectStore:
-        """Return the client for a request that sends so many bytes."""
+        """Return the client whose timeout suffices for a request that uploads ``upload_bytes``."""
         try:
             if (keys := self._read_keys()) != self._current[0]:
                 self._use(keys)
@@ -223,7 +223,7 @@ def _kind_of_error(error: Exception, status: str) -> type[StoreError]:
 
 
 class BucketStore:
-    """The objects in a bucket of S3."""
+    """A RemoteStore and StoreWithKeys for the objects below a prefix of a bucket."""
 
     def __init__(self, bucket: Bucket, run_blocking: RunBlocking) -> None:
         self._bucket = bucket
@@ -232,11 +232,9 @@ class BucketStore:
 
     @property
     def key_problem(self) -> str:
-        """See StoreWithKeys."""
         return self._bucket.key_problem
 
     async def read(self, name: str, position: int = 0, size: int | None = None) -> bytes:
-        """See RemoteStore."""
         check_name(name)
         wanted: Any = {"offset": position} if size is None else (position, position + max(size, 1))
         options: Any = {"range": wanted} if position or size is not None else None
@@ -253,7 +251,6 @@ class BucketStore:
         return await self._run(read)
 
     async def create(self, name: str, parts: Sequence[Buffer]) -> None:
-        """See RemoteStore."""
         check_name(name)
         await self._run(partial(self._put, name, parts, mode="create", use_multipart=False))
 
@@ -267,7 +264,6 @@ class BucketStore:
         obstore.put(self._bucket.client(len(data)), name, data, **options)
 
     async def list(self, folder: str, after: str = "", limit: int = PAGE) -> Sequence[StoredObject]:
-        """See RemoteStore."""
         check_folder(folder)
 
         def read() -> Sequence[StoredObject]:
@@ -279,7 +275,7 @@ class BucketStore:
         return await self._run(read)
 
     async def delete(self, names: Sequence[str]) -> None:
-        """See RemoteStore. Stores without DeleteObjects refuse it in many ways, so each leads to single requests."""
+        """Delete objects in bulk, or one by one if the store refuses DeleteObjects."""
         if not (checked := [check_name(name) for name in names]):
             return
         if self._has_bulk_delete and await self._run(partial(self._delete_in_bulk, checked)):
@@ -292,7 +288,7 @@ class BucketStore:
         self._has_bulk_delete = False
 
     def _delete_in_bulk(self, names: Sequence[str]) -> bool:
-        """Return False if the store refuses the request as such, and not for the moment or for one object."""
+        """Delete the objects in one request. Returns False if the store does not support that request."""
         try:
             obstore.delete(self._bucket.client(), names)
         except LIBRARY_ERRORS as error:

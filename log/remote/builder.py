@@ -28,7 +28,7 @@ REPLAY_BYTES = 4 << 20
 
 
 class DamagedSource(CorruptBatch):
-    """The local log is damaged where a reader of ``offset`` would begin."""
+    """The local log is damaged, so no part can be built. A read at ``offset`` reaches the damage."""
 
     def __init__(self, offset: Offset, problem: object) -> None:
         super().__init__(str(problem))
@@ -59,7 +59,7 @@ class PartSource(NamedTuple):
 
 
 class BuiltPart(NamedTuple):
-    """The content of an object."""
+    """A part that is ready for upload: its footer, and its bytes as the batches and the encoded footer."""
 
     footer: Footer
     pieces: tuple[memoryview, bytes]

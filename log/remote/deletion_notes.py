@@ -23,7 +23,7 @@ READS = 3
 
 
 class StoredNote(NamedTuple):
-    """A note with the name of its object, and the times at which clusters have objected to it."""
+    """A deletion note with its object name, and the times at which clusters reported that they still use its parts."""
 
     name: str
     note: DeletionNote
@@ -32,7 +32,7 @@ class StoredNote(NamedTuple):
 
 
 async def write_note(store: RemoteStore, note: DeletionNote) -> None:
-    """Store a note."""
+    """Write a deletion note to the store, under a name with its time and CRC."""
     data = msgspec.json.encode(note)
     await _create(store, f"{NOTES}{note.folder}{note.noted_ms}-{crc32c(data):08x}", data)
 
@@ -46,9 +46,9 @@ async def _read_note(store: RemoteStore, name: str) -> DeletionNote:
 
 
 async def read_notes(store: RemoteStore, folder: str = "", *, removes_orphans: bool = False) -> list[StoredNote]:
-    """Return the notes of the topic or the cluster with this folder, or all.
+    """Return the deletion notes of the topic or the cluster with this folder, by default all.
 
-    Orphans are objections that were written while their note was removed.
+    ``removes_orphans`` also deletes ``.used-MS`` files whose note is gone: they were written during its removal.
     """
     names = [each.name async for each in list_all(store, NOTES + folder)]
     listed = set(names)
@@ -69,13 +69,13 @@ async def read_notes(store: RemoteStore, folder: str = "", *, removes_orphans: b
 
 
 async def object_to(store: RemoteStore, stored: StoredNote, now_ms: int) -> None:
-    """Record that objects of a note are in use, in place of the earlier objections."""
+    """Write a ``.used-MS`` file, which says that a note's objects are still in use, and delete the earlier ones."""
     await _create(store, f"{stored.name}{USED}{now_ms}", b"")
     await store.delete(_objections(stored))
 
 
 async def remove_note(store: RemoteStore, stored: StoredNote) -> None:
-    """Remove a note. If that is interrupted, it must not stay without its objections."""
+    """Delete a note, and then its ``.used-MS`` files. In the other order, a crash could leave a note unopposed."""
     await store.delete([stored.name])
     await store.delete(_objections(stored))
 

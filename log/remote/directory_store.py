@@ -28,7 +28,7 @@ LINK_ATTEMPTS = 10
 
 
 class DirectoryStore:
-    """The objects below ``root``, which the first write creates. Only their owner can read them."""
+    """A RemoteStore in the directory ``root``, which the first write creates. Only the owner can read its files."""
 
     def __init__(
         self, root: Path, storage: Storage, run_blocking: RunBlocking, clock: Clock, rng: RandomSource
@@ -41,7 +41,6 @@ class DirectoryStore:
         self._clean_up_s = -float("inf")
 
     async def read(self, name: str, position: int = 0, size: int | None = None) -> bytes:
-        """See RemoteStore."""
         path = self._root / check_name(name)
 
         def read() -> bytes:
@@ -53,20 +52,18 @@ class DirectoryStore:
         return await self._run(read)
 
     async def create(self, name: str, parts: Sequence[Buffer]) -> None:
-        """See RemoteStore."""
         path, temporary = self._root / check_name(name), self._root / INCOMPLETE / self._rng.token_bytes(16).hex()
         await self._run(lambda: self._create(path, temporary, parts))
         await self._clean_up()
 
     async def list(self, folder: str, after: str = "", limit: int = PAGE) -> Sequence[StoredObject]:
-        """See RemoteStore."""
         check_folder(folder)
         found = await self._run(lambda: self._list(folder, after, limit))
         await self._clean_up()
         return found
 
     async def delete(self, names: Sequence[str]) -> None:
-        """See RemoteStore. Folders that become empty are removed, too."""
+        """Delete objects, and the folders that become empty."""
         paths = [self._root / check_name(name) for name in names]
         await self._run(lambda: self._delete(paths))
 

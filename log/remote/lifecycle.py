@@ -15,13 +15,13 @@ from ..segment.segment import SegmentFacts
 from .part import Footer, PartName
 
 PARTS_AT_ONCE = 8
-"""So many parts of a partition may be written before its pointer is updated."""
+"""The most parts of a partition that are uploaded before its pointer is updated."""
 
 # --- retention --------------------------------------------------------------------------------------------------------
 
 
 class Retention:
-    """The limits of a whole log at one time. ``tail_bytes`` are those of its local records above the remote end."""
+    """Applies a tiered log's retention limits at one moment. ``tail_bytes`` counts the records not yet uploaded."""
 
     def __init__(self, pointer: RemotePointer, config: LogConfig, tail_bytes: int, now_ms: int) -> None:
         self._pointer = pointer
@@ -35,7 +35,7 @@ class Retention:
         return self._old_ms is None or part.age_ms >= self._old_ms
 
     def is_kept_by_size(self, part: RemotePart) -> bool:
-        """Return whether the records after a part or a group are fewer than ``retention.bytes``."""
+        """Return whether the records after a part or a group of parts have fewer bytes than ``retention.bytes``."""
         assert self._pointer.newest is not None
         after_bytes = self._pointer.newest.total_bytes - part.total_bytes + self._tail_bytes
         return self._kept_bytes is None or after_bytes < self._kept_bytes
@@ -95,7 +95,7 @@ def is_next_part(footer: Footer, pointer: RemotePointer) -> bool:
 
 
 def is_out_of_date(later: Collection[PartName], pointer: RemotePointer, epoch: LeaderEpoch) -> bool:
-    """Return whether a new leader's metadata is old, given the parts with records that its log lacks.
+    """Return whether the cluster was rolled back, judging by the ``later`` parts that its new leader's log lacks.
 
     A power cut or an unclean election can also leave such parts, but only those of one upload in an earlier epoch.
     """
@@ -106,7 +106,7 @@ def is_out_of_date(later: Collection[PartName], pointer: RemotePointer, epoch: L
 
 
 def continues_store(log: PartitionLog, pointer: RemotePointer) -> bool:
-    """Return whether a log has every offset of the store, in the same epochs. If not, the store wins."""
+    """Return whether a local log reaches the end of the uploaded records, and has the same leader epoch there."""
     if log.log_end_offset < pointer.uploaded_end:
         return False
     if pointer.end_epoch is None or not pointer.has_records:

@@ -36,7 +36,7 @@ def is_owner_file(name: str) -> bool:
 
 
 def is_ownership_file(name: str) -> bool:
-    """Return whether an object is one of the two kinds that this module writes."""
+    """Return whether an object is in its topic's folder ``owner/`` or ``taken/``."""
     return is_owner_file(name) or name.startswith(topic_folder_of(name) + TAKEN)
 
 
@@ -52,9 +52,9 @@ async def read_owner(store: RemoteStore, folder: str) -> Owner:
 
 
 async def take_over(store: RemoteStore, folder: str, *, source: str, target: str) -> Owner:
-    """Give a folder to the topic ``target`` if it belongs to ``source``, and return its owner.
+    """Make the topic ``target`` the owner of ``folder`` if the topic ``source`` is, and return the owner afterwards.
 
-    All three are folders.
+    Both topics are named by their folders.
     """
     owner = await read_owner(store, folder)
     if owner.folder != source:

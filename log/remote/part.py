@@ -98,7 +98,7 @@ def decode_footer(data: bytes) -> Footer:
 
 
 class PartName(NamedTuple):
-    """What the name of an object says."""
+    """The fields in the object name of a part: ``NUMBER-EPOCH-SUFFIX``."""
 
     number: int
     leader_epoch: LeaderEpoch
@@ -182,7 +182,7 @@ def batch_size(data: bytes | memoryview, position: int) -> int | None:
 
 
 def next_index(previous: Footer, log_start_offset: Offset) -> tuple[RemotePart, ...]:
-    """Return the index of the part after this one. It leaves out the entries that have expired."""
+    """Return the index for the part that follows the footer ``previous``, without the entries that have expired."""
     entries = [each for each in (*previous.index, previous.part) if each.end_offset > log_start_offset]
     number, size = previous.part.number + 1, 1
     while number % (size * BASE) == 0:

@@ -46,9 +46,9 @@ from .part import (
 from .store import StoredObject
 
 BLOCKS_AHEAD = 12
-"""For a sequential reader. With 50 ms for each request, that allows about 200 MB/s."""
+"""The blocks that are downloaded ahead of a sequential reader. At 50 ms a request, that allows about 200 MB/s."""
 FOOTER_FACTOR = 4
-"""A decoded footer needs about so many times its size."""
+"""The memory of a decoded footer, as a multiple of its stored size."""
 _END = attrgetter("end_offset")
 
 
@@ -67,9 +67,9 @@ class RemoteAccess(NamedTuple):
 
 
 class RemoteLog:
-    """The records of a partition in the store, as of ``pointer``, which has some.
+    """Reads a partition's records in the remote store, as of ``pointer``, which must have records.
 
-    With ``is_strict``, searches use no substitute for a lost footer.
+    With ``is_strict``, a search fails at a lost footer, instead of computing its index from the footer before it.
     """
 
     __slots__ = ("_access", "_is_strict", "folder", "pointer")
@@ -145,7 +145,7 @@ class RemoteLog:
         return self._access.footers.get(name, FOOTER_FACTOR * size, partial(self._download_footer, name, part))
 
     def newest_footer(self) -> Footer:
-        """Return the footer after which the log continues. That of a restored part has no producers."""
+        """Return the footer of the newest part. For a part restored from another topic, its producers are left out."""
         assert self.pointer.newest is not None
         footer = self.footer(self.pointer.newest)
         is_restored = footer.part.end_offset <= self.pointer.restored_end
@@ -263,7 +263,7 @@ def indexed_name(remote: RemoteLog, number: int) -> PartName | None:
 
 
 def unindexed_parts(names: Collection[PartName], remote: RemoteLog) -> list[PartName]:
-    """Return the objects that are not in the log. Expired parts that wait for their deletion are not among them."""
+    """Return the ``names`` that the log does not use, such as failed uploads, but no expired parts still to delete."""
     pointer, objects = remote.pointer, Counter(name.number for name in names)
 
     def is_unindexed(name: PartName) -> bool:

@@ -66,7 +66,7 @@ class StoreWithKeys(Protocol):
 
 
 def check_name(name: str) -> str:
-    """Return the name of an object. Raises StoreError unless every kind of store takes it as it is."""
+    """Return ``name`` unchanged. Raises StoreError unless it is a valid object name in every kind of store."""
     if not name.isprintable() or any(not each or each.startswith(".") for each in name.split("/")):
         raise StoreError(f"{name!r} cannot be the name of an object")
     return name

@@ -17,14 +17,14 @@ T = TypeVar("T")
 RATE_MIN = 10_000
 """Bytes per second. A slower transfer is dropped."""
 SLOWDOWN_MAX = 32
-"""A transfer may be so many times slower than the last one: so many downloads may share the link."""
+"""A transfer may be this many times slower than the last one, because as many downloads may share the link."""
 MEASURED_BYTES_MIN = 256 << 10
 """The duration of a smaller transfer says nothing about the speed."""
 PROBE_S = 30.0
 
 
 class Watchdog:
-    """Limits the requests of one direction. ``probe`` sends a small request, and ``base_s`` is the time for one."""
+    """Times out either uploads or downloads. ``probe`` sends a small request, and ``base_s`` is the timeout of one."""
 
     def __init__(self, base_s: float, probe: Callable[[], Awaitable[object]]) -> None:
         self._base_s = base_s

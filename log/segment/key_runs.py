@@ -33,7 +33,7 @@ ENTRY = struct.Struct(f">{DIGEST_BYTES}sqB")
 TOMBSTONE, TRANSACTIONAL = 1, 2
 BLOCK_ENTRIES = 80
 BLOCKS_AT_ONCE = 32
-"""A merge reads so many blocks of each run in one step."""
+"""The blocks of each run that a merge reads in one step."""
 
 _CRC = struct.Struct(">I")
 _FOOTER = struct.Struct(">Bqqiqqqi")
@@ -46,7 +46,7 @@ class DamagedRun(Exception):
 
 
 class IndexEntry(NamedTuple):
-    """A record that had a certain key when it was indexed."""
+    """The offset of a record with the searched key, and its flags TOMBSTONE and TRANSACTIONAL."""
 
     offset: Offset
     flags: int
@@ -69,7 +69,7 @@ class RunExtent(NamedTuple):
 
 
 class KeyRun(NamedTuple):
-    """A file with its extent."""
+    """One file of a key index, and the range of the log that it covers."""
 
     path: Path
     extent: RunExtent
@@ -81,7 +81,7 @@ def digest_of(key: bytes) -> bytes:
 
 
 def split_entries(data: bytes) -> list[bytes]:
-    """Return the entries in their concatenation."""
+    """Split concatenated entries into a list with one item for each."""
     return [entry for (entry,) in _ONE_ENTRY.iter_unpack(data)]
 
 
@@ -191,7 +191,7 @@ class RunSearch:
         return self._data
 
     def _position(self, digest: bytes, offset: int) -> int:
-        """Return the number of entries before this one.
+        """Return the number of entries that sort before (``digest``, ``offset``).
 
         Digests are evenly distributed, so interpolation finds the block in about three reads. After as many, every
         other step halves the range, because one key may have most of the entries.

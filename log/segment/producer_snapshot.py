@@ -58,7 +58,7 @@ def decode_snapshot(data: bytes) -> list[SnapshotEntry]:
 
 
 def snapshot_entries(data: bytes) -> Iterator[SnapshotEntry]:
-    """Do the checks of ``decode_snapshot``, but leave the decoding to whoever iterates."""
+    """Check a snapshot file at once, and return an iterator that decodes its entries. Raises ValueError."""
     if len(data) < HEAD.size + COUNT.size:
         raise ValueError("the file is cut short")
     version, crc = HEAD.unpack_from(data)

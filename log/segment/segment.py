@@ -34,7 +34,7 @@ VERIFY_BYTES = 1 << 20
 ALIGNED_READ_BYTES_MIN = 64 << 10
 """For smaller reads, copying the data costs less than looking up where a batch ends."""
 PIECE_BYTES_MIN = 32 << 10
-"""Smaller parts of a file are read, because that costs no more than to send them without a copy."""
+"""The smallest range that is sent without a copy. Reading a smaller one costs no more."""
 KNOWN_STARTS_MAX = 64
 
 # The fields needed to read a batch: | base_offset: i64 | length: i32 | 11 bytes | last_offset_delta: i32 |
@@ -68,7 +68,7 @@ def offset_after(data: bytes) -> Offset:
 
 
 def without_empty_batches(data: bytes) -> bytes:
-    """Return those of the whole batches in ``data`` that have records."""
+    """Return ``data``, which consists of whole batches, without the batches that have no records."""
     parts = []
     start = position = 0
     while position < len(data):
@@ -639,7 +639,7 @@ class Segment:
         return True
 
     def _largest_timestamp(self) -> TimedOffset | None:
-        """Return the largest timestamp, which is searched at the first call.
+        """Return the largest timestamp with its offset, or None. The first call searches for it.
 
         The time index on disk is written before the offset index, so only batches after the last entry of the offset
         index must be read.

@@ -85,7 +85,7 @@ class SegmentList:
         return True
 
     def _is_old(self, newest_ms: int, now_ms: int) -> bool:
-        """Return the same as ``is_old``, and remember it for the next batches: up to which time they are accepted."""
+        """Return ``is_old``. If it is false, cache in ``accepts_until_ms`` up to which timestamp it stays false."""
         if self.is_old(newest_ms, now_ms):
             return True
         first_ms = self.active.first_timestamp_ms

@@ -136,7 +136,7 @@ class TxnIndex:
                 yield _named(ENTRY.unpack_from(entries, position))
 
     def copied(self) -> Iterator[AbortedTransaction]:
-        """Return the transactions that it has now, for another thread, which decodes them. Raises CorruptLog."""
+        """Return an iterator over a copy of the current entries, which another thread may use. Raises CorruptLog."""
         return map(_named, ENTRY.iter_unpack(bytes(self._encoded())))
 
     def truncate_to(self, offset: Offset) -> None:

@@ -29,7 +29,7 @@ TEXT_SUFFIXES = ("-checkpoint", ".properties", "cleanshutdown")
 
 
 class NotALog(ValueError):
-    """The file is not one of the kinds that a log consists of."""
+    """The file's name is not that of a segment, an index, a snapshot or a checkpoint."""
 
 
 def dump(storage: Storage, path: Path, *, records: bool = False) -> Iterator[DumpRow]:
