@@ -153,11 +153,11 @@ class DrainBrokerRequest(Message, tag="drain_broker"):
 
 
 class SaveMetadataRequest(Message, tag="save_metadata"):
-    """Save a copy of the cluster's metadata in the receiving node's data directory."""
+    """Save a copy of the cluster's metadata in the receiving node's data directory. The response is MetadataSaved."""
 
 
 class MetadataSaved(Message, tag="metadata_saved"):
-    """The file with the copy, and the metadata index that it has."""
+    """The path of the saved copy of the metadata, and the Raft index of that copy."""
 
     path: str
     metadata_index: int
@@ -212,7 +212,7 @@ class ReplicasResult(Message):
 
 
 class DescribeReplicasResponse(Message, tag="describe_replicas"):
-    """One result for each partition."""
+    """Response to DescribeReplicasRequest, with one result for each partition."""
 
     partitions: tuple[ReplicasResult, ...]
 

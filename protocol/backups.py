@@ -18,7 +18,7 @@ from .message import FetchOffset, GroupId, Int32, Many, Message
 # Requests that write the records and queues of a backup into a cluster.
 
 RESTORED_BYTES_MAX = 16 << 20
-"""Limit of the data in one of these requests."""
+"""The most data in one RestoreLogRequest or RestoreQueueRequest."""
 _Data = Annotated[bytes, msgspec.Meta(max_length=RESTORED_BYTES_MAX)]
 
 
@@ -76,10 +76,11 @@ class HoldForBackupRequest(Message, tag="hold_for_backup"):
 
 
 class HeldForBackup(Message, tag="held_for_backup"):
-    """The work that the node had postponed from the request before until this one, without a gap.
+    """Response to HoldForBackupRequest: whether the hold has lasted without a gap since the holder's last request.
 
-    ``ending`` has the producers whose transactions are committed, but some partition does not know it yet. The node
-    cannot determine them if ``knows_all`` is false, for example because it has just become the coordinator of some.
+    ``kept`` says so for compaction, and ``commits_waited`` for commits. ``ending`` has the producers whose transactions
+    are committed, but still lack a marker in some partition. The node cannot determine them if ``knows_all`` is false,
+    for example because it has just become the coordinator of some.
     """
 
     kept: bool
@@ -101,7 +102,7 @@ class ReadMetadataRequest(Message, tag="read_metadata"):
 
 
 class MetadataRead(Message, tag="metadata_read"):
-    """The metadata after the change at ``metadata_index``, as a file of a snapshot."""
+    """The metadata after the change at ``metadata_index``, in the format of a Raft snapshot file."""
 
     metadata_index: int
     snapshot: bytes
@@ -205,7 +206,7 @@ class RestorePointersRequest(Message, tag="restore_pointers"):
 
 
 class AdvancePointersRequest(RestorePointersRequest, tag="advance_pointers"):
-    """The same, also for partitions whose parts end earlier. Their logs are dropped. It needs feature level 4."""
+    """Restore pointers, and also replace those that end earlier, whose logs are dropped. It needs feature level 4."""
 
 
 class PointersRestored(Message, tag="pointers_restored"):
@@ -219,7 +220,10 @@ class TakeOverRequest(Message, tag="take_over"):
 
 
 class TakenOver(Message, tag="taken_over"):
-    """Each folder with parts of the topic, that of the topic in the backup first, with the folder of its owner."""
+    """Response to TakeOverRequest: pairs of a folder with the topic's parts and the folder of the topic that owns it.
+
+    The folder of the topic in the backup is first.
+    """
 
     owners: tuple[tuple[str, str], ...]
 
@@ -253,11 +257,11 @@ class StoreRead(Message, tag="store_read"):
 
 
 class ListDeletionsRequest(Message, tag="list_deletions"):
-    """List the objects of this cluster that wait for the end of their grace period."""
+    """List this cluster's deletion notes: the remote objects that wait for the end of their grace period."""
 
 
 class PendingDeletion(msgspec.Struct, frozen=True):
-    """A note without its list of objects, with the name of its own object, and the parts that still exist."""
+    """A deletion note without its list of objects, its object ``name``, and the number and size of remaining parts."""
 
     name: str
     note: DeletionNote
@@ -274,7 +278,10 @@ class DeletionsListed(Message, tag="deletions_listed"):
 
 
 class PurgeRequest(Message, tag="purge"):
-    """Delete the objects of a note now. ``is_forced`` overrides its ``doubt``, but never its ``user``."""
+    """Delete the objects of the deletion note ``name`` now. ``is_forced`` overrides a PendingDeletion's ``doubt``.
+
+    Objects that a topic still uses are never deleted.
+    """
 
     name: _ObjectName
     is_forced: bool
@@ -285,7 +292,10 @@ class Purged(Message, tag="purged"):
 
 
 class ResumeRequest(Message, tag="resume_remote"):
-    """Let the diverged partitions of a topic that the receiving node leads go on with their own records."""
+    """Let the partitions of a topic that have diverged from the remote store continue with their local records.
+
+    It applies to the partitions that the receiving node leads.
+    """
 
     topic_id: TopicId
 

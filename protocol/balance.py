@@ -85,7 +85,7 @@ class ReplacedNode(msgspec.Struct, array_like=True, frozen=True):
     leaderless: int = 0
 
     def takeover(self) -> str:
-        """Return which of the replicas move by themselves."""
+        """Return a sentence that says how many of the replicas move to the successor automatically."""
         total = f"{self.replicas:,} replica{'s' * (self.replicas != 1)}"
         if not self.leaderless:
             return f"n{self.successor} takes over its {total} automatically."
@@ -122,7 +122,7 @@ class BalanceDescription(msgspec.Struct, array_like=True, frozen=True):
     has_more: bool = False
 
     def replacement_of(self, node: int) -> ReplacedNode | None:
-        """Return the entry of a node if another one has replaced it."""
+        """Return the entry of ``replaced`` for this node, or None if no other node has taken its address."""
         return next((each for each in self.replaced if each.node == node), None)
 
     def pause(self) -> BalanceProblem | None:

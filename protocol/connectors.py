@@ -25,9 +25,9 @@ class ConnectAccess(Message, tag="connect_access_response"):
 
 
 class ReadPositionsRequest(Message, tag="read_positions"):
-    """Read a connector's positions in ``connect-offsets``, in the order of their keys, from the first ``after`` a key.
+    """Read a connector's positions in ``connect-offsets``, sorted by key, beginning after the key ``after``.
 
-    With ``waits``, the transactions that are open in the topic end first.
+    With ``waits``, the node first waits for the end of the transactions that are open in the topic.
     """
 
     connector: Name
@@ -53,7 +53,7 @@ class ReadTablesRequest(Message, tag="read_tables"):
 
 
 class ReadClaimsRequest(ReadTablesRequest, tag="read_claims"):
-    """The same for the topics that the caller may write."""
+    """Read the descriptions in ``connect-tables`` of the topics that the caller may write."""
 
 
 class StoredDescription(Message):

@@ -31,18 +31,18 @@ DIRECTORY_MOVES_LEVEL = 2
 REPLICA_RETURN_LEVEL = 2
 """A damaged replica can return without a restart of its node."""
 RETIRE_NODE_LEVEL = 2
-"""The cluster can forget a node."""
+"""A decommissioned node can be removed from the metadata."""
 VOTER_CHANGES_LEVEL = 2
-"""Older releases use the initial voters, whatever the log contains. So the voters stay as they are below this level."""
+"""The voters can change. Older releases use the initial voters, whatever the log contains."""
 UNSAFE_RECOVERY_LEVEL = 2
-"""Older releases would start on the directory and follow the old quorum."""
+"""A lost quorum can be recovered. Older releases would start on the directory and follow the old quorum."""
 
 # --- level 3 ---------------------------------------------------------------------------------------------------------
 
 CANONICAL_CONFIGS_LEVEL = 3
 """Configs are stored in canonical form, by the newest versions of the commands and the third table."""
 READ_INDEX_LEVEL = 3
-"""Older releases end a stream that brings a ReadIndexRequest."""
+"""Nodes read current metadata without a log entry. Older releases end a stream that brings a ReadIndexRequest."""
 NEGATIVE_OFFSETS_LEVEL = 3
 """Negative committed offsets are stored. Older nodes would give them to the SDK as positions."""
 OWN_PASSWORD_LEVEL = 3

@@ -26,9 +26,9 @@ INCOMPLETE_HEADER = "ottla-incomplete"
 REASON_LOST = "the reason was lost when the partition's leader changed"
 """The message of a dead letter that a later leader writes, if the cluster's level is too low to store reasons."""
 BLOCKED_MAX = 20_000
-"""In an ordered queue, later records of a partition wait while so many jobs wait for earlier ones with their keys."""
+"""The most jobs of a partition in an ordered queue that wait for earlier ones with their keys. Later records stall."""
 KEYS_SHOWN, KEY_BYTES_SHOWN = 10, 100
-"""The blocking keys that the description of a queue has, and the bytes of each."""
+"""The most blocking keys in the description of a queue, and the most bytes shown of each."""
 JOBS_MAX = 10_000
 """The most jobs that a request can take or acknowledge."""
 Int64 = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
@@ -99,9 +99,9 @@ class TakeJobsRequest(Message, tag="take_jobs"):
 
 
 class TakenJobs(Message):
-    """Consecutive jobs that the worker has acquired. ``attempt`` begins at 1, and ``is_last`` marks the last one.
+    """Consecutive jobs that the worker has acquired. ``attempt`` begins at 1, and ``is_last`` marks the last attempt.
 
-    If these jobs may have killed a worker, ``together`` is the most jobs that this one should have at once with them.
+    ``together`` is set if these jobs may have crashed a worker: the most jobs that this one should then hold at once.
     """
 
     first: Offset
@@ -159,7 +159,7 @@ class DescribeJobsRequest(Message, tag="describe_jobs"):
 
 
 class HeldJob(Message):
-    """A job that a worker has. ``left_ms`` is the rest of its lock."""
+    """A job that a worker has acquired. ``left_ms`` is the time until its lock expires."""
 
     offset: Offset
     attempt: int

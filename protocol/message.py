@@ -24,14 +24,14 @@ MAX_REQUEST_PARTITIONS = 10_000
 """The most partitions or topics in a request that its sender can split."""
 Many = msgspec.Meta(max_length=MAX_REQUEST_PARTITIONS)
 PIECE = min(1_000, MAX_REQUEST_PARTITIONS)
-"""The partitions or topics that the SDK puts into such a request, so that a node handles it in a short step."""
+"""The most partitions or topics that the SDK puts into one request, so that a node handles it in a short step."""
 TOPIC_PARTITIONS_MAX = 10_000
 """The most partitions of a topic."""
 OfTopic = msgspec.Meta(max_length=TOPIC_PARTITIONS_MAX)
 CLUSTER_PARTITIONS_MAX = 250_000
 """The most partitions of a cluster, and so the most topics."""
 OfCluster = msgspec.Meta(max_length=CLUSTER_PARTITIONS_MAX)
-"""For a list that has a meaning only as a whole, such as a subscription, or that comes from a Kafka client."""
+"""The bound of a list that cannot be split, such as a subscription, or that comes from a Kafka client."""
 
 T = TypeVar("T")
 
@@ -50,7 +50,7 @@ GROUP_ID_BYTES_MAX = 2**15 - 1
 """The longest group id that Kafka's protocol and its format of committed offsets can hold."""
 
 GroupId = Annotated[str, msgspec.Meta(max_length=GROUP_ID_BYTES_MAX)]
-"""A group's name. An empty one, or one with more bytes, is refused with INVALID_GROUP_ID."""
+"""A group's name. An empty one, or one above GROUP_ID_BYTES_MAX bytes, is refused with INVALID_GROUP_ID."""
 MemberId = Annotated[str, msgspec.Meta(max_length=300)]
 InstanceId = Annotated[str, msgspec.Meta(min_length=1, max_length=249)]
 """A static member's name (KIP-345). It outlives the process, so a restart needs no rebalance."""

@@ -17,7 +17,10 @@ NO_EPOCH = -1
 
 
 class Notice(msgspec.Struct, frozen=True, order=True):
-    """Something that does not arrive. With ``blocks``, a planned promotion of ``topics`` is refused, or of any."""
+    """Something of the source that the mirror does not copy, and the remedy.
+
+    With ``blocks``, a planned promotion of ``topics`` is refused, or of any topic if that is empty.
+    """
 
     problem: str
     remedy: str = ""
@@ -50,7 +53,7 @@ class TopicStatus(msgspec.Struct, frozen=True):
 
 
 class GroupPosition(msgspec.Struct, array_like=True, frozen=True):
-    """A group's committed offset in a partition, or the start offset of a share group, perhaps with its whole state."""
+    """A group's committed offset in a partition. For a share group: its start offset, and perhaps a ``snapshot``."""
 
     topic: str
     partition: int
@@ -100,7 +103,7 @@ class Cut(msgspec.Struct, frozen=True):
 
 
 class Check(msgspec.Struct, frozen=True):
-    """What the process found in the source after a planned promotion had asked for it.
+    """The mirror's last look at the source, which a planned promotion has requested under ``request_id``.
 
     ``written`` has the topics that still got records. ``active`` has the groups in use, with the topics that they read.
     """
@@ -111,7 +114,7 @@ class Check(msgspec.Struct, frozen=True):
 
 
 class Promotion(msgspec.Struct, frozen=True):
-    """A promotion that has begun. No cut is stored until it has ended. ``stamp`` names the topics that it creates."""
+    """A promotion in progress. No cut is stored until it ends. ``stamp`` is in the names of the topics it creates."""
 
     topics: tuple[str, ...]
     is_forced: bool
@@ -121,7 +124,7 @@ class Promotion(msgspec.Struct, frozen=True):
 
 
 class Divergence(msgspec.Struct, array_like=True, frozen=True):
-    """Where a local log leaves that of the source: at ``end``, or where ``epoch`` ends if that is earlier.
+    """Where a local log diverges from the source's: at ``end``, or where ``epoch`` ends if that is earlier.
 
     The source also lacks the transactions that were open at ``end``. None of them begins below ``fork``. With
     ``is_reset``, the partition is copied again from its start.
@@ -134,7 +137,7 @@ class Divergence(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Rewind(msgspec.Struct, frozen=True):
-    """The truncation of a topic that must end before it is mirrored, or mirrored again."""
+    """A pending truncation of a topic to where it diverges from the source. Mirroring begins only after it."""
 
     stamp: str
     partitions: dict[int, Divergence]

@@ -19,7 +19,7 @@ from .message import FetchOffset, GroupId, Int32, Many, Message, OfTopic
 
 MIRROR_WRITER = "mirror.writer"
 STATE_PREFIX = "_mirror."
-"""With a mirror's name, this is the name of the topic that has its state."""
+"""The topic with a mirror's state is named by this prefix and the mirror's name."""
 
 Writer = Annotated[str, msgspec.Meta(max_length=255)]
 _Id = Annotated[str, msgspec.Meta(max_length=255)]
@@ -122,7 +122,7 @@ class OriginsDescribed(Message, tag="origins_described"):
 
 
 class MirroredAppend(Message):
-    """``size`` bytes of batches without producers for a log that must end at ``offset``. None: it may end anywhere.
+    """Append ``size`` bytes of batches without producers, if the log ends at ``offset`` or that is None.
 
     The batches keep their offsets and timestamps, and have no gaps. An empty log that ends at 0 begins with its first
     batch, or without one at ``start``. The log start offset rises to ``start``, as far as that is committed.

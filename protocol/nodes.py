@@ -73,7 +73,7 @@ class TlsDescription(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Unsettled(msgspec.Struct, array_like=True, frozen=True):
-    """Why a node is not settled, so that no other node may be stopped, and what the operator can do."""
+    """Why a node has not caught up yet, so that no other node may be stopped, and what the operator can do."""
 
     reason: str
     remedy: str

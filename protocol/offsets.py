@@ -74,7 +74,7 @@ class DeleteRecordsPartition(Message):
 
 
 class DeleteRecordsRequest(Message, tag="delete_records"):
-    """Raise the log start offset of partitions. Only a leader handles it, once all live replicas have done the same."""
+    """Raise the log start offset of partitions. Their leader responds once all live replicas have raised theirs."""
 
     timeout_ms: Int32
     partitions: Annotated[tuple[DeleteRecordsPartition, ...], Many]

@@ -9,7 +9,7 @@ from ottla.log.model import BrokerId, Offset
 
 UPLOAD_LATE_S = 900.0
 DIVERGED = "Diverged"
-"""The code of a removal of old backups that waits for the operator."""
+"""The failure code with which the pruning of old backups stops, until the operator resumes the diverged topics."""
 FAILING = {
     "read": (
         "cannot read from the remote store",

@@ -7,13 +7,11 @@ from .message import Message
 DEFAULT_CONTEXT = "."
 """A context is a set of subjects. ``:.staging:orders`` is the subject ``orders`` in the context ``.staging``."""
 OWNERS = "owners"
-"""Before the path of an id, a GUID or a version: requests the list of its ``SchemaOwner``s (level 3). Only nodes need
-it.
-"""
+"""Put before the path of an id, a GUID or a version, this requests its ``SchemaOwner``s. Nodes use it from level 3."""
 
 
 class SchemaOwner(msgspec.Struct, frozen=True, order=True):
-    """A subject that has a certain schema, or with ``refers`` one that refers to it, perhaps through others.
+    """A subject that has a given schema, or with ``refers`` a subject that references it, perhaps indirectly.
 
     ``is_referenced`` is whether other schemas refer to that version of this subject.
     """
@@ -51,7 +49,7 @@ def context_of(subject: str) -> str:
 
 
 def in_context(context: str, subject: str) -> str:
-    """Return the name by which a subject of this context is known everywhere. One that names a context keeps it."""
+    """Return a subject's qualified name, such as ``:.staging:orders``. A subject that names a context keeps it."""
     if subject.startswith(":."):
         return subject.removeprefix(":.:")
     return subject if context == DEFAULT_CONTEXT else f":{context}:{subject}"
@@ -77,7 +75,7 @@ PREFIX_SIZE = 5
 
 
 def prefix_of(schema_id: int) -> bytes:
-    """Return the bytes in front of a record."""
+    """Return the five bytes in front of a record with this schema: a zero byte and the id."""
     return bytes([MAGIC]) + schema_id.to_bytes(4, "big")
 
 

@@ -210,12 +210,12 @@ _SECONDS_MAX = 2**63 - 1
 
 
 def is_start(value: str) -> bool:
-    """Return whether this is where a share group can begin."""
+    """Return whether this is a valid value of ``share.auto.offset.reset``."""
     return value in (EARLIEST, LATEST) or duration_ms(value) is not None
 
 
 def duration_ms(value: str) -> int | None:
-    """Return the duration of a "by_duration:" in milliseconds, or None if it is none, or negative."""
+    """Return the milliseconds in a value "by_duration:...", or None for any other value or a negative duration."""
     found = _DURATION.fullmatch(value, len(BY_DURATION)) if value.startswith(BY_DURATION) else None
     if found is None or len(value) > START_MAX:
         return None

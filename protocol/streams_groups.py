@@ -114,7 +114,7 @@ MISSING_INTERNAL_TOPICS, SHUTDOWN_APPLICATION, ASSIGNMENT_DELAYED = 3, 4, 5
 
 
 class StreamsStatus(Message):
-    """Something that all members should know. ``detail`` is for people."""
+    """A condition of the group that all members are told, such as MISSING_SOURCE_TOPICS. ``detail`` is for logs."""
 
     code: int
     detail: str

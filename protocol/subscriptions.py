@@ -54,7 +54,7 @@ def decode_subscription(data: bytes, instance_id: str | None = None) -> MemberSu
 
 
 def decode_subscription_by_topic(data: bytes) -> tuple[MemberSubscription, ByTopic]:
-    """Decode a subscription without its owned partitions, and those by topic, which is faster. Raises ValueError."""
+    """Return a subscription, and separately its owned partitions by topic, which is faster. Raises ValueError."""
     reader = _ConsumerProtocolCursor(data)
     version = reader.int16()
     topics = tuple(reader.topic() for _ in range(reader.count()))
@@ -80,7 +80,7 @@ def decode_assignment(data: bytes) -> frozenset[TopicPartition]:
 
 
 def decode_assignment_by_topic(data: bytes) -> ByTopic:
-    """Return the same as ``decode_assignment`` by topic, which is faster. Raises ValueError."""
+    """Decode an assignment into partition numbers by topic, which is faster than a set. Raises ValueError."""
     if not data:
         return []
     reader = _ConsumerProtocolCursor(data)

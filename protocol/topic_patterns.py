@@ -66,7 +66,8 @@ def _options(bytes_max: int) -> Any:
 def matching_with_positions(pattern: str, names: Iterable[str]) -> tuple[str, ...]:
     """Return the topics that a pattern selects for a backup, a restore or a mirror. Raises BadPattern.
 
-    ``connect-offsets`` includes the topics to which connectors have moved, since it has only their outdated positions.
+    A pattern that matches ``connect-offsets`` also selects the connectors' own offsets topics, since the shared topic
+    has only outdated positions of these connectors.
     """
     names = list(names)
     moved = [name for name in names if name.startswith(OWN_OFFSETS_PREFIX)]

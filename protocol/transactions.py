@@ -48,9 +48,9 @@ class EndTransactionRequest(Message, tag="end_transaction"):
 
 
 class TransactionResponse(Message, tag="transaction"):
-    """The response to each of these requests.
+    """Response to InitTransactionsRequest, AddToTransactionRequest and EndTransactionRequest.
 
-    It has the producer's identity from now on. ``missing`` are the partitions that are not in the transaction.
+    It has the producer id and epoch to use from now on. ``missing`` are the partitions that are not in the transaction.
     """
 
     error: ErrorCode

@@ -15,7 +15,7 @@ from ottla.common.randomness import RandomSource
 
 
 class ExtensionBase:
-    """The first base of a compiled class must be a compiled one. So this comes before one of asyncio's protocols."""
+    """An empty compiled class to put before an asyncio protocol: Cython needs a compiled class as the first base."""
 
     __slots__ = ()
 
@@ -390,7 +390,7 @@ class FrameReader:
             self.memory.close()
 
     def _reserve(self, head: _Head) -> bool:
-        """Reserve memory for the message that this frame begins. Returns False if its rest must not be read yet."""
+        """Reserve memory for the message that this frame begins. Returns False if reading must wait for that memory."""
         if self.memory is None or self._fragments is not None or not head.opcode:
             return True
         return self.memory.reserve(head.size if head.final else self._max)

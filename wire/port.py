@@ -34,10 +34,9 @@ BACKLOG = 1024
 ACCEPTED_AT_ONCE = 16
 HANDSHAKES_AT_ONCE = 16
 UNPROVED_MAX = 12
-"""At the clients' limit of file descriptors, this many further connections may be open: they could be those of nodes.
-"""
+"""The connections that are still accepted when clients have used up their file descriptors, as they may be nodes'."""
 PROOF_S = 0.5
-"""How long such a connection may stay after it has sent data, before it is closed for the next one in the backlog."""
+"""How long a connection beyond the clients' limit has, after its first data, to prove that it is a node's."""
 ALERT_S = 1.0
 """How long a client may take to read why its handshake has failed."""
 RETRY_S = 1.0
@@ -67,7 +66,7 @@ class PortLimits:
         return False
 
     def may_be_of_node(self, descriptor: int) -> bool:
-        """Return whether such a connection is accepted nevertheless, until it shows who has opened it."""
+        """Return whether a connection beyond the clients' limit is accepted for now, because it may be a node's."""
         return False
 
     def is_of_node(self, transport: asyncio.BaseTransport) -> bool:
@@ -83,7 +82,7 @@ class PortLimits:
 
 @dataclass(slots=True)
 class _Unproved:
-    """A connection that may stay only if it is a node's. ``close`` ends it in its present state, if possible."""
+    """A connection beyond the clients' limit, not yet proved to be a node's. ``close`` ends it, if that is possible."""
 
     close: Callable[[], object] | None
     accepted_s: float
@@ -276,7 +275,7 @@ class Port:
             asyncio.get_running_loop().add_reader(listening, self._accept, listening)
 
     def _peek(self, sock: socket.socket) -> None:
-        """Decide which protocol this is, if enough has arrived. A TLS handshake begins only with its whole hello."""
+        """Choose TLS or plain text by a connection's first bytes. A TLS handshake waits for the whole ClientHello."""
         try:
             head = sock.recv(HEADER_BYTES, socket.MSG_PEEK)
             if not head:
@@ -349,7 +348,7 @@ class Port:
             unproved.transport, unproved.close = transport, transport.abort
 
     async def _open(self, sock: socket.socket, context: ssl.SSLContext | None) -> None:
-        """Leave a connection to its protocol, after the handshake if it uses TLS."""
+        """Hand a connection to its protocol, after the handshake if it uses TLS."""
         if not self._listening:
             sock.close()
             return

@@ -93,15 +93,15 @@ T = TypeVar("T")
 RECORD_BYTES = 16 << 10
 """The most data in one TLS record."""
 DRAIN_INTERVAL = 8
-"""While a client has only one record in the socket at a time, only one in so many turns looks for a second."""
+"""While a client sends one TLS record at a time, only one read in this many looks for a second record."""
 FILE_READ_BYTES = 128 << 10
 HIGH_WATERMARK_BYTES = 64 << 10
 KERNEL_UNSENT_BYTES = 256 << 10
-"""Otherwise the kernel would keep megabytes for each slow reader, which count against a container's limit."""
+"""The limit of a socket's unsent bytes. Without it, each slow reader would cost megabytes of kernel memory."""
 FLUSH_S = 60.0
 """How long a connection that this side closes may take to send its remaining data."""
 SHUTDOWN_TIMEOUT_S = 10.0
-"""How long it then waits for the client to close."""
+"""How long a connection that this side closes waits for the client to close too."""
 
 _WOULD_BLOCK = (ssl.SSLWantReadError, ssl.SSLWantWriteError, BlockingIOError)
 
@@ -155,7 +155,7 @@ class TlsTransport(asyncio.Transport):
     """
 
     def __init__(self, sock: ssl.SSLSocket, protocol: asyncio.BaseProtocol, on_closed: Callable[[], None]) -> None:
-        """Raises OSError if the client has disconnected."""
+        """Take over the socket. Raises OSError if the client has disconnected."""
         extra = {"socket": sock, "ssl_object": sock, "sslcontext": sock.context, "cipher": sock.cipher()}
         extra |= {"peername": sock.getpeername(), "sockname": sock.getsockname(), "peercert": sock.getpeercert()}
         super().__init__(extra)
@@ -180,18 +180,15 @@ class TlsTransport(asyncio.Transport):
         protocol.connection_made(self)
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
-        """Pass all further events to another protocol."""
         self._protocol = protocol
 
     def get_protocol(self) -> asyncio.BaseProtocol:
-        """Return the current protocol."""
         protocol: asyncio.BaseProtocol = self._protocol
         return protocol
 
     # --- reading -----------------------------------------------------------------------------------------------------
 
     def is_reading(self) -> bool:
-        """Return whether data is passed to the protocol."""
         return self._is_reading
 
     def pause_reading(self) -> None:
@@ -201,7 +198,6 @@ class TlsTransport(asyncio.Transport):
             self._loop.remove_reader(self._descriptor)
 
     def resume_reading(self) -> None:
-        """Continue after ``pause_reading``."""
         if not self._is_reading and not self._is_closing:
             self._is_reading = True
             self._context.copy().run(self._watch)
@@ -262,7 +258,6 @@ class TlsTransport(asyncio.Transport):
         return self._unsent_bytes
 
     def get_write_buffer_limits(self) -> tuple[int, int]:
-        """Return the low and the high watermark."""
         return self._low, self._high
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
@@ -374,7 +369,6 @@ class TlsTransport(asyncio.Transport):
     # --- closing -----------------------------------------------------------------------------------------------------
 
     def is_closing(self) -> bool:
-        """Return whether the connection is closed, or is being closed."""
         return self._is_closing
 
     def close(self) -> None:
@@ -393,7 +387,7 @@ class TlsTransport(asyncio.Transport):
         self._shutdown_task.add_done_callback(lambda _: self._lose(None))
 
     async def _exchange_alerts(self) -> None:
-        """TCP stays open until the client responds, because some clients drop unread data at its end."""
+        """Send close_notify and wait for the client's. Some clients drop unread data if TCP is closed earlier."""
         try:
             async with asyncio.timeout(SHUTDOWN_TIMEOUT_S):
                 await _when_ready(self._sock, self._sock.unwrap)

@@ -19,7 +19,7 @@ _GUID = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 
 
 class Getter(Protocol):
-    """An HTTP session, of which only this method is needed."""
+    """The part of an HTTP session that opening a WebSocket needs."""
 
     def get(self, url: str, **options: Any) -> Awaitable[aiohttp.ClientResponse]:
         """Send a GET request."""

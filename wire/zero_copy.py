@@ -24,7 +24,7 @@ MessagePart: TypeAlias = bytes | bytearray | memoryview | FileRegion
 log = logging.getLogger(__name__)
 
 PROBE_BYTES = 4 << 10
-"""So many bytes of a backlog are given to the transport."""
+"""The bytes of a backlog that are written to the transport, so that it reports when the socket is writable."""
 _ANY_STREAM = (int(socket.AF_INET), int(socket.SOCK_STREAM), 0)
 """Family, type and protocol for a socket object that only sends. Sending ignores these values."""
 
@@ -158,7 +158,7 @@ class PartWriter:
         return bool(self._backlog)
 
     def _send(self, parts: list[MessagePart]) -> list[MessagePart]:
-        """Send parts past the transport while the socket is writable. Returns what is left. Raises OSError."""
+        """Send parts directly to the socket while it is writable. Returns the unsent rest. Raises OSError."""
         if not self._is_known:
             self._socket, self._is_known = _socket_of(self._transport), True
         sock = self._socket

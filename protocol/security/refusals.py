@@ -6,7 +6,7 @@ _TEXT = re.compile(r" may not (?P<operation>[a-z-]+) (?P<resource>cluster|[a-z-]
 
 
 DENIED, OTHER_HOSTS = "an ACL entry denies this", "its ACL entries allow this only from other addresses"
-"""Causes for which a further grant is no remedy. One may stand before the text, where released clients ignore it."""
+"""Causes of a refusal that another grant would not cure. They precede the message, where older clients ignore them."""
 
 
 def refusal_text(principal: str, operation: str, resource_type: str, name: str) -> str:

@@ -89,7 +89,7 @@ class RemoveUserRequest(Message, tag="remove_user"):
 
 
 class ListUsersRequest(Message, tag="list_users"):
-    """Request these users, or for all if ``names`` is None. Unknown ones are missing in the response."""
+    """Request the users with these ``names``, or all if that is None. Unknown ones are missing in the response."""
 
     names: Annotated[tuple[str, ...], msgspec.Meta(max_length=10_000)] | None = None
     salts_of: UserName | None = None
@@ -275,7 +275,7 @@ class TokenDescription(msgspec.Struct, array_like=True, frozen=True, order=True)
 
     @property
     def token_id(self) -> str:
-        """The name of the token for people."""
+        """The short id by which users list and remove the token."""
         return token_id_of(self.digest)
 
 
@@ -372,7 +372,7 @@ class ListRefusalsRequest(Message, tag="list_refusals"):
 
 
 class ListRefusalsResponse(Message, tag="list_refusals"):
-    """The requests that the node would have refused. It has forgotten the reasons of ``left_out`` further ones."""
+    """The requests that the node would have refused. ``left_out`` counts further ones that it did not record."""
 
     refusals: tuple[Refusal, ...]
     left_out: int = 0
