@@ -20,8 +20,7 @@ class Connector:
     connector_name = ""
     """The name that the user has given this connector. It is set before any method is called."""
     errors_tolerance = "all"
-    """The setting ``errors.tolerance``. With ``none`` the connector stops at a bad record, and writes no dead letter.
-    """
+    """The setting ``errors.tolerance``. With ``none`` a bad record stops the connector, and is no dead letter."""
     skipped_records = 0
     """The number of records that the connector has skipped by design. It logs the reason. This is a task metric."""
     unfit_records = 0

@@ -34,7 +34,7 @@ from .tasks.transforms import chain
 StoredDeadLetter = ConsumerRecord[bytes, bytes]
 ATTEMPTS = 5
 ASSUMED_CONFIG = {"cleanup.policy": "compact", "delete.retention.ms": "86400000"}
-"""The settings of a topic for a user who may not describe them."""
+"""The topic settings that a retry assumes if the user may not describe the real ones."""
 HASHES = (lambda key: murmur2(key) & 0x7FFFFFFF, zlib.crc32)
 """The default partitioners: that of Ottla and Java, and that of librdkafka."""
 SAMPLE_KEYS = 20
@@ -491,7 +491,7 @@ async def _finish(
 
 
 def _as_yielded(dead_letter: DeadLetter) -> Record:
-    """Return the record of a source's dead letter with the types that its key and value had."""
+    """Return the record of a source's dead letter as the source yielded it, with its key and value decoded again."""
 
     def typed(data: bytes | None, kind: bytes) -> Any:
         if data is None or kind not in (b"text", b"json"):

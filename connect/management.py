@@ -48,7 +48,7 @@ def worker_groups(topics: Collection[str]) -> list[str]:
 
 
 def type_of(connector: ConnectorOverview) -> str:
-    """Return "sink" or "source"."""
+    """Return the connector's type as Kafka Connect names it: "sink" or "source"."""
     return "sink" if is_sink(connector.properties) else "source"
 
 

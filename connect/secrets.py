@@ -30,7 +30,7 @@ class Secret:
         self._source = source
 
     def reveal(self) -> str:
-        """Return the text."""
+        """Return the secret in plain text."""
         return self._text
 
     def reread(self) -> str:
@@ -141,7 +141,7 @@ _ENDS = (
 )
 """The endings of names whose values are secrets. So ``token_url`` and ``ssl.key.location`` do not match."""
 _INNER_ENDS = _ENDS + r"|cookie|signature|(?<![a-z])(?:pass|pwd|sig|auth)"
-"""The same for names inside a value, such as headers and URL parameters.
+"""The endings that mark a name inside a value as a secret's, such as that of a header or a URL parameter.
 
 The further endings do not apply to a connector's own settings, where ``signature`` or ``auth`` selects a method.
 """

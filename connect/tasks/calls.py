@@ -14,7 +14,7 @@ from .encoding import size_of
 AT_ONCE, BYTES_AT_ONCE = 500, 4 << 20
 """A plain generator runs ahead of the event loop by at most this many items, or bytes."""
 HANDOFF_S = 0.1
-"""The event loop gets the items of a plain generator that blocks after this time."""
+"""If a plain generator blocks, the event loop takes the items that it has yielded so far after this time."""
 
 
 def _end_if_cancelled() -> None:
@@ -51,7 +51,7 @@ async def call(method: Callable[..., Any], *arguments: Any) -> Any:
 async def iterate(
     method: Callable[..., Any], threads: ThreadPoolExecutor, *arguments: Any
 ) -> AsyncGenerator[Any, None]:
-    """Iterate over what a generator yields."""
+    """Yield the items of ``method(*arguments)``. A plain generator runs in one of ``threads``, an async one here."""
     items = method(*arguments)
     if inspect.iscoroutine(items):
         items = await items

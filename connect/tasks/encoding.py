@@ -111,7 +111,7 @@ def position_value(position: Any) -> bytes:
 
 
 def position_of(value: bytes) -> Any:
-    """Undo ``position_value``."""
+    """Return the position in a stored value; the inverse of ``position_value``."""
     found = msgspec.json.decode(value)
     return found["position"] if found.keys() == {"position"} else found
 
@@ -135,7 +135,7 @@ class _Known(NamedTuple):
 
 
 class SchemaForm:
-    """A cache of the latest schema of each topic. Its method ``written`` is a Form."""
+    """Serializes records with the latest schema of their topic, which it caches. ``written`` is a Form."""
 
     def __init__(self, client: Client, refresh_s: float = REFRESH_S) -> None:
         self._cluster = client.cluster

@@ -109,7 +109,7 @@ class _Columns(NamedTuple):
 
 
 class _Outputs:
-    """Writes to the cluster. Records wait here as columns until ``drain``, which costs less than sending each."""
+    """The ``SourceOutputs`` of a transaction in the cluster. It buffers records as columns until ``drain``."""
 
     def __init__(self, name: str, transaction: Transaction[bytes, bytes], offset_store: "ClusterOffsetStore") -> None:
         self._name = name

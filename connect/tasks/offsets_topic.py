@@ -107,7 +107,7 @@ async def has_positions(client: Client, name: str) -> bool:
 
 
 async def shared_positions(client: Client, name: str, *, waits: bool) -> dict[bytes, bytes]:
-    """Return the keys and values of a connector's positions in the shared topic, for a node."""
+    """Return the keys and values of a connector's positions in the shared topic. A node calls this for a user."""
     return newest(await read_copies(client, name, OFFSETS_TOPIC, waits=waits))
 
 
@@ -124,7 +124,7 @@ def positions_in(values: dict[bytes, bytes]) -> list[tuple[Any, Any]]:
 
 
 async def read_copies(client: Client, name: str, topic: str, *, waits: bool = True) -> Copies:
-    """Return the last records of a connector's keys in a topic, and in its own topic that of MOVED."""
+    """Return the last record of each of a connector's keys in each partition. In its own topic, MOVED is included."""
     async with client.consumer(topic, isolation="read_uncommitted") as consumer:
         ends = await consumer.end_offsets()
     starts = b"[" + msgspec.json.encode(name) + b",", *([MOVED] if topic == own_offsets_topic(name) else [])

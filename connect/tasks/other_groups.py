@@ -30,7 +30,7 @@ def has_left(name: str, copies: Copies) -> bool:
 
 
 async def positions_elsewhere(client: Client, name: str, offsets: str) -> AsyncIterator[tuple[str, list[Any]]]:
-    """Yield each group in which the user can see positions of a source, with them, except the group of ``offsets``."""
+    """Yield each other worker group in which the user can see positions of a source, with these positions."""
     with suppress(NotAuthorized, TopicNotFound):
         if offsets not in (OFFSETS_TOPIC, own_offsets_topic(name)) and await has_positions(client, name):
             found = await read_positions(client, name, waits=False)

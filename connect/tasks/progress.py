@@ -22,7 +22,7 @@ LINES_MAX, LINES_S = 10, 60.0
 """The first LINES_MAX dead letters in LINES_S seconds get a log line each. Further ones are logged as a count."""
 REASON_MAX = 500
 TOTALS_TURNS = 60
-"""The totals of skipped and unfit records are logged after so many turns of ``watch``, if they have grown."""
+"""The totals of skipped and unfit records are logged every so many WATCH_S, if they have grown."""
 
 
 class TaskSample(NamedTuple):
@@ -57,7 +57,7 @@ class TaskProgress:
         self.held_code: str | None = None  # the destination's code for that
 
     def complete(self, as_of_s: float) -> None:
-        """Note that everything which the origin had at that time is stored."""
+        """Note that the task has stored everything that its origin had at the time ``as_of_s``."""
         if as_of_s >= self._complete_s:
             self._complete_s, self.was_complete = as_of_s, True
 

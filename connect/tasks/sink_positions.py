@@ -192,7 +192,7 @@ class TopicIds:
             self._known[topic] = topic_id
 
     async def _prepared(self, producer: Producer[bytes, bytes]) -> str:
-        """Return the topic to write to, which has the stored ids."""
+        """Return the offsets topic to write the ids to. If it is the connector's own, create it and move them there."""
         if await topic_to_write(self._client, self._name, self._offsets) == self._offsets:
             return self._offsets
         topic = await prepare_offsets(self._client, self._name, self._offsets)

@@ -87,7 +87,7 @@ class _HeaderCorrector:
     def _described(
         self, transformed: Record, topic: str, given: dict[str, bytes], old: RawFields, new: RawFields
     ) -> dict[str, Any]:
-        """Return the new content of each header."""
+        """Return the corrected content of each row header, given the row's fields before and after the transforms."""
         key, nulls, blobs = (parse_names(given.get(name, b"[]")) for name in (KEY, NULLS, BLOBS))
         table = parse_table(given[TABLE]) if TABLE in given else None
         types = table.columns if table else {}

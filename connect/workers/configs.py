@@ -105,7 +105,7 @@ class Configs:
         return {(name, number): slot for name, slots in self.slots.items() for number, slot in enumerate(slots)}
 
     def restart(self, task: ConnectorTaskId) -> Restart:
-        """Return the last request that concerns a task."""
+        """Return the last request to restart a task or its connector. Its offset is -1 if there is none."""
         never = Restart(-1, only_failed=False)
         return max(self.restarts.get(task[0], never), self.restarts.get(task, never))
 

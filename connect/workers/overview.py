@@ -143,7 +143,7 @@ DecideConfigChange = Callable[[Configs], ConfigRecords]
 
 
 def encoded(value: Any) -> bytes | None:
-    """Return the value of a record."""
+    """Return a value for the config or status topic as JSON. None stays None, which is a tombstone."""
     return None if value is None else msgspec.json.encode(value)
 
 
@@ -158,7 +158,7 @@ async def check_may_change(client: Client, group: WorkerGroup) -> None:
 
 
 async def change_through(new_client: Callable[[], Client], group: WorkerGroup, decide: DecideConfigChange) -> int:
-    """Do what ``change`` does. ``new_client`` creates a client for each attempt.
+    """Write what ``decide`` returns, as ``change`` does, with a client from ``new_client`` for each attempt.
 
     Each change takes over one transactional id. So if two processes change something at once, one of them is fenced,
     and retries.

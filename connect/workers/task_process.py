@@ -30,7 +30,7 @@ log = logging.getLogger("ottla.connect")
 
 
 class OtherPython:
-    """A process of another interpreter. It has those methods of multiprocessing's processes that workers use."""
+    """A task's process in another Python interpreter, with the part of ``multiprocessing.Process`` that workers use."""
 
     def __init__(self, python: str, spec: TaskSpec, channel: socket.socket) -> None:
         self._python = python
@@ -57,16 +57,14 @@ class OtherPython:
 
     @property
     def pid(self) -> int:
-        """The id of the process."""
         return self._started().pid
 
     @property
     def exitcode(self) -> int | None:
-        """How the process has ended: a negative number is that of a signal."""
+        """The exit code, None while the process runs, or the negated number of the signal that ended it."""
         return self._started().returncode
 
     def kill(self) -> None:
-        """End the process at once."""
         self._started().kill()
 
     def join(self) -> None:

@@ -33,7 +33,6 @@ class ConnectorHandlers:
         self._allowed = allowed
 
     def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
         one = "/connectors/{name}"
         return [
             web.get("/connectors", self.all),

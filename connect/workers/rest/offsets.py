@@ -23,7 +23,7 @@ from .connectors import ConnectorHandlers
 from .problems import RestError, body_of, json_response
 
 TRIES, PAUSE_S = 50, 0.1
-"""How long a stopped sink may need to leave its group."""
+"""The attempts to change a stopped sink's offsets, and the pause between them: it may still be in its group."""
 
 
 def keeps_offsets(use: str) -> bool:
@@ -39,7 +39,6 @@ class OffsetHandlers:
         self._find = connectors.find
 
     def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
         path = "/connectors/{name}/offsets"
         return [web.get(path, self.show), web.patch(path, self.alter), web.delete(path, self.reset)]
 

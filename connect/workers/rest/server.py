@@ -74,7 +74,6 @@ class LoggerHandlers:
         self._changed_ms: dict[str, int] = {}
 
     def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
         one = "/admin/loggers/{logger}"
         return [web.get("/admin/loggers", self._all), web.get(one, self._one), web.put(one, self._set)]
 
