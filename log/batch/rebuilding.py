@@ -286,8 +286,6 @@ def _with_records(batch: RecordBatch, codec: Compression, records: bytes) -> byt
 # Their producers are unknown there, and another one may get the same id. So the batches lose their producer ids and the
 # bounds of transactions. Where no committed record was, an empty batch keeps the offsets.
 
-_ATTRIBUTES_FIELD = struct.Struct(">h")
-_CRC_FIELD = struct.Struct(">I")
 _EPOCH = struct.Struct(">i")
 _EPOCH_POSITION = 12
 _PRODUCER = struct.Struct(">qhi")
@@ -302,11 +300,10 @@ def restored(batch: RecordBatch, *, is_committed: bool) -> Buffer:
     if batch.producer_id is None and not batch.is_control:
         return data
     plain = bytearray(data)
-    _ATTRIBUTES_FIELD.pack_into(
-        plain, ATTRIBUTES_POSITION, batch_attributes(plain) & ~(TRANSACTIONAL_BIT | CONTROL_BIT)
-    )
+    (attributes,) = _ATTRIBUTES.unpack_from(plain, ATTRIBUTES_POSITION)
+    _ATTRIBUTES.pack_into(plain, ATTRIBUTES_POSITION, attributes & ~(TRANSACTIONAL_BIT | CONTROL_BIT))
     _PRODUCER.pack_into(plain, _PRODUCER_POSITION, -1, -1, -1)
-    _CRC_FIELD.pack_into(plain, CRC_POSITION, crc32c(memoryview(plain)[CRC_START:]))
+    _CRC.pack_into(plain, CRC_POSITION, crc32c(memoryview(plain)[CRC_START:]))
     return plain
 
 
@@ -339,11 +336,6 @@ def _copy_problem(batch: RecordBatch, expected: int | None) -> str | None:
     if expected not in (None, batch.base_offset):
         return f"does not continue the one before it, which ends at {expected}"
     return None
-
-
-def batch_attributes(data: Buffer) -> int:
-    """Return the attributes of the batch at the start of ``data``."""
-    return int(_ATTRIBUTES_FIELD.unpack_from(data, ATTRIBUTES_POSITION)[0])
 
 
 def in_epoch(data: Buffer, epoch: LeaderEpoch) -> bytearray:

@@ -24,7 +24,7 @@ from ..batch.checksum import crc32c
 from ..environment.storage import Storage
 from ..errors import CorruptCheckpoint, CorruptLog, InconsistentTopicId
 from ..model import BrokerEpoch, Offset, TopicId, TopicPartition
-from .leader_epochs import EpochStart, decode_epochs, encode_epochs
+from .leader_epochs import EpochStart, checkpoint_lines, decode_epochs, encode_epochs
 
 EPOCHS_FILE = "leader-epoch-checkpoint"
 METADATA_FILE = "partition.metadata"
@@ -106,14 +106,7 @@ def _encode_offsets(offsets: Mapping[TopicPartition, Offset]) -> bytes:
 
 
 def _decode_offsets(data: bytes) -> dict[TopicPartition, Offset]:
-    text = data.decode()
-    if not text.endswith("\n"):
-        raise ValueError("the last line is cut short")
-    version, count, *lines = text[:-1].split("\n")
-    if version != "0":
-        raise ValueError(f"version {version!r} is not known")
-    if int(count) != len(lines):
-        raise ValueError(f"the file has {len(lines)} entries, but says {count}")
+    lines = checkpoint_lines(data.decode())
     if lines and lines[0].startswith(CRC_ENTRY):
         crc, *lines = lines
         content = "".join(f"{line}\n" for line in lines).encode()

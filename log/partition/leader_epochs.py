@@ -96,12 +96,11 @@ def encode_epochs(entries: Iterable[EpochStart]) -> bytes:
     return f"0\n{len(lines)}\n{''.join(lines)}".encode()
 
 
-def decode_epochs(data: bytes) -> tuple[EpochStart, ...]:
-    """Return the entries of a leader-epoch-checkpoint. Raises ValueError with the reason if it is invalid.
+def checkpoint_lines(text: str) -> list[str]:
+    """Return the entries of any checkpoint in Kafka's format, after its version and count. Raises ValueError.
 
     The final newline is required, because a torn write may leave only the first digits of a number.
     """
-    text = data.decode("ascii")
     if not text.endswith("\n"):
         raise ValueError("the last line is cut short")
     version, count, *lines = text[:-1].split("\n")
@@ -109,8 +108,13 @@ def decode_epochs(data: bytes) -> tuple[EpochStart, ...]:
         raise ValueError(f"version {version!r} is not known")
     if int(count) != len(lines):
         raise ValueError(f"the file has {len(lines)} entries, but says {count}")
+    return lines
+
+
+def decode_epochs(data: bytes) -> tuple[EpochStart, ...]:
+    """Return the entries of a leader-epoch-checkpoint. Raises ValueError with the reason if it is invalid."""
     entries: list[EpochStart] = []
-    for line in lines:
+    for line in checkpoint_lines(data.decode("ascii")):
         epoch, start = (int(number) for number in line.split(" "))
         if epoch < 0 or start < 0 or (entries and (epoch <= entries[-1][0] or start < entries[-1][1])):
             raise ValueError(f"entry {line!r} is out of order")
