@@ -8,11 +8,12 @@ from typing import Any
 
 import msgspec
 
-from ottla.client import Client, TopicNotFound
+from ottla.client import Client
 
 from .secrets import shown_settings
 from .tasks.dead_letters import dead_letter_topic as dead_letter_topic
-from .tasks.offsets_topic import read_positions, shared_positions as shared_positions
+from .tasks.offset_store import positions_if_any
+from .tasks.offsets_topic import shared_positions as shared_positions
 from .workers.configs import ConfigRecords, Configs, TargetState, removed, restarted, targeted
 from .workers.groups import group_of
 from .workers.overview import (
@@ -64,10 +65,7 @@ def shown_config(connector: ConnectorOverview) -> dict[str, str]:
 
 async def source_positions(client: Client, group: str, name: str) -> list[tuple[str, str]]:
     """Return each unit of a source with its position, as `ottla connect offsets` shows them."""
-    try:
-        positions = await read_positions(client, name, group_of(group).offsets, waits=False)
-    except TopicNotFound:
-        return []
+    positions = await positions_if_any(client, name, group_of(group).offsets, waits=False)
     return [(_text(unit), _text(position)) for unit, position in positions]
 
 

@@ -8,6 +8,8 @@ from collections.abc import AsyncGenerator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+from ottla.common.tasks import retrieve_exception
+
 from ..model import CaughtUp, Waiting
 from .encoding import size_of
 
@@ -30,7 +32,7 @@ async def _finished(working: "asyncio.Future[Any]") -> Any:
         return await asyncio.shield(working)
     except asyncio.CancelledError:
         await asyncio.wait([working])
-        _ = working.cancelled() or working.exception()
+        retrieve_exception(working)
         raise
 
 
@@ -80,7 +82,7 @@ async def iterate(
         except BaseException:
             stop.set()
             await asyncio.wait([working])  # ``close`` must not run concurrently with the thread
-            _ = working.cancelled() or working.exception()
+            retrieve_exception(working)
             raise
         has_more = working.result()
 

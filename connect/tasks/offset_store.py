@@ -295,12 +295,17 @@ async def prepare_offsets(client: Client, name: str, group_offsets: str) -> str:
     return topic
 
 
-async def stored_positions(client: Client, name: str, topic: str = OFFSETS, *, waits: bool = True) -> list[Any]:
-    """Return the positions of all units of a source, for ``Source.stored_positions``."""
+async def positions_if_any(client: Client, name: str, topic: str, *, waits: bool = True) -> list[tuple[Any, Any]]:
+    """Return each unit of a source with its position. A missing offsets topic has none."""
     try:
-        return [position for _, position in await read_positions(client, name, topic, waits=waits)]
+        return await read_positions(client, name, topic, waits=waits)
     except TopicNotFound:
         return []
+
+
+async def stored_positions(client: Client, name: str, topic: str = OFFSETS, *, waits: bool = True) -> list[Any]:
+    """Return the positions of all units of a source, for ``Source.stored_positions``."""
+    return [position for _, position in await positions_if_any(client, name, topic, waits=waits)]
 
 
 async def forget_positions(client: Client, name: str, group: str = "connect", topic: str = OFFSETS) -> None:

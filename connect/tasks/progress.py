@@ -160,6 +160,42 @@ class LoggedTotals:
         self._skipped, self._unfit = skipped, unfit
 
 
+class ConnectorTask:
+    """What the tasks of sources and sinks share: their counters, and the logging of their progress."""
+
+    def __init__(self, connector: Connector, progress: TaskProgress | None) -> None:
+        self._connector = connector
+        self.progress = progress or TaskProgress(connector.connector_name)
+        self.records = 0
+
+    @property
+    def skipped(self) -> int:
+        """The number of records that the connector has left out by design."""
+        return self._connector.skipped_records
+
+    @property
+    def unfit(self) -> int:
+        """The number of rows that the connector has written with values outside of their columns."""
+        return self._connector.unfit_records
+
+    @property
+    def dead_letters(self) -> int:
+        """The number of dead letters that the task has stored."""
+        return self.progress.dead_letters
+
+    @contextmanager
+    def _watched(self, is_idle: Callable[[], bool]) -> Iterator[None]:
+        """Run ``TaskProgress.watch`` during the block, and log what it has left unlogged at the end."""
+        totals = LoggedTotals(self._connector)
+        watching = asyncio.create_task(self.progress.watch(is_idle, totals))
+        try:
+            yield
+        finally:
+            watching.cancel()
+            self.progress.flush()
+            totals.log()
+
+
 def name_of(record: Record) -> str:
     """Return how messages name a record. They never show its key or value."""
     if record.offset is None:

@@ -36,6 +36,7 @@ from typing import Protocol, cast, runtime_checkable
 from ottla.client import ConfigError
 from ottla.client.spi.records import TopicPartitionKey
 from ottla.client.table_headers import TRUNCATE, header
+from ottla.common.tasks import cancel_and_wait
 
 from ..connector import Sink
 from ..model import Bad, Batch, DestinationError, Origin, Record
@@ -44,7 +45,7 @@ from .bisect_batch import FailurePolicy, WriteResult, index_of, is_dropped, writ
 from .calls import call
 from .encoding import encoded, field_values, json_fields
 from .held_topics import HeldTopics
-from .progress import LoggedTotals, TaskProgress, not_tolerated
+from .progress import ConnectorTask, TaskProgress, not_tolerated
 from .transforms import UNCHANGED, Transform
 
 log = logging.getLogger("ottla.connect")
@@ -133,7 +134,7 @@ def stops_at_recreated_topic(sink: Sink) -> bool:
     return sink.identifies_by_offset or (stores_offsets(sink) and not sink.checks_topic_ids)
 
 
-class SinkTask:
+class SinkTask(ConnectorTask):
     """A task that writes batches to a sink, one at a time.
 
     ``write_dead_letters`` stores the records that the sink cannot write. If the destination fails, ``run`` raises its
@@ -148,13 +149,12 @@ class SinkTask:
         transform: Transform = UNCHANGED,
         progress: TaskProgress | None = None,
     ) -> None:
+        super().__init__(sink, progress)
         self._sink = sink
         self._join = join
         self._write_dead_letters = write_dead_letters
         keeps_schemas = isinstance(sink, TypedSink) and transform is not UNCHANGED
         self._transform = cast(TypedSink, sink).keeping_schemas(transform) if keeps_schemas else transform
-        self.progress = progress or TaskProgress(sink.connector_name)
-        self.records = 0
         self.has_begun = False  # whether the sink has opened
         self._is_reading = self._is_stopping = False
         self._is_dropped = self._is_gone = False  # its connection was reset; reconnecting has failed
@@ -168,21 +168,6 @@ class SinkTask:
         self._ahead: dict[TopicPartitionKey, int] = {}  # the destination's offsets, where they are ahead
         self._suspects: list[Bad] = []  # those that are noted in the group's commit
         self._dead: set[Origin] = set()  # the stored dead letters, so that repeated attempts write none twice
-
-    @property
-    def skipped(self) -> int:
-        """The number of records that the connector has left out by design."""
-        return self._sink.skipped_records
-
-    @property
-    def unfit(self) -> int:
-        """The number of rows that the connector has written with values outside of their columns."""
-        return self._sink.unfit_records
-
-    @property
-    def dead_letters(self) -> int:
-        """The number of dead letters that it has stored."""
-        return self.progress.dead_letters
 
     @property
     def is_idle(self) -> bool:
@@ -200,20 +185,16 @@ class SinkTask:
     async def run(self) -> None:
         """Work until cancelled. Raises what the sink raises. What is being written is finished first."""
         self._is_dropped = self._is_gone = False
-        totals = LoggedTotals(self._sink)
-        watching = asyncio.create_task(self.progress.watch(self._sample, totals))
         try:
-            with self.progress.calling("the sink to open"):
-                await call(self._sink.open)
-            self.has_begun = True
-            while True:
-                with suppress(TopicsChanged):
-                    async with self._join(self._sink) as inputs:
-                        await self._consume(inputs)
+            with self._watched(self._sample):
+                with self.progress.calling("the sink to open"):
+                    await call(self._sink.open)
+                self.has_begun = True
+                while True:
+                    with suppress(TopicsChanged):
+                        async with self._join(self._sink) as inputs:
+                            await self._consume(inputs)
         finally:
-            watching.cancel()
-            self.progress.flush()
-            totals.log()
             await call(self._sink.close)
 
     async def _consume(self, inputs: SinkInputs) -> None:
@@ -252,8 +233,7 @@ class SinkTask:
                 await self._maintain()
             return reading.result()
         finally:
-            reading.cancel()
-            await asyncio.gather(reading, return_exceptions=True)
+            await cancel_and_wait(reading)
 
     async def _maintain(self) -> None:
         if self._holding is not None:
@@ -351,10 +331,8 @@ class SinkTask:
     def _check_routes(self, records: Sequence[Record]) -> None:
         """Raise ConfigError if two partitions are routed into one, in which their offsets would collide."""
         for record in records:
-            target, source = (
-                (record.topic, record.partition or 0),
-                (record.coordinates.topic, record.coordinates.partition),
-            )
+            target = record.topic, record.partition or 0
+            source = record.coordinates.topic, record.coordinates.partition
             if (other := self._routes.setdefault(target, source)) != source:
                 raise ConfigError(
                     "the transforms route {}-{} and {}-{} into {}-{}, ".format(*other, *source, *target)

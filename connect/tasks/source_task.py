@@ -32,12 +32,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
 from typing import Any
 
+from ottla.common.tasks import cancel_and_wait
+
 from ..connector import Source
 from ..model import Bad, CaughtUp, Item, Position, Record, Records, SplitPosition, Waiting
 from .calls import call, iterate
 from .encoding import Form, NoSchema, size_of, unit_key
 from .offset_store import OffsetStore, SourceOutputs
-from .progress import SLOW_S, LoggedTotals, TaskProgress, not_tolerated
+from .progress import SLOW_S, ConnectorTask, TaskProgress, not_tolerated
 from .transforms import UNCHANGED, AwaitableTransform, Transform
 
 COMMIT_S, QUIET_COMMIT_S = 1.0, 0.1
@@ -55,7 +57,7 @@ NO_RESPONSE = "its origin to respond"
 WriteDeadLetter = Callable[[SourceOutputs, Bad], None]
 
 
-class SourceTask:
+class SourceTask(ConnectorTask):
     """A task that reads all units of a source, and writes their records and positions in transactions.
 
     ``write_dead_letter`` adds the dead letter of a bad record to the open transaction. ``form`` serializes records
@@ -73,6 +75,7 @@ class SourceTask:
         form: Form | None = None,
         progress: TaskProgress | None = None,
     ) -> None:
+        super().__init__(source, progress)
         self._source = source
         self._offset_store = offset_store
         self._write_dead_letter = write_dead_letter
@@ -89,7 +92,8 @@ class SourceTask:
         self._readers: dict[bytes, asyncio.Task[None]] = {}
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="ottla-connect")
         self._quiet: set[bytes] = set()  # units that had nothing new when they were read last
-        self._has_listed_units = self._is_open = self._has_stopped = False
+        self.has_begun = False  # whether the source has listed its units
+        self._is_open = self._has_stopped = False
         self._waiting_bytes = 0
         self._caught_up_s: dict[bytes, float] = {}  # when each unit had last yielded everything
         self._requested_s: dict[bytes, float] = {}  # since when the next item of ``read`` is awaited
@@ -99,63 +103,40 @@ class SourceTask:
         self._sent = 0  # records of the open transaction
         self._refused: Bad | None = None  # the bad record at which the task stops
         self._tolerates = source.errors_tolerance != "none"
-        self.progress = progress or TaskProgress(source.connector_name)
-        self.records = 0
         self.rereads = 0  # calls of ``read`` that have yielded records, but no new position
-
-    @property
-    def has_begun(self) -> bool:
-        """Whether the source has listed its units."""
-        return self._has_listed_units
-
-    @property
-    def skipped(self) -> int:
-        """The number of records that the connector has left out by design."""
-        return self._source.skipped_records
-
-    @property
-    def unfit(self) -> int:
-        """The number of rows that the connector has written with values outside of their columns."""
-        return self._source.unfit_records
-
-    @property
-    def dead_letters(self) -> int:
-        """The number of dead letters that it has stored."""
-        return self.progress.dead_letters
 
     @property
     def is_idle(self) -> bool:
         """Whether everything was read and stored, as far as is known."""
-        is_reading = self._has_listed_units and not self._has_stopped
+        is_reading = self.has_begun and not self._has_stopped
         return is_reading and not self._waiting and not self._is_open and self._quiet >= self._readers.keys()
 
     async def run(self) -> None:
         """Work until cancelled. Raises what the source raises."""
         self._has_stopped = False
-        totals = LoggedTotals(self._source)
-        watching = asyncio.create_task(self.progress.watch(self._sample, totals))
         try:
-            with self.progress.calling("the source to open"):
-                await call(self._source.open)
-            self._stored = dict(await self._offset_store.positions())
-            self._positions = dict(self._stored)
-            self._source.stored_positions = list(self._stored.values())
-            discovery = asyncio.create_task(self._discover_units())
-            try:
-                while True:
-                    if self._waiting:
-                        with self.progress.calling("a transaction to be stored and confirmed"):
-                            await self._transact()
-                    self._check(discovery)
-                    await self._wait(None)
-            finally:
-                await self._stop(discovery)
+            with self._watched(self._sample):
+                await self._work()
         finally:
-            watching.cancel()
-            self.progress.flush()
-            totals.log()
             self._threads.shutdown(wait=False, cancel_futures=True)
             await call(self._source.close)
+
+    async def _work(self) -> None:
+        with self.progress.calling("the source to open"):
+            await call(self._source.open)
+        self._stored = dict(await self._offset_store.positions())
+        self._positions = dict(self._stored)
+        self._source.stored_positions = list(self._stored.values())
+        discovery = asyncio.create_task(self._discover_units())
+        try:
+            while True:
+                if self._waiting:
+                    with self.progress.calling("a transaction to be stored and confirmed"):
+                        await self._transact()
+                self._check(discovery)
+                await self._wait(None)
+        finally:
+            await self._stop(discovery)
 
     def _sample(self) -> bool:
         """Report the units whose ``read`` is silent although they have not caught up. Returns ``is_idle``."""
@@ -194,7 +175,7 @@ class SourceTask:
                 if key not in self._readers:
                     reader = self._readers[key] = asyncio.create_task(self._read(unit))
                     reader.add_done_callback(lambda _: self._wakeup.set())
-            self._has_listed_units = True
+            self.has_begun = True
             await asyncio.sleep(self._poll_interval_s)
 
     async def _read(self, unit: Any) -> None:
@@ -260,10 +241,7 @@ class SourceTask:
 
     async def _stop(self, discovery: "asyncio.Task[None]") -> None:
         self._has_stopped = True
-        tasks = [discovery, *self._readers.values()]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(discovery, *self._readers.values())
         self._readers.clear()
         self._waiting.clear()
         self._waiting_bytes = 0

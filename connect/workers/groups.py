@@ -170,18 +170,9 @@ def assign_slots(
 
 
 def _turn(slot: int) -> int:
-    """Return the rank of a slot in the order in which slots are filled: 0, 32, 16, 48 and so on.
+    """Return the sort key by which slots are filled in the order 0, 32, 16, 48 and so on.
 
     This bit-reversed order spreads tasks evenly. A new worker takes a range of slots from another one, and so gets a
     proportional share of its tasks.
     """
-    return _TURNS[slot]
-
-
-def _turns(count: int) -> dict[int, int]:
-    bits = count.bit_length()
-    mirrored = sorted(range(count), key=lambda number: int(f"{number:0{bits}b}"[::-1], 2))
-    return {slot: turn for turn, slot in enumerate(mirrored)}
-
-
-_TURNS = _turns(SLOTS)
+    return int(f"{slot:0{SLOTS.bit_length()}b}"[::-1], 2)

@@ -106,8 +106,6 @@ def _given(name: str, properties: Properties) -> dict[str, Any]:
         elif key not in COMMON:
             _check_secret(key, value)
             given[key] = value
-    if "transforms" in given:
-        given["transforms"] = [each.strip() for each in given["transforms"].split(",") if each.strip()]
     return given
 
 

@@ -7,12 +7,12 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from ottla.client import Client, OttlaError, TopicNotFound, connect
+from ottla.client import Client, OttlaError, connect
 
 from ...configuration import find_connector
 from ...connector import Sink
 from ...tasks.encoding import position_value, unit_key
-from ...tasks.offset_store import change_positions, read_positions
+from ...tasks.offset_store import change_positions, positions_if_any
 from ...tasks.offsets_topic import topic_to_write
 from ..configs import TargetState
 from ..properties import OF_KAFKA, full_class, is_sink, use_of
@@ -60,7 +60,7 @@ class OffsetHandlers:
                 await require("read", f"topic:{await topic_to_write(client, name, offsets)}")
                 entries = [
                     {"partition": unit, "offset": msgspec.json.decode(position_value(position))}
-                    for unit, position in await _positions(client, name, offsets)
+                    for unit, position in await positions_if_any(client, name, offsets)
                 ]
         return json_response({"offsets": entries})
 
@@ -105,13 +105,6 @@ class OffsetHandlers:
         if is_sink(properties) and await separately(keeps_offsets, full_class(use_of(properties))):
             raise RestError(400, f"{name} finds its offsets in its destination", hint="Change them there.")
         return name
-
-
-async def _positions(client: Client, name: str, topic: str) -> list[tuple[Any, Any]]:
-    try:
-        return await read_positions(client, name, topic)
-    except TopicNotFound:
-        return []
 
 
 async def _committed(client: Client, name: str) -> dict[tuple[str, int], int]:

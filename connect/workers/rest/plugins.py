@@ -99,7 +99,7 @@ def _definition(name: str, kind: str, default: str | None, meaning: str, group: 
 
 
 def validate(use: str, properties: dict[str, str]) -> dict[str, Any]:
-    """Return Kafka Connect's validation result, with the errors of each setting. Raises ConfigError for a bad ``use``."""
+    """Return Kafka Connect's validation result, with each setting's errors. Raises ConfigError for a bad ``use``."""
     kind = find_connector(OF_KAFKA.get(use, use))
     given = {normal_name(name): value for name, value in properties.items() if name not in CONVERTERS}
     known, shown = definitions(use), shown_settings(given)
