@@ -67,8 +67,8 @@ async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, r
             added = AddTokenRequest(digest, token.user, token.expires_at_ms, new_id(rng))
             await send_change(client, added, ConfigsAltered)
     principals = {entry.principal for entry in present.security.acls - security.acls}
-    if names := sorted(name for name in new if f"User:{name}" in principals):
-        eprint(f"Warning: this cluster has ACLs of its own for these restored users: {some_of(names)}.")
+    if named_in_acls := sorted(name for name in new if f"User:{name}" in principals):
+        eprint(f"Warning: this cluster has ACLs of its own for these restored users: {some_of(named_in_acls)}.")
 
 
 def _name_existing_users(image: MetadataImage, present: MetadataImage, now_ms: int) -> None:
