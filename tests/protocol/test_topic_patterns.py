@@ -5,7 +5,7 @@ import re
 import pytest
 from hypothesis import given, settings, strategies as st
 
-from ottla.broker.coordinator.group.group_table import IMAGES_MAX, PATTERNS_MAX, MatchedTopics
+from ottla.broker.coordinator.group.matched_topics import IMAGES_MAX, PATTERNS_MAX, MatchedTopics
 from ottla.protocol.topic_patterns import BadPattern, check_pattern, matching
 
 letters = st.sampled_from(["a", "b", "-", ".", "[ab]", "[^a]", "\\."])

@@ -30,7 +30,7 @@ Invariants:
 
 from collections import Counter
 from collections.abc import Iterable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -48,7 +48,8 @@ from ...security.visibility import ClientIdentity
 from .assigned_partitions import NO_PARTITIONS, AssignedPartitions
 from .assignors import ASSIGNORS, DEFAULT_ASSIGNOR, ServerAssignor
 from .consumer_state import EMPTY_SUBSCRIPTION, NOTHING, ConsumerGroupMember, ConsumerGroupState, subscription_of
-from .decision import GroupLimits, TopicLookup, check_own_epoch
+from .decision import GroupLimits, TopicLookup
+from .membership import changed_fields, check_own_epoch, check_size, unknown_member
 from .records import (
     CONSUMER_GROUP,
     CURRENT,
@@ -74,9 +75,6 @@ class ConsumerGroupDecision(TargetDecision):
 
     group: ConsumerGroupState
     target_kind, target_member_kind = TARGET, TARGET_MEMBER
-
-    def __init__(self, group: ConsumerGroupState) -> None:
-        super().__init__(group, ConsumerGroupState.copy)
 
     def write_epoch(self, epoch: int, metadata_hash: int) -> None:
         self.write_group(CONSUMER_GROUP, ConsumerGroupValue(epoch, metadata_hash))
@@ -190,9 +188,7 @@ def leave(group: ConsumerGroupState, request: ConsumerGroupHeartbeatRequest) -> 
     Raises ApiError.
     """
     member = group.members.get(request.member_id)
-    owner = None if request.instance_id is None else group.instances.get(request.instance_id)
-    if owner is not None and owner != request.member_id:
-        raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another member uses the instance id {request.instance_id}")
+    group.check_instance(request.member_id, request.instance_id)
     if member is None or member.classic:
         raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {request.member_id}")
     decision = ConsumerGroupDecision(group)
@@ -207,31 +203,16 @@ def remove(group: ConsumerGroupState, member_ids: Iterable[str]) -> list[GroupRe
     """Remove members that have left or whose session has expired. Their partitions are free at once."""
     decision = ConsumerGroupDecision(group)
     for member_id in member_ids:
-        for kind in (CURRENT, TARGET_MEMBER, MEMBER):
-            decision.write_member(kind, member_id, None)
+        decision.remove_member(member_id)
     if decision.records:
         decision.write_epoch(group.epoch + 1, group.metadata_hash)
     return decision.records
 
 
-def forget(group: ConsumerGroupState) -> list[GroupRecord]:
-    """Return tombstones for a whole group."""
-    decision = ConsumerGroupDecision(group)
-    for member_id in list(group.members):
-        for kind in (CURRENT, TARGET_MEMBER, MEMBER):
-            decision.write_member(kind, member_id, None)
-    decision.write_group(TARGET, None)
-    decision.write_group(CONSUMER_GROUP, None)
-    return decision.records
-
-
 def check_epoch(group: ConsumerGroupState, member_id: str, epoch: int | None, instance_id: str | None = None) -> None:
     """Raise ApiError unless a commit or fetch of offsets comes from a member with the current epoch."""
-    if instance_id is not None and group.instances.get(instance_id, member_id) != member_id:
-        raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another member uses the instance id {instance_id}")
-    member = group.members.get(member_id)
-    if member is None:
-        raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {member_id or 'with an empty id'}")
+    group.check_instance(member_id, instance_id)
+    member = group.member(member_id)
     if epoch != member.current.epoch:
         error = ErrorCode.ILLEGAL_GENERATION if member.classic else ErrorCode.STALE_MEMBER_EPOCH
         raise ApiError(error, f"member epoch {epoch} is not the present one, {member.current.epoch}")
@@ -285,31 +266,20 @@ def _admit(
 ) -> SubscribedTopics | None:
     """Add a new member or check the epoch of an existing one. Returns its previous subscription, or None."""
     group = decision.group
-    joins = request.member_epoch == JOIN_EPOCH
-    other = None if request.instance_id is None else group.instances.get(request.instance_id)
-    if other is not None and other != member_id:
-        if not joins:
-            raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another member uses the instance id {request.instance_id}")
-        if not (group.members[other].away or group.members[other].classic):
-            raise ApiError(
-                ErrorCode.UNRELEASED_INSTANCE_ID, f"another member still uses the instance id {request.instance_id}"
-            )
-        return take_over(decision, other, member_id)
     member = group.members.get(member_id)
-    if member is None or (member.classic and not joins):
-        if not joins:
-            raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {member_id}: join at epoch 0")
-        if len(group.members) >= limits.consumer_size_max:
-            raise ApiError(
-                ErrorCode.GROUP_MAX_SIZE_REACHED,
-                f"the group already has {limits.consumer_size_max} members, the limit of group.consumer.max.size",
-            )
-        return None
-    if member.away and joins:
-        _come_back(decision, member_id)
-    elif not joins:
+    if request.member_epoch != JOIN_EPOCH:
+        group.check_instance(member_id, request.instance_id)
+        if member is None or member.classic:
+            raise unknown_member(member_id)
         is_own = owned is not None and owned <= member.current.assigned
         check_own_epoch(member.current, request.member_epoch, owns_only_its_own=is_own)
+    elif (other := group.predecessor(member_id, request.instance_id, lambda old: old.away or old.classic)) is not None:
+        return take_over(decision, other, member_id)
+    elif member is None:
+        check_size(len(group.members), limits.consumer_size_max, "group.consumer.max.size")
+        return None
+    elif member.away:
+        decision.write_member(CURRENT, member_id, _returned(member))
     return subscription_of(member.subscription)
 
 
@@ -317,17 +287,12 @@ def take_over(decision: ConsumerGroupDecision, old: str, new: str) -> Subscribed
     """Give everything that a static member had to its new process (KIP-345). Returns its subscription."""
     group = decision.group
     member, target = group.members[old], group.target.get(old)
-    for kind in (CURRENT, TARGET_MEMBER, MEMBER):
-        decision.write_member(kind, old, None)
+    decision.remove_member(old)
     decision.write_member(MEMBER, new, member.subscription)
     if target is not None:
         decision.write_member(TARGET_MEMBER, new, TargetMemberValue(target))
     decision.write_member(CURRENT, new, _returned(member))
     return subscription_of(member.subscription)
-
-
-def _come_back(decision: ConsumerGroupDecision, member_id: str) -> None:
-    decision.write_member(CURRENT, member_id, _returned(decision.group.members[member_id]))
 
 
 def _returned(away: ConsumerGroupMember) -> CurrentValue:
@@ -366,18 +331,14 @@ def _note(
     names, regex = request.subscribed_topic_names, request.subscribed_topic_regex
     if request.member_epoch == JOIN_EPOCH:  # the request is complete: missing fields are empty
         names, regex = names or (), regex or ""
-    changes: dict[str, object] = {
-        "instance_id": request.instance_id,
-        "rack_id": request.rack_id,
-        "client_id": request.client_id or None,
-        "client_host": request.client_host or None,
-        "topics": None if names is None else tuple(sorted(set(names))),
-        "rebalance_timeout_ms": request.rebalance_timeout_ms,
-        "assignor": request.server_assignor,
-    }
-    new: dict[str, Any] = {
-        name: value for name, value in changes.items() if value is not None and value != getattr(subscription, name)
-    }
+    new = changed_fields(
+        subscription,
+        request,
+        instance_id=request.instance_id,
+        topics=None if names is None else tuple(sorted(set(names))),
+        rebalance_timeout_ms=request.rebalance_timeout_ms,
+        assignor=request.server_assignor,
+    )
     if regex is not None and (regex or None) != subscription.regex:
         new["regex"] = regex or None
     identity, is_stored = sender if new.get("regex", subscription.regex) else UNKNOWN_SENDER

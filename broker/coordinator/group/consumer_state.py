@@ -28,7 +28,8 @@ from .records import (
     TargetMemberValue,
     TargetValue,
 )
-from .subscribers import SubscribedTopics, Subscribers
+from .subscribers import SubscribedTopics
+from .targets import AssignedGroup
 
 DEFAULT_REBALANCE_MS = 300_000
 """The rebalance timeout of a member that does not state one."""
@@ -66,24 +67,14 @@ class ConsumerGroupMember(msgspec.Struct, frozen=True):
         return AssignedPartitions.of(self.current.assigned) | self.current.revoking
 
 
-class ConsumerGroupState:
-    """A group with the consumer protocol.
+class ConsumerGroupState(AssignedGroup[ConsumerGroupMember]):
+    """A group with the consumer protocol. ``epoch`` rises when members, subscriptions or topics change."""
 
-    ``epoch`` rises when members, subscriptions or topics change. ``target_epoch`` is the epoch for which the target
-    assignment was computed.
-    """
+    member_kinds, group_kinds = (CURRENT, TARGET_MEMBER, MEMBER), (TARGET, CONSUMER_GROUP)
 
     def __init__(self, group_id: str) -> None:
-        self.group_id = group_id
-        self.epoch = 0
-        self.metadata_hash = 0
-        self.members: dict[str, ConsumerGroupMember] = {}
-        self.instances: dict[str, str] = {}  # member ids of static members, by instance id
-        self.target_epoch = 0
-        self.target: dict[str, AssignedPartitions] = {}
+        super().__init__(group_id)
         self.taken = NO_PARTITIONS  # the partitions that have an owner
-        self.subscribers = Subscribers()
-        self.empty_since_ms = 0  # wall clock time from which expiry is counted, if there are no members
 
     @property
     def owners(self) -> dict[TopicIdPartition, str]:
@@ -94,20 +85,7 @@ class ConsumerGroupState:
         """Return those of the wanted partitions that another member owns."""
         return (self.taken & wanted) - self.members[member_id].held
 
-    def copy(self) -> "ConsumerGroupState":
-        """Return a copy, on which records can be tried.
-
-        Its contents are immutable, so copying the dictionaries is enough.
-        """
-        other = ConsumerGroupState(self.group_id)
-        other.epoch, other.metadata_hash, other.target_epoch = self.epoch, self.metadata_hash, self.target_epoch
-        other.members, other.instances = dict(self.members), dict(self.instances)
-        other.target, other.taken, other.subscribers = dict(self.target), self.taken, self.subscribers
-        other.empty_since_ms = self.empty_since_ms
-        return other
-
     def replay(self, record: GroupRecord) -> None:
-        """Apply a record. Records are replayed in the log's order, whether compacted or not."""
         key, value = record.key, record.value
         if isinstance(key, GroupKey):
             if key.kind == CONSUMER_GROUP and isinstance(value, ConsumerGroupValue):
@@ -127,12 +105,8 @@ class ConsumerGroupState:
 
     def _subscription(self, member_id: str, subscription: MemberValue | None) -> None:
         before = self.members.get(member_id)
-        if (
-            before is not None
-            and (instance := before.subscription.instance_id)
-            and self.instances.get(instance) == member_id
-        ):
-            del self.instances[instance]
+        previous = EMPTY_SUBSCRIPTION if before is None else before.subscription
+        self._change_instance(member_id, previous.instance_id, (subscription or EMPTY_SUBSCRIPTION).instance_id)
         old = None if before is None else subscription_of(before.subscription)
         new = None if subscription is None else subscription_of(subscription)
         identity = None if subscription is None else subscription.identity
@@ -143,8 +117,6 @@ class ConsumerGroupState:
             return
         subscription = msgspec.structs.replace(subscription, topics=self.subscribers.shared_names(new))
         self.members[member_id] = ConsumerGroupMember(subscription, before.current if before is not None else NOTHING)
-        if subscription.instance_id is not None:
-            self.instances[subscription.instance_id] = member_id
 
     def _owns(self, member_id: str, current: CurrentValue) -> None:
         member = self.members.get(member_id)

@@ -44,7 +44,8 @@ from .assigned_partitions import NO_PARTITIONS
 from .classic_state import CONSUMERS, ClassicGroup
 from .consumer_state import ConsumerGroupState
 from .decision import INTERNAL_TOPIC, GroupLimits, GroupResult, OneGroupRequest, coordinator_error, refusal
-from .group_table import GroupTable, MatchedTopics
+from .group_table import GroupTable
+from .matched_topics import MatchedTopics
 from .offsets import must_wait
 from .records import GroupRecord, OffsetCommitKey, decode_offset_commit, decode_record, encode_key, encode_value
 from .shard import GroupCoordinatorShard

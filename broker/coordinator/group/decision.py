@@ -1,7 +1,7 @@
 """Types that all group protocols share: results, limits, group configs and error responses. No I/O."""
 
 from collections.abc import Callable, Mapping
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -46,13 +46,12 @@ from ottla.raft.metadata.config_rules import canonical
 from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS, group_configs_at
 from ottla.raft.metadata.image import MetadataImage
 
-from ...errors import ApiError
 from ...security.visibility import EVERYTHING, ClientIdentity, Visibility
 from ...settings import Settings
 from ...share.limits import value_for_all_groups
 from .. import state_machine
 from ..state_machine import ResponseHandle
-from .records import GroupKey, GroupRecord, GroupRecordKey, GroupRecordValue, MemberKey
+from .records import GroupRecord
 
 GroupReply = tuple[ResponseHandle, GroupResponse]
 FindTopic = Callable[[str], tuple[TopicId, int] | None]
@@ -76,70 +75,6 @@ class TopicLookup(NamedTuple):
 
 GroupResult = state_machine.CoordinatorResult[GroupRecord, GroupResponse]
 """The result of a decision about a group."""
-
-
-class AssignmentEpochs(Protocol):
-    """The assignment of a member, with the epoch in which it was made and the one before."""
-
-    @property
-    def epoch(self) -> int:
-        """The current epoch of the member."""
-
-    @property
-    def previous_epoch(self) -> int:
-        """Its epoch before."""
-
-
-def check_own_epoch(current: AssignmentEpochs, epoch: int, *, owns_only_its_own: bool) -> None:
-    """Raise ApiError unless a member sends its current epoch, or may continue with the one before.
-
-    It may do so if it has lost the response with its new epoch, and owns nothing that is not assigned to it any more.
-    """
-    has_lost_response = owns_only_its_own and epoch == current.previous_epoch < current.epoch
-    if epoch != current.epoch and not has_lost_response:
-        raise ApiError(
-            ErrorCode.FENCED_MEMBER_EPOCH, f"member epoch {epoch} is not the present one, {current.epoch}: join again"
-        )
-
-
-class ReplayedGroup(Protocol):
-    """The state of a group, which only records change."""
-
-    group_id: str
-
-    def replay(self, record: GroupRecord) -> None:
-        """Apply a record."""
-
-
-StateT = TypeVar("StateT", bound=ReplayedGroup)
-
-
-class DecisionBuilder(Generic[StateT]):
-    """The records of a decision, and a copy of the group with these records applied.
-
-    Without records, ``group`` is the original. ``copy`` returns a copy of it.
-    """
-
-    def __init__(self, group: StateT, copy: Callable[[StateT], StateT]) -> None:
-        self.group = group
-        self.records: list[GroupRecord] = []
-        self._copy = copy
-
-    def write(self, key: GroupRecordKey, value: GroupRecordValue | None) -> None:
-        """Add a record, and apply it to the copy."""
-        if not self.records:
-            self.group = self._copy(self.group)
-        record = GroupRecord(key, value)
-        self.records.append(record)
-        self.group.replay(record)
-
-    def write_member(self, kind: int, member_id: str, value: GroupRecordValue | None) -> None:
-        """Add a record for a member."""
-        self.write(MemberKey(kind, self.group.group_id, member_id), value)
-
-    def write_group(self, kind: int, value: GroupRecordValue | None) -> None:
-        """Add a record for the group."""
-        self.write(GroupKey(kind, self.group.group_id), value)
 
 
 class GroupLimits(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,16 +1,14 @@
 """The groups in one partition of `__consumer_offsets`, as its records define them. No I/O."""
 
-from bisect import bisect_left
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import Any
 
 from ottla.log.batch.markers import Marker
 from ottla.log.model import TopicPartitionKey
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import ListedGroup
 from ottla.protocol.message import CLASSIC, CONSUMER, SHARE, STREAMS
-from ottla.protocol.topic_patterns import matching
 
 from ...errors import ApiError
 from ...security.visibility import EVERYTHING, ClientIdentity, Visibility
@@ -31,10 +29,9 @@ from .records import (
 )
 from .share import records as share
 from .share.offsets import expired as expired_progress
-from .share.state import ShareGroupState, forget as forget_share_group
+from .share.state import ShareGroupState
 from .streams import records as streams
 from .streams.describe import state_of
-from .streams.protocol import forget
 from .streams.state import StreamsGroupState
 
 AnyGroup = ClassicGroup | ConsumerGroupState | ShareGroupState | StreamsGroupState
@@ -72,9 +69,7 @@ class GroupTable:
         self.offsets = OffsetMetadataManager()
         self.configs_of: Callable[[str], Mapping[str, str]] = lambda group_id: {}  # a group's own configs
         self.count_all: Callable[[], tuple[int, int]] = self._count  # counts the groups of all shards of the broker
-        self.pending_share_groups: set[str] = (
-            set()
-        )  # share groups whose share state must still be initialized or deleted
+        self.pending_share_groups: set[str] = set()  # their share state must still be initialized or deleted
         self.seen_topics: dict[str, int] = {}  # version of the topics for which each group's target was computed
 
     def limits_of(self, group_id: str) -> GroupLimits:
@@ -149,13 +144,9 @@ class GroupTable:
     @staticmethod
     def forget_group(group: AnyGroup) -> list[GroupRecord]:
         """Return tombstones for the group, without those for its offsets."""
-        if isinstance(group, ConsumerGroupState):
-            return consumer.forget(group)
-        if isinstance(group, StreamsGroupState):
-            return forget(group)
-        if isinstance(group, ShareGroupState):
-            return forget_share_group(group)
-        return [GroupRecord(GroupKey(GROUP, group.group_id), None)]
+        if isinstance(group, ClassicGroup):
+            return [GroupRecord(GroupKey(GROUP, group.group_id), None)]
+        return group.tombstones()
 
     def _count(self) -> tuple[int, int]:
         return len(self.groups), len(self.offsets)
@@ -287,70 +278,3 @@ def _is_unused(group: AnyGroup) -> bool:
     """Return whether a group has no members, and none that are about to join."""
     is_forming = isinstance(group, ClassicGroup) and (group.pending or group.state != "Empty")
     return not group.members and not is_forming
-
-
-# --- regex subscriptions ----------------------------------------------------------------------------------------------
-# A cache of the topics that match the regular expressions of subscriptions. No I/O.
-#
-# When topics change, only new names are matched. So a new topic costs one match for each pattern, not one for every
-# topic.
-
-PATTERNS_MAX = 1_000
-"""Limit of the cached patterns."""
-IMAGES_MAX = 16
-"""A pattern that is not used during so many changes of the topics is removed, since each one keeps the topics
-among which it was matched."""
-
-
-class _Matched(NamedTuple):
-    """The names that match a pattern.
-
-    ``among`` has the topics when they were matched, ``image`` counts the changes.
-    """
-
-    among: Mapping[str, Any]
-    image: int
-    names: tuple[str, ...]
-
-
-ChangedNames = Callable[[Mapping[str, Any], Mapping[str, Any]], Iterable[str]]
-"""Returns at least the names that only one of two images' topics have."""
-
-
-class MatchedTopics:
-    """Finds the topics that match a pattern. The caller passes the topics of the newest image."""
-
-    def __init__(self, changed_names: ChangedNames = lambda before, now: before.keys() ^ now.keys()) -> None:
-        self._changed_names = changed_names
-        self._topics: Mapping[str, Any] | None = None
-        self._image = 0
-        self._matched: dict[str, _Matched] = {}
-
-    def names(self, pattern: str, topics: Mapping[str, Any]) -> tuple[str, ...]:
-        """Return the topics that match a valid pattern, sorted."""
-        if self._topics is not topics:
-            self._turn_to(topics)
-        matched = self._matched.get(pattern)
-        if matched is None or matched.among is not topics:
-            names = matching(pattern, topics) if matched is None else self._updated(pattern, matched, topics)
-            if len(self._matched) >= PATTERNS_MAX and pattern not in self._matched:
-                self._matched.clear()
-            matched = self._matched[pattern] = _Matched(topics, self._image, names)
-        return matched.names
-
-    def _turn_to(self, topics: Mapping[str, Any]) -> None:
-        self._topics = topics
-        self._image += 1
-        oldest = self._image - IMAGES_MAX
-        for pattern in [pattern for pattern, matched in self._matched.items() if matched.image < oldest]:
-            del self._matched[pattern]
-
-    def _updated(self, pattern: str, before: _Matched, topics: Mapping[str, Any]) -> tuple[str, ...]:
-        changed = matching(pattern, self._changed_names(before.among, topics))
-        if not changed:
-            return before.names
-        names = list(before.names)
-        for name in changed:
-            at = bisect_left(names, name)
-            names[at : at + (name in before.among)] = [name] if name in topics else []
-        return tuple(names)

@@ -36,9 +36,10 @@ from . import targets
 from .assigned_partitions import NO_PARTITIONS, AssignedPartitions
 from .classic import PENDING, REVOKE, SESSION, SYNC, GroupTimerKey, check_session, rebalance_ms
 from .classic_state import CONSUMERS, ClassicGroup, ClassicMember
-from .consumer import ConsumerGroupDecision, forget, reconcile, remove, take_over
+from .consumer import ConsumerGroupDecision, reconcile, remove, take_over
 from .consumer_state import ConsumerGroupMember, ConsumerGroupState, subscription_of
 from .decision import FindTopic, GroupLimits, GroupReply, GroupResult, TopicLookup
+from .membership import check_size
 from .records import (
     CONSUMER_GROUP,
     CURRENT,
@@ -235,7 +236,8 @@ def downgrade(group: ConsumerGroupState, topics: TopicLookup) -> ClassicGroup:
 
 def downgrade_records(group: ConsumerGroupState, classic: ClassicGroup, now_ms: int) -> list[GroupRecord]:
     """Return the records that end the consumer group and create the classic one."""
-    return [*forget(group), classic.record(now_ms, {m.member_id: m.assignment for m in classic.members.values()})]
+    assignments = {member.member_id: member.assignment for member in classic.members.values()}
+    return [*group.tombstones(), classic.record(now_ms, assignments)]
 
 
 def names_of(group: ConsumerGroupState, topics: TopicLookup) -> dict[TopicId, str]:
@@ -314,7 +316,7 @@ class MixedProtocol:
         )
 
         def accept() -> list[GroupReply]:
-            self._forget_pending(group.group_id, member_id)
+            self.forget_pending(group.group_id, member_id)
             self._timers.cancel((REVOKE, group.group_id, member_id))
             self._timers.set((SESSION, group.group_id, member_id), now_s + request.session_timeout_ms / 1000)
             self._timers.set((SYNC, group.group_id, member_id), now_s + rebalance_ms(request) / 1000)
@@ -345,11 +347,7 @@ class MixedProtocol:
 
     def _check_capacity(self, group: ConsumerGroupState, member_id: str) -> None:
         others = self.pending.get(group.group_id, set()) - {member_id}
-        if len(group.members) + len(others) >= self._limits.consumer_size_max:
-            raise ApiError(
-                ErrorCode.GROUP_MAX_SIZE_REACHED,
-                f"the group already has {self._limits.consumer_size_max} members, the limit of group.consumer.max.size",
-            )
+        check_size(len(group.members) + len(others), self._limits.consumer_size_max, "group.consumer.max.size")
 
     def _admit(
         self, decision: ConsumerGroupDecision, request: JoinGroupRequest, member_id: str
@@ -430,7 +428,7 @@ class MixedProtocol:
     def _leave_one(self, group: ConsumerGroupState, leaving: LeavingMember, gone: dict[str, None]) -> LeftMember:
         result = LeftMember(leaving.member_id, leaving.group_instance_id, ErrorCode.NONE)
         if leaving.member_id in self.pending.get(group.group_id, ()):
-            self._forget_pending(group.group_id, leaving.member_id)
+            self.forget_pending(group.group_id, leaving.member_id)
             return result
         member_id = leaving.member_id
         if not member_id and leaving.group_instance_id is not None:
@@ -450,15 +448,12 @@ class MixedProtocol:
         session_s = _metadata(group.members[member_id]).session_timeout_ms / 1000
         self._timers.set((SESSION, group.group_id, member_id), now_s + session_s)
 
-    def expire_pending(self, group_id: str, member_id: str) -> None:
-        """Forget a member id with which no member has joined."""
-        self._forget_pending(group_id, member_id)
-
     def take_pending(self, group_id: str) -> set[str]:
         """Return the ids given to members that have not joined, and forget them here."""
         return self.pending.pop(group_id, set())
 
-    def _forget_pending(self, group_id: str, member_id: str) -> None:
+    def forget_pending(self, group_id: str, member_id: str) -> None:
+        """Forget a member id that was given out, because its member has joined, left or timed out."""
         self._timers.cancel((PENDING, group_id, member_id))
         ids = self.pending.get(group_id)
         if ids is not None:

@@ -49,6 +49,7 @@ from .classic_state import CONSUMERS, ClassicGroup
 from .consumer_state import ConsumerGroupState
 from .decision import FindTopic, GroupLimits, GroupReply, GroupResult
 from .group_table import AnyGroup, GroupTable
+from .membership import unknown_member
 from .migration import MixedProtocol
 from .records import CURRENT, TARGET, UNREVOKED, GroupKey, GroupRecord, MemberKey
 from .share.protocol import ShareProtocol
@@ -303,7 +304,7 @@ class GroupCoordinatorShard(GroupTable):
             return self.forget_group(group), ConsumerGroupState(group.group_id)
         if request.member_epoch != JOIN_EPOCH:
             migration.check_upgrade(group, self.limits)
-            raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {request.member_id}: join at epoch 0")
+            raise unknown_member(request.member_id)
         if prepared is None or not prepared.fits(group):
             prepared = migration.Upgrade.of(group, self.limits, self.find_topic)
         return prepared.records, prepared.group
@@ -430,7 +431,7 @@ class GroupCoordinatorShard(GroupTable):
         if isinstance(group, ShareGroupState):
             return self.share.expire(group, key)
         if kind == PENDING:
-            self.mixed.expire_pending(group_id, member_id)
+            self.mixed.forget_pending(group_id, member_id)
         if group is not None and kind == DOWNGRADE:
             return self._downgrade(group, now_s, now_ms)
         if group is None or kind in (PENDING, JOIN) or (member := group.members.get(member_id)) is None:

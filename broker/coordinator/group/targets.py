@@ -13,7 +13,7 @@ So all members that join or leave during one computation share the next one.
 import hashlib
 from collections.abc import Callable, Mapping
 from itertools import chain
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -21,7 +21,8 @@ from ottla.log.model import TopicId
 
 from .assigned_partitions import AssignedPartitions, TargetAssignment
 from .assignors import ServerAssignor
-from .decision import DecisionBuilder, FindTopic, TopicLookup
+from .decision import FindTopic, TopicLookup
+from .membership import DecisionBuilder, MemberT, ModernGroup
 from .records import TargetMemberValue, TargetValue
 from .subscribers import ResolvedSubscription, Subscribers
 
@@ -36,25 +37,20 @@ AssignLater = Callable[[str], None]
 """Has the target of the group with this id computed in the background."""
 
 
-class AssignedGroup(Protocol):
-    """A group whose partitions the coordinator assigns."""
+class AssignedGroup(ModernGroup[MemberT, AssignedPartitions]):
+    """A group whose members subscribe to topics and are assigned partitions: a consumer group or a share group."""
 
-    group_id: str
-    epoch: int
-    metadata_hash: int
-    target_epoch: int
-    target: dict[str, AssignedPartitions]
-    subscribers: Subscribers
-
-    @property
-    def members(self) -> Mapping[str, object]:
-        """The members by their ids."""
+    def __init__(self, group_id: str) -> None:
+        super().__init__(group_id)
+        self.epoch = 0
+        self.metadata_hash = 0
+        self.subscribers = Subscribers()
 
 
 class TargetDecision(DecisionBuilder[Any]):
     """The records of a decision about an ``AssignedGroup``."""
 
-    group: AssignedGroup
+    group: AssignedGroup[Any]
     target_kind: int
     target_member_kind: int
 
@@ -142,7 +138,7 @@ def retarget(decision: TargetDecision, topics: TopicLookup, *, changed: bool, la
     later(group.group_id)
 
 
-def _is_large(group: AssignedGroup, topics: TopicLookup) -> bool:
+def _is_large(group: AssignedGroup[Any], topics: TopicLookup) -> bool:
     """Return whether the target takes long to compute. This takes at most INLINE_SIZE_MAX steps."""
     size = MEMBER_SIZE * len(group.members)
     for subscription in group.subscribers.resolved(topics):

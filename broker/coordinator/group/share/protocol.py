@@ -28,13 +28,14 @@ from ..classic import SESSION, GroupTimerKey
 from ..consumer import as_topics
 from ..decision import GroupLimits, GroupReply, GroupResult, TopicLookup, refusal
 from ..group_table import GroupTable
+from ..membership import unknown_member
 from ..records import GroupKey
 from ..targets import AssignLater, retarget
 from . import offsets
 from .assignor import NAME
 from .offsets import StateChanges, begin, note_done, remove, work_of
 from .records import CURRENT, GROUP, TARGET, ShareCurrentValue, ShareGroupValue
-from .state import ShareGroupDecision, ShareGroupState, admit, forget, note_member, remove_member, unknown_member
+from .state import ShareGroupDecision, ShareGroupState, admit, note_member, remove_member
 
 # --- heartbeats -------------------------------------------------------------------------------------------------------
 # Decisions return records, and only replaying these changes the group. Several members may have the same partition, so
@@ -227,7 +228,8 @@ class ShareProtocol:
         """
         group = self.existing(group_id, idle=True)
         if validate_only or not group.progress:
-            return GroupResult([] if validate_only else forget(group), [(waiter, OffsetDeleteResponse(ErrorCode.NONE))])
+            records = [] if validate_only else group.tombstones()
+            return GroupResult(records, [(waiter, OffsetDeleteResponse(ErrorCode.NONE))])
         decision = ShareGroupDecision(group)
         remove(decision, [topic_id for topic_id, topic in group.progress.items() if not topic.deleting])
         reason = "the group's progress could not be removed in time"

@@ -1,7 +1,5 @@
 """The state of a share group (KIP-932), as its records define it: members, target and share state. No I/O."""
 
-from typing import Any
-
 import msgspec
 from msgspec.structs import replace
 
@@ -12,12 +10,11 @@ from ottla.protocol.message import JOIN_EPOCH
 from ottla.protocol.share_groups import ShareGroupHeartbeatRequest
 
 from ....errors import ApiError
-from ..assigned_partitions import AssignedPartitions
 from ..assignors import ServerAssignor
-from ..decision import GroupLimits, check_own_epoch
+from ..decision import GroupLimits
+from ..membership import changed_fields, check_own_epoch, check_size, unknown_member
 from ..records import GroupKey, GroupRecord, MemberKey, TargetMemberValue, TargetValue
-from ..subscribers import Subscribers
-from ..targets import TargetDecision
+from ..targets import AssignedGroup, TargetDecision
 from .assignor import assign
 from .records import (
     CURRENT,
@@ -46,37 +43,20 @@ class ShareMember(msgspec.Struct, frozen=True):
     current: ShareCurrentValue = NOTHING
 
 
-class ShareGroupState:
+class ShareGroupState(AssignedGroup[ShareMember]):
     """A share group.
 
-    ``epoch`` rises when members, topics or the share state change. ``target_epoch`` is the epoch for which the target
-    assignment was computed. ``progress`` has the topics in which the group has share state.
+    ``epoch`` rises when members, topics or the share state change. ``progress`` has the topics in which the group has
+    share state.
     """
 
+    member_kinds, group_kinds = (CURRENT, TARGET_MEMBER, MEMBER), (TARGET, PROGRESS, GROUP)
+
     def __init__(self, group_id: str) -> None:
-        self.group_id = group_id
-        self.epoch = 0
-        self.metadata_hash = 0
-        self.members: dict[str, ShareMember] = {}
-        self.subscribers = Subscribers()
-        self.target_epoch = 0
-        self.target: dict[str, AssignedPartitions] = {}
+        super().__init__(group_id)
         self.progress: dict[TopicId, TopicProgress] = {}
-        self.empty_since_ms = 0  # wall clock time from which expiry is counted, if there are no members
-
-    def copy(self) -> "ShareGroupState":
-        """Return a copy, on which records can be tried.
-
-        Its contents are immutable, so copying the dictionaries is enough.
-        """
-        other = ShareGroupState(self.group_id)
-        other.__dict__.update(
-            {name: dict(value) if isinstance(value, dict) else value for name, value in self.__dict__.items()}
-        )
-        return other
 
     def replay(self, record: GroupRecord) -> None:
-        """Apply a record. Records are replayed in the log's order, whether compacted or not."""
         key, value = record.key, record.value
         if isinstance(key, MemberKey):
             self._replay_member(key.kind, key.member_id, value)
@@ -143,9 +123,6 @@ class ShareGroupDecision(TargetDecision):
     group: ShareGroupState
     target_kind, target_member_kind = TARGET, TARGET_MEMBER
 
-    def __init__(self, group: ShareGroupState) -> None:
-        super().__init__(group, ShareGroupState.copy)
-
     def write_epoch(self, epoch: int, metadata_hash: int) -> None:
         self.write_group(GROUP, ShareGroupValue(epoch, metadata_hash))
 
@@ -167,16 +144,8 @@ def admit(group: ShareGroupState, request: ShareGroupHeartbeatRequest, limits: G
         check_own_epoch(member.current, request.member_epoch, owns_only_its_own=True)
     elif member is None and not joins:
         raise unknown_member(request.member_id)
-    elif member is None and len(group.members) >= limits.share_size_max:
-        raise ApiError(
-            ErrorCode.GROUP_MAX_SIZE_REACHED,
-            f"the group already has {limits.share_size_max} members, the limit of group.share.max.size",
-        )
-
-
-def unknown_member(member_id: str) -> ApiError:
-    """Return the refusal of a heartbeat whose sender is not a member."""
-    return ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {member_id}: join at epoch 0")
+    elif member is None:
+        check_size(len(group.members), limits.share_size_max, "group.share.max.size")
 
 
 def note_member(decision: ShareGroupDecision, request: ShareGroupHeartbeatRequest) -> bool:
@@ -184,15 +153,7 @@ def note_member(decision: ShareGroupDecision, request: ShareGroupHeartbeatReques
     member = decision.group.members.get(request.member_id)
     subscription = member.subscription if member is not None else EMPTY_SUBSCRIPTION
     names = request.subscribed_topic_names
-    changes: dict[str, object] = {
-        "rack_id": request.rack_id,
-        "client_id": request.client_id or None,
-        "client_host": request.client_host or None,
-        "topics": None if names is None else tuple(sorted(set(names))),
-    }
-    new: dict[str, Any] = {
-        name: value for name, value in changes.items() if value is not None and value != getattr(subscription, name)
-    }
+    new = changed_fields(subscription, request, topics=None if names is None else tuple(sorted(set(names))))
     if new or member is None:
         decision.write_member(MEMBER, request.member_id, replace(subscription, **new))
     return member is None or "topics" in new
@@ -201,18 +162,6 @@ def note_member(decision: ShareGroupDecision, request: ShareGroupHeartbeatReques
 def remove_member(group: ShareGroupState, member_id: str) -> list[GroupRecord]:
     """Remove a member that has left or whose session has expired."""
     decision = ShareGroupDecision(group)
-    for kind in (CURRENT, TARGET_MEMBER, MEMBER):
-        decision.write_member(kind, member_id, None)
+    decision.remove_member(member_id)
     decision.write_epoch(group.epoch + 1, group.metadata_hash)
-    return decision.records
-
-
-def forget(group: ShareGroupState) -> list[GroupRecord]:
-    """Return tombstones for a whole group without share state. The last one is that of its epoch."""
-    decision = ShareGroupDecision(group)
-    for member_id in list(group.members):
-        for kind in (CURRENT, TARGET_MEMBER, MEMBER):
-            decision.write_member(kind, member_id, None)
-    for kind in (TARGET, PROGRESS, GROUP):
-        decision.write_group(kind, None)
     return decision.records

@@ -1,9 +1,7 @@
 """The streams protocol (KIP-1071): membership, reconciliation, heartbeats, sessions and commit checks. No I/O."""
 
 from collections.abc import Callable, Iterable
-from typing import Any
 
-import msgspec
 from msgspec.structs import replace
 
 from ottla.protocol.error_codes import ErrorCode
@@ -24,7 +22,8 @@ from ottla.raft.metadata.topic_decisions import topic_name_error
 from ....errors import ApiError
 from ...state_machine import ResponseHandle, Timers
 from ..classic import REVOKE, SESSION, GroupTimerKey
-from ..decision import DecisionBuilder, GroupLimits, GroupReply, GroupResult, TopicLookup, check_own_epoch, is_internal
+from ..decision import GroupLimits, GroupReply, GroupResult, TopicLookup, is_internal
+from ..membership import DecisionBuilder, changed_fields, check_own_epoch, check_size, unknown_member
 from ..records import GroupKey, GroupRecord, MemberKey, TargetValue
 from .assignor import assign
 from .describe import describe, endpoints_of
@@ -58,9 +57,6 @@ from .topology import ConfiguredTopology, make_plan
 class StreamsGroupDecision(DecisionBuilder[StreamsGroupState]):
     """The records of a decision about a streams group."""
 
-    def __init__(self, group: StreamsGroupState) -> None:
-        super().__init__(group, StreamsGroupState.copy)
-
 
 def admit(
     decision: StreamsGroupDecision,
@@ -70,39 +66,26 @@ def admit(
 ) -> None:
     """Check that a new member may join, or the epoch of a current one."""
     group, member_id = decision.group, request.member_id
-    joins = request.member_epoch == JOIN_EPOCH
-    other = None if request.instance_id is None else group.instances.get(request.instance_id)
-    if other is not None and other != member_id:
-        if not joins:
-            raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another member uses the instance id {request.instance_id}")
-        if not group.members[other].away:
-            raise ApiError(
-                ErrorCode.UNRELEASED_INSTANCE_ID, f"another member still uses the instance id {request.instance_id}"
-            )
-        _take_over(decision, other, member_id)
-        return
     member = group.members.get(member_id)
-    if member is None:
-        if not joins:
-            raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {member_id}: join at epoch 0")
-        if len(group.members) >= limits.streams_size_max:
-            raise ApiError(
-                ErrorCode.GROUP_MAX_SIZE_REACHED,
-                f"the group already has {limits.streams_size_max} members, the limit of group.streams.max.size",
-            )
-    elif member.away and joins:
-        decision.write_member(CURRENT, member_id, _returned(member.current))
-    elif not joins:
+    if request.member_epoch != JOIN_EPOCH:
+        group.check_instance(member_id, request.instance_id)
+        if member is None:
+            raise unknown_member(member_id)
         is_own = owned is not None and owned <= member.current.assigned
         check_own_epoch(member.current, request.member_epoch, owns_only_its_own=is_own)
+    elif (other := group.predecessor(member_id, request.instance_id, lambda old: old.away)) is not None:
+        _take_over(decision, other, member_id)
+    elif member is None:
+        check_size(len(group.members), limits.streams_size_max, "group.streams.max.size")
+    elif member.away:
+        decision.write_member(CURRENT, member_id, _returned(member.current))
 
 
 def _take_over(decision: StreamsGroupDecision, old: str, new: str) -> None:
     """Give everything that a static member had to its new process (KIP-345)."""
     group = decision.group
     member, target = group.members[old], group.target.get(old)
-    for kind in (CURRENT, TARGET_MEMBER, MEMBER):
-        decision.write_member(kind, old, None)
+    decision.remove_member(old)
     decision.write_member(MEMBER, new, member.subscription)
     if target is not None:
         decision.write_member(TARGET_MEMBER, new, StreamsTargetValue(target))
@@ -119,22 +102,18 @@ def note_member(decision: StreamsGroupDecision, request: StreamsGroupHeartbeatRe
     member = decision.group.members.get(request.member_id)
     subscription = member.subscription if member is not None else EMPTY_SUBSCRIPTION
     endpoint, tags = request.user_endpoint, request.client_tags
-    changes: dict[str, object] = {
-        "instance_id": request.instance_id,
-        "rack_id": request.rack_id,
-        "client_id": request.client_id or None,
-        "client_host": request.client_host or None,
-        "rebalance_timeout_ms": request.rebalance_timeout_ms,
-        "topology_epoch": None if request.topology is None else request.topology.epoch,
-        "process_id": request.process_id,
-        "endpoint": None if endpoint is None else (endpoint.host, endpoint.port),
-        "client_tags": None if tags is None else tuple(sorted(tags)),
-    }
-    new: dict[str, Any] = {
-        name: value for name, value in changes.items() if value is not None and value != getattr(subscription, name)
-    }
+    new = changed_fields(
+        subscription,
+        request,
+        instance_id=request.instance_id,
+        rebalance_timeout_ms=request.rebalance_timeout_ms,
+        topology_epoch=None if request.topology is None else request.topology.epoch,
+        process_id=request.process_id,
+        endpoint=None if endpoint is None else (endpoint.host, endpoint.port),
+        client_tags=None if tags is None else tuple(sorted(tags)),
+    )
     if new or member is None:
-        decision.write_member(MEMBER, request.member_id, msgspec.structs.replace(subscription, **new))
+        decision.write_member(MEMBER, request.member_id, replace(subscription, **new))
     return bool(new) or member is None
 
 
@@ -144,9 +123,7 @@ def leave(group: StreamsGroupState, request: StreamsGroupHeartbeatRequest) -> li
     Raises ApiError.
     """
     member = group.members.get(request.member_id)
-    owner = None if request.instance_id is None else group.instances.get(request.instance_id)
-    if owner is not None and owner != request.member_id:
-        raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another member uses the instance id {request.instance_id}")
+    group.check_instance(request.member_id, request.instance_id)
     if member is None:
         raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {request.member_id}")
     if request.member_epoch != STATIC_LEAVE_EPOCH or member.subscription.instance_id is None:
@@ -160,20 +137,8 @@ def leave(group: StreamsGroupState, request: StreamsGroupHeartbeatRequest) -> li
 def remove(group: StreamsGroupState, member_id: str) -> list[GroupRecord]:
     """Remove a member that has left or whose session has expired. Its tasks are free at once."""
     decision = StreamsGroupDecision(group)
-    for kind in (CURRENT, TARGET_MEMBER, MEMBER):
-        decision.write_member(kind, member_id, None)
-    decision.write_group(GROUP, msgspec.structs.replace(group.computed_for, epoch=group.epoch + 1))
-    return decision.records
-
-
-def forget(group: StreamsGroupState) -> list[GroupRecord]:
-    """Return tombstones for a whole group. The last one is that of its epoch."""
-    decision = StreamsGroupDecision(group)
-    for member_id in list(group.members):
-        for kind in (CURRENT, TARGET_MEMBER, MEMBER):
-            decision.write_member(kind, member_id, None)
-    for kind in (TARGET, TOPOLOGY, GROUP):
-        decision.write_group(kind, None)
+    decision.remove_member(member_id)
+    decision.write_group(GROUP, replace(group.computed_for, epoch=group.epoch + 1))
     return decision.records
 
 
@@ -347,7 +312,7 @@ def start_epoch(
     now = StreamsGroupValue(before.epoch, plan.metadata_hash, plan.ready_epoch, configs)
     if changed or now != before:
         epoch = max(FIRST_EPOCH, before.epoch + 1)
-        decision.write_group(GROUP, msgspec.structs.replace(now, epoch=epoch))
+        decision.write_group(GROUP, replace(now, epoch=epoch))
 
 
 def retarget(decision: StreamsGroupDecision, plan: ConfiguredTopology, limits: GroupLimits) -> None:
@@ -587,7 +552,7 @@ def check_commit(
     It may do so with an older epoch if it has had their tasks since then. So a transaction does not fail only because
     the group has changed meanwhile.
     """
-    current = _current_epoch(group, member_id)
+    current = group.member(member_id).current.epoch
     if epoch == current:
         return
     if epoch is None or epoch > current:
@@ -604,12 +569,5 @@ def check_commit(
 
 def check_fetch(group: StreamsGroupState, member_id: str, epoch: int) -> None:
     """Raise ApiError unless a fetch of offsets comes from a member with the current epoch."""
-    if epoch != (current := _current_epoch(group, member_id)):
+    if epoch != (current := group.member(member_id).current.epoch):
         raise ApiError(ErrorCode.STALE_MEMBER_EPOCH, f"member epoch {epoch} is not the present one, {current}")
-
-
-def _current_epoch(group: StreamsGroupState, member_id: str) -> int:
-    member = group.members.get(member_id)
-    if member is None:
-        raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {member_id or 'with an empty id'}")
-    return member.current.epoch

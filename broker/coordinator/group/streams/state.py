@@ -9,6 +9,7 @@ import msgspec
 from ottla.protocol.message import STATIC_LEAVE_EPOCH
 from ottla.protocol.streams_groups import EndpointPartitions, Topology
 
+from ..membership import ModernGroup
 from ..records import GroupKey, GroupRecord, MemberKey, TargetValue
 from .records import (
     CURRENT,
@@ -46,51 +47,32 @@ class StreamsMember(msgspec.Struct, frozen=True):
         return self.current.epoch == STATIC_LEAVE_EPOCH
 
 
-class StreamsGroupState:
+class StreamsGroupState(ModernGroup[StreamsMember, TasksByRole]):
     """A group with the streams protocol.
 
-    ``epoch`` rises when members, topics or settings change. ``target_epoch`` is the epoch for which the target
-    assignment was computed. ``shutdown_by`` is the member that has requested the application's shutdown; no record has
-    it.
+    ``epoch`` rises when members, topics or settings change. ``shutdown_by`` is the member that has requested the
+    application's shutdown; no record stores it.
     """
 
+    member_kinds, group_kinds = (CURRENT, TARGET_MEMBER, MEMBER), (TARGET, TOPOLOGY, GROUP)
+
     def __init__(self, group_id: str) -> None:
-        self.group_id = group_id
+        super().__init__(group_id)
         self.computed_for = StreamsGroupValue(epoch=0)
         self.topology: Topology | None = None
-        self.members: dict[str, StreamsMember] = {}
-        self.instances: dict[str, str] = {}  # member ids of static members, by instance id
-        self.target_epoch = 0
-        self.target: dict[str, TasksByRole] = {}
         self.owners: dict[TaskId, str] = {}  # of active tasks
         self.holders: dict[TaskId, frozenset[str]] = {}  # members that have the task in any role
         self.shutdown_by: str | None = None
-        self.planned: tuple[int, Topology, ConfiguredTopology] | None = (
-            None  # the last plan, for a version of the topics
-        )
-        self.changes: tuple[int, int, tuple[EndpointPartitions, ...]] | None = (
-            None  # the same, with the endpoints' epoch
-        )
-        self.empty_since_ms = 0  # wall clock time from which expiry is counted, if there are no members
+        # Two caches, which begin with their version of the topics: the last plan, and the endpoints with their epoch.
+        self.planned: tuple[int, Topology, ConfiguredTopology] | None = None
+        self.changes: tuple[int, int, tuple[EndpointPartitions, ...]] | None = None
 
     @property
     def epoch(self) -> int:
         """The group's epoch."""
         return self.computed_for.epoch
 
-    def copy(self) -> "StreamsGroupState":
-        """Return a copy, on which records can be tried.
-
-        Its contents are immutable, so copying the dictionaries is enough.
-        """
-        other = StreamsGroupState(self.group_id)
-        other.__dict__.update(
-            {name: dict(value) if isinstance(value, dict) else value for name, value in self.__dict__.items()}
-        )
-        return other
-
     def replay(self, record: GroupRecord) -> None:
-        """Apply a record. Records are replayed in the log's order, whether compacted or not."""
         key, value = record.key, record.value
         self.changes = None
         if isinstance(key, MemberKey):
@@ -116,29 +98,21 @@ class StreamsGroupState:
 
     def _subscription(self, member_id: str, subscription: StreamsMemberValue | None) -> None:
         before = self.members.get(member_id)
-        if (
-            before is not None
-            and (instance := before.subscription.instance_id)
-            and self.instances.get(instance) == member_id
-        ):
-            del self.instances[instance]
+        previous = EMPTY_SUBSCRIPTION if before is None else before.subscription
+        self._change_instance(member_id, previous.instance_id, (subscription or EMPTY_SUBSCRIPTION).instance_id)
         if subscription is None:
             self._owns(member_id, NOTHING)
             self.members.pop(member_id, None)
             self.shutdown_by = self.shutdown_by if self.members else None
             return
         self.members[member_id] = StreamsMember(subscription, before.current if before is not None else NOTHING)
-        if subscription.instance_id is not None:
-            self.instances[subscription.instance_id] = member_id
 
     def _owns(self, member_id: str, current: StreamsCurrentValue) -> None:
         member = self.members.get(member_id)
         if member is None:
             if current is NOTHING:
                 return  # a tombstone that follows that of its member
-            member = StreamsMember(
-                EMPTY_SUBSCRIPTION
-            )  # after compaction, a member's description may follow its assignment
+            member = StreamsMember(EMPTY_SUBSCRIPTION)  # after compaction, the metadata may follow the assignment
         for task in member.current.held.active:
             if self.owners.get(task) == member_id:
                 del self.owners[task]
