@@ -331,7 +331,7 @@ def origins_of(
 
 
 def _plain(field: str, value: Any) -> Any:
-    """Return a value without a unit, or a path without ``~``. Raises ConfigError."""
+    """Return a setting's value with its unit resolved, or a path with ``~`` expanded. Raises ConfigError."""
     if not isinstance(value, str):
         return value
     if field in _PATHS:
@@ -390,7 +390,7 @@ def _hint_for_foreign_setting(name: str) -> str | None:
 
 
 def in_milliseconds(name: str) -> str:
-    """Return the name of the setting in milliseconds for one that Kafka also has in hours and minutes."""
+    """Return ``X.ms`` for a Kafka setting ``X.hours`` or ``X.minutes``, and an empty string for any other name."""
     start, _, unit = name.rpartition(".")
     return f"{start}.ms" if unit in ("hours", "minutes") else ""
 

@@ -95,7 +95,7 @@ def _by_the_table(handlers: "UserHandlers") -> Handler:
 
 @web.middleware
 async def _refuse_dry_runs(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Refuse a change with ``dry_run`` that would be made anyway. The table of the REST API checks its own requests."""
+    """Middleware that refuses ``dry_run`` on a route that would ignore it. The REST API's routes check their own."""
     if request.method not in ("GET", "HEAD") and (resource := request.match_info.route.resource) is not None:
         is_dry = any(value.lower() not in ("false", "0") for value in request.query.getall("dry_run", ()))
         if is_dry and (request.method, resource.canonical) not in REST:

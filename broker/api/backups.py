@@ -59,7 +59,7 @@ Uncommitted = tuple[ProducerId, Offset, Offset]
 
 
 async def describe_logs(manager: ReplicaManager, request: DescribeLogsRequest) -> DescribeLogsResponse:
-    """Return the extent of each log. Other tasks can run between them."""
+    """Return the extent of each requested log. Other tasks can run between the logs."""
     found: list[DescribedLog] = []
     async for some in in_turns(request.partitions):
         found += [await manager.loader.read(_described, manager, *topic_partition) for topic_partition in some]
@@ -117,7 +117,7 @@ def _uncommitted(log: PartitionLog, end: Offset) -> list[Uncommitted]:
 
 
 async def list_aborted(manager: ReplicaManager, request: ListAbortedRequest) -> AbortedListed:
-    """Return the aborted transactions of the next parts. Each one is a step of its own. Raises ApiError."""
+    """Return the aborted transactions in up to PARTS_LISTED remote parts, and where to continue. Raises ApiError."""
 
     def step(offset: Offset) -> tuple[list[AbortedTransaction], Offset]:
         replica = manager.require(request.topic_id, request.partition)
@@ -247,7 +247,7 @@ class BackupApi:
     def _ending(self) -> tuple[ProducerId, ...] | None:
         """Return the producers of committed transactions whose markers have not reached all partitions.
 
-        None: some are not loaded yet, or their commit may still fail.
+        Returns None if that is not known yet: a shard is still loading, or has decisions that are not replicated.
         """
         found: list[ProducerId] = []
         for shard in self._transactions.shards():

@@ -268,7 +268,7 @@ class BatchValidator:
         return self._count(prepared, replica, source)
 
     async def _prepare_in_executor(self, batch: Buffer, rules: BatchRules, partition: int) -> _Prepared:
-        """Each thread may decompress a few megabytes. More than that needs a reservation."""
+        """Run ``_prepare`` in a thread. Decompressing more than a few megabytes first reserves memory."""
         now_ms = self._clock.now_ms()
         if self._memory is None:
             return await self._run_blocking(lambda: self._prepare_large(batch, rules, partition, now_ms))
@@ -291,7 +291,7 @@ class BatchValidator:
     def _prepare_on_loop(
         self, data: Buffer, batch: RecordBatch | None, rules: BatchRules, partition: int, now_ms: int
     ) -> _Prepared | None:
-        """Return None if the records, or the decompressed ones, are too large for the event loop."""
+        """Run ``_prepare`` at once. Returns None if the batch, or its decompressed size, is too large for that."""
         max_bytes = ON_LOOP_BYTES_MAX
         if len(data) > max_bytes:
             max_bytes = WALKED_BYTES_MAX
@@ -352,7 +352,7 @@ def _check_partition(batch: RecordBatch, partition: int, partitions: int) -> Non
 
 
 def _parsed(data: Buffer) -> RecordBatch | None:
-    """Return None unless ``data`` is exactly one batch. Validation finds the reason then."""
+    """Return the parsed batch, or None unless ``data`` is exactly one batch. Validation then reports the fault."""
     try:
         batch = RecordBatch(data, 0)
     except CorruptBatch:

@@ -37,7 +37,7 @@ from .controller_client import ControllerClient
 
 
 def misplaced_topic_config(names: Iterable[str], tables: ConfigTables = NEWEST_TABLES) -> str | None:
-    """Return why one of these names is no config of a topic but another setting. None: there is no such name."""
+    """Return an error message for the first name that is not a topic config but is set elsewhere, or None."""
     for name in names:
         if name not in tables.topic and name in tables.defaults:
             return f"{name} is the default of all topics; for one topic, set {tables.defaults[name]}"
@@ -47,7 +47,7 @@ def misplaced_topic_config(names: Iterable[str], tables: ConfigTables = NEWEST_T
 
 
 def misplaced_broker_config(names: Iterable[str], tables: ConfigTables = NEWEST_TABLES) -> str | None:
-    """Return why one of these names is no config of the cluster but another setting. None: there is no such name."""
+    """Return an error message for the first name that is not a cluster config but is set elsewhere, or None."""
     defaults = {topic_name: name for name, topic_name in tables.defaults.items()}
     for name in names:
         if name in tables.broker:
@@ -100,7 +100,7 @@ _OF_VALUES = (ErrorCode.INVALID_CONFIG, ErrorCode.INVALID_REQUEST)  # the second
 
 @contextmanager
 def hint_at_level(level: int, configs: Mapping[str, str], what: ConfigResourceType) -> Iterator[None]:
-    """Add a hint to the error for these new values if its only cause is the cluster's feature level."""
+    """Add the advice to finalize the upgrade to an ApiError of the block, if a higher level accepts ``configs``."""
     try:
         yield
     except ApiError as refused:

@@ -118,7 +118,7 @@ class ControllerClient:
         return True
 
     async def try_catch_up(self) -> None:
-        """Wait up to LAG_S for ``catch_up``, for a response that is also needed while the quorum is unavailable."""
+        """Try ``catch_up`` for up to LAG_S, and go on if it fails: some responses are needed without a quorum too."""
         with contextlib.suppress(TimeoutError, ApiError):
             async with asyncio.timeout(LAG_S):
                 await self.catch_up()

@@ -182,7 +182,7 @@ class Api:
         self.polls = LongPolls()  # for listeners without their own LongPolls
 
     def begin(self, request: Request, body: memoryview, *, packed: bool = False) -> Awaitable[ApiResponse]:
-        """Handle any request except Produce. Raises BadFrame if the frame has other batches than it says.
+        """Handle any request except Produce. Raises BadFrame if ``body`` lacks the batches that it announces.
 
         ``packed`` is for a caller that only encodes the response; see ``MetadataApi.metadata``.
         """
@@ -201,7 +201,7 @@ class Api:
     def begin_produce(
         self, request: ProduceRequest, batches: list[memoryview], source: BatchSource, *, by_node: bool = False
     ) -> DelayedProduce:
-        """Append all batches of the SDK that can be appended now, in order. ``batches`` has one for each partition."""
+        """Begin a Produce request of the SDK, and return it. ``batches`` has one batch for each partition."""
         pending = DelayedProduce(self.produces, request, source, False, by_node)
         for index, target in enumerate(request.partitions):
             pending.append(target.topic_id, target.partition, batches[index])

@@ -74,7 +74,7 @@ WOKEN_MIN, WOKEN_MAX = 4, 512
 
 
 class FetchPacer:
-    """Lets fetches wait in turn while ``is_busy`` is true."""
+    """Limits the work of all fetches in one pass of the event loop. While ``is_busy``, further ones must ``wait``."""
 
     def __init__(self, memory: MemoryBudget) -> None:
         self.response_bytes_max = memory.response_bytes_max
@@ -91,12 +91,12 @@ class FetchPacer:
             asyncio.get_running_loop().call_soon(self._next_pass)
 
     def wait(self) -> asyncio.Future[None]:
-        """Return a future for the turn of a fetch. Call this only while ``is_busy`` is true."""
+        """Return a future that completes when the fetch may read. Call this only while ``is_busy`` is true."""
         self._waiting.append(turn := asyncio.get_running_loop().create_future())
         return turn
 
     def _next_pass(self) -> None:
-        """Wake as many fetches as fit into a pass, if they are like those of the last one."""
+        """Wake as many waiting fetches as fit into PASS_BYTES, judging by the average size of the last pass's."""
         fitting = self._woken * PASS_BYTES // max(self._work_bytes, 1)
         count = min(len(self._waiting), max(WOKEN_MIN, min(fitting, 2 * self._woken, WOKEN_MAX)))
         self._work_bytes, self._woken = 0, count
@@ -278,10 +278,10 @@ class LongPolls:
 
 
 class LongPoll:
-    """The fetches of a session, one at a time. If ``is_done`` is false after ``begin``, set ``on_done``.
+    """Runs the fetches of a session, one at a time. If ``is_done`` is false after ``begin``, set ``on_done``.
 
-    That callback gets this object, and must not raise. ``local_s`` and ``queue_s`` are the times of a fetch's later
-    reads, and of its waits for them. No fetch may follow ``forget``.
+    That callback gets this object, and must not raise. For the metrics, ``local_s`` is the time of a fetch's reads
+    after the first, and ``queue_s`` the time that they waited for the pacer. No fetch may follow ``forget``.
     """
 
     __slots__ = (
@@ -341,7 +341,7 @@ class LongPoll:
             polls.waiting[self] = None
 
     async def wait(self) -> None:
-        """Wait until the fetch is done, for a caller that has a task."""
+        """Wait until the fetch is done. A coroutine uses this instead of ``on_done``."""
         if self.is_done:
             return
         done = asyncio.Event()
@@ -443,7 +443,7 @@ class LongPoll:
         self._waiting_for.add_done_callback(on_turn)
 
     def _authorize_session(self) -> None:
-        """Apply the newest ACLs. A read in turns begins again if the client has gained or lost a permission."""
+        """Apply the newest ACLs. An unfinished read starts again if the client has gained or lost a permission."""
         session = self._session
         self._image = image = self._reader.manager.image
         refused = {} if self._authorize is None or image.security.mode == "open" else self._authorize(session.topics)
@@ -507,7 +507,7 @@ class LongPoll:
         return False
 
     def _waits_for_logs(self) -> bool:
-        """Read once more when the logs are open that this broker is about to lead. Returns whether there are any."""
+        """If a partition failed because its log is still being opened, read again after that. Returns whether so."""
         refused = [result for result, _ in self._reads.values() if result.error]
         keys = (TopicIdPartition(result.topic_id, result.partition) for result in refused)
         if self._has_awaited_logs or not any(map(self._reader.manager.is_opening, keys)):
@@ -568,7 +568,7 @@ class LongPoll:
 
 
 def _nothing() -> None:
-    """Wake no fetch."""
+    """Do nothing. This is the wake-up callback of a session in which no fetch waits."""
 
 
 # --- requests of the SDK ----------------------------------------------------------------------------------------------
@@ -619,7 +619,7 @@ async def fetch(
 
 
 def _take(found: dict[SessionPartition, PartitionRead], entry: SessionPartition) -> PartitionRead:
-    """Return the result of a partition. If the request names it again, that gets no records."""
+    """Return a partition's result, and drop its records from ``found``, so that a duplicate entry gets none."""
     result, data = found[entry]
     if result.size:
         found[entry] = replace(result, size=0), b""

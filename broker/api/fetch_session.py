@@ -70,7 +70,7 @@ class SessionPartition:
         self.encoded_result: bytes | None = None
 
     def is_at_end(self) -> bool:
-        """Return whether the position is the readable end of the last read, in the same leader epoch."""
+        """Return whether the consumer's position is where the log ended at the last read, in the same leader epoch."""
         fetch, epoch = self.fetch, self.read_epoch
         return (
             0 <= self.read_to == fetch.fetch_offset
@@ -104,7 +104,7 @@ class FetchSession:
         self._rack, self._is_committed = "", False  # how the last request has read
 
     def put(self, topic: TopicKey, fetch: FetchPartition, needs_result: bool = True) -> SessionPartition:
-        """Add a partition, or change its position. Unless it ``needs_result`` in the response, it may become clean."""
+        """Add a partition or set its position, and return its entry. It is dirty if behind, or if ``needs_result``."""
         partitions = self.topics.get(topic)
         if partitions is None:
             partitions = self.topics[topic] = {}
@@ -192,7 +192,7 @@ class FetchSessionCache:
         return False
 
     def assign_id(self, session: FetchSession, owner: dict[int, FetchSession]) -> None:
-        """Give a cached session a new id, under which ``owner`` has it until it ends."""
+        """Give a cached session a new id, and enter it in ``owner``, the sessions of its connection."""
         self.withdraw_id(session)
         session.id = self._last_id = next_epoch(self._last_id)
         session.next_epoch, session.owner = 1, owner

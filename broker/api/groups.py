@@ -152,7 +152,7 @@ def require_writer(topics: Iterable[Topic | None], writer: str) -> None:
 
 
 def _sorted(held: Iterable[tuple[str, int]]) -> Iterator[OffsetPartition]:
-    """Iterate over partitions by topic and number. Sorting all of them at once would take too long."""
+    """Iterate over partitions by topic and number. Each topic is sorted when it is reached, to keep steps short."""
     topics: dict[str, list[int]] = {}
     for topic, partition in held:
         topics.setdefault(topic, []).append(partition)
@@ -263,9 +263,9 @@ class GroupsApi:
                 return await self._of_one(request)
 
     async def progress(self, groups_max: int, offsets_max: int, of_group_max: int) -> Iterable[list[GroupProgress]]:
-        """Return the groups that this broker is confirmed to coordinate, up to these limits. Raises ApiError.
+        """Return the offsets and assignments of this broker's groups; see ``progress_in_pieces``. Raises ApiError.
 
-        Each piece is read when the caller takes it.
+        The quorum first confirms that this broker is their coordinator. Each list is read when the caller takes it.
         """
         if not any(shard.state.groups or len(shard.state.offsets) for shard in self._coordinator.shards()):
             return []
@@ -276,9 +276,9 @@ class GroupsApi:
     def begin_commit(
         self, request: OffsetCommitRequest, on_response: Callable[[OffsetCommitResponse], None]
     ) -> DelayedCommit | None:
-        """Handle a commit outside of a transaction without a task. ``on_response`` must not raise.
+        """Begin a non-transactional commit without creating a task. ``on_response`` must not raise.
 
-        Returns None unless this broker coordinates the group; ``handle`` then has the error.
+        Returns None unless this broker coordinates the group; the caller then uses ``handle``, which reports the error.
         """
         assert request.transaction is None
         clock = self._coordinator.clock

@@ -64,7 +64,7 @@ class ReadBarrier:
         self._is_running = False
 
     async def wait(self) -> None:
-        """Raises ApiError if the quorum does not respond."""
+        """Wait for a call of ``catch_up`` that begins after now. Raises ApiError if the quorum does not respond."""
         self._waiting.append(passed := asyncio.get_running_loop().create_future())
         if not self._is_running:
             self._is_running = True
@@ -99,7 +99,7 @@ class _Commit:
 
 
 class _Served(NamedTuple):
-    """A partition in the leader epoch in which a call has begun."""
+    """A partition's replica, leader state and key index, as they were when the request began."""
 
     replica: Replica
     leader: PartitionLeader
@@ -107,7 +107,7 @@ class _Served(NamedTuple):
 
 
 class _Pending(NamedTuple):
-    """A result that holds once the records below ``end`` are committed."""
+    """A result that may be sent once the records below the offset ``end`` are committed."""
 
     served: _Served
     end: int
@@ -137,7 +137,7 @@ class KeysApi:
         self._refused_retries: dict[int | None, None] = {}
 
     async def stop(self) -> None:
-        """End its tasks."""
+        """Cancel the handler's background tasks."""
         await self._tasks.stop()
 
     # --- steps of both requests --------------------------------------------------------------------------------------
@@ -164,7 +164,7 @@ class KeysApi:
         return KeyFinder(served.index, key, self._is_decided, self._turns, until_s)
 
     def _check(self, served: _Served) -> None:
-        """Raise ApiError unless the partition still has its leader and its index, and only its own keys."""
+        """Raise ApiError if the partition's leader has changed, or if it has a key of another partition."""
         replica = served.replica
         if replica.leader is not served.leader or not self._manager.is_current(replica, served.leader.leader_epoch):
             raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has a new leader")
@@ -188,7 +188,7 @@ class KeysApi:
             return self._refusal(topic_id, partition, refused)
 
     async def _response(self, outcomes: list[_Pending | KeyResult]) -> KeysResponse:
-        """Wait for the commits on which results rest."""
+        """Return the response, after waiting for the commit of the records on which its results are based."""
         pending = [each for each in outcomes if isinstance(each, _Pending)]
         ends: dict[_Served, int] = {}
         for each in pending:
@@ -314,7 +314,7 @@ class KeysApi:
                 del self._refused_retries[next(iter(self._refused_retries))]
 
     async def _validated(self, replica: Replica, data: memoryview) -> tuple[RecordBatch, bytes, int]:
-        """Return a batch as it is stored, its key, and the index's flags for its last record."""
+        """Validate a batch. Returns it in stored form, its one key, and TOMBSTONE if its last value is null, or 0."""
         source = BatchSource()  # the first batch of a source is always validated
         outcome = self.validator.admit(replica, data, source, self._clock.now_ms())
         if outcome is None:

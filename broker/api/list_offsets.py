@@ -99,8 +99,8 @@ async def newest_time(replica: Replica, limit: Offset, run_blocking: RunBlocking
 async def _largest_time_left(replica: Replica, limit: Offset, run_blocking: RunBlocking) -> int:
     """Return the largest timestamp from the log start offset on, or -1.
 
-    A segment's index may have the time of a record that a trim, compaction or a restore has removed. Such a segment is
-    read if it may have the result. Of remote records this reads the first block.
+    A segment's time index may name a record that a trim, compaction or a restore has removed. Such a segment is read if
+    it may contain the maximum. In tiered storage only the first block is read, since it may be partly trimmed.
     """
     log = replica.log
 
@@ -127,7 +127,7 @@ async def _largest_time_left(replica: Replica, limit: Offset, run_blocking: RunB
 
 
 async def _intact_batch(replica: Replica, last_offset: Offset, limit: Offset) -> RecordBatch | None:
-    """Return the batch that ends with this offset, or None if its records may be gone."""
+    """Return the batch that contains this offset, or None if it is missing, empty or partly below the log start."""
     batch = next(batches_in(await _read(replica, last_offset, 1, limit)), None)
     if batch is None or not batch.record_count or not replica.log.log_start_offset <= batch.base_offset <= last_offset:
         return None
@@ -269,7 +269,7 @@ def _refusal(manager: ReplicaManager, query: OffsetQuery, error: ErrorCode, mess
 async def _find(
     manager: ReplicaManager, replica: Replica, leader: PartitionLeader, query: OffsetQuery, end: Offset
 ) -> TimestampAndOffset | None:
-    """Return the record that a query means, in a log that ends at ``end``. Raises ApiError, LogError."""
+    """Return the offset that a query asks for, or None, in a log that ends at ``end``. Raises ApiError, LogError."""
     if query.position == EARLIEST:
         return TimestampAndOffset(replica.log.log_start_offset, None)
     if query.position == EARLIEST_LOCAL:

@@ -44,13 +44,13 @@ async def mirror_append(
 
 
 class _Step:
-    """Counts the work since other tasks have run, in shares of what one step of the event loop may do."""
+    """Counts the work done since other tasks last ran. A cost of 1 is all that one step of the event loop may do."""
 
     def __init__(self) -> None:
         self._spent = 0.0
 
     async def admit(self, cost: float) -> None:
-        """Let other tasks run if the step is used up, and count the work that follows."""
+        """Yield to the event loop if the costs so far have reached 1, then count ``cost`` for the work that follows."""
         if self._spent >= 1:
             self._spent = 0.0
             await asyncio.sleep(0)
@@ -110,7 +110,7 @@ class _Append:
         self.is_over.set()
 
     def committed(self, replica: Replica) -> None:
-        """Finish, unless the log is empty: its high watermark is at its start, wherever the followers' logs end."""
+        """Finish. An empty log also waits for the followers' log starts, since its high watermark proves nothing."""
         if replica.log.log_start_offset < self._end:
             self.is_over.set()
         else:
@@ -118,12 +118,12 @@ class _Append:
             self.readable(replica)
 
     def readable(self, replica: Replica) -> None:
-        """Finish if the in-sync replicas of an empty log start at its end, or if the role has changed."""
+        """Finish if all in-sync replicas start at the end of the empty log, or if this broker no longer leads."""
         if replica.leader is None or replica.leader.all_start_at(self._end):
             self.is_over.set()
 
     def lost(self, replica: Replica, error: ErrorCode) -> None:
-        """Fail, because the role has ended."""
+        """Fail, because this broker no longer leads the partition."""
         self._refuse(ApiError(error, f"{replica.name} has a new leader epoch"))
 
     def stop_waiting(self) -> None:

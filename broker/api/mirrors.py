@@ -93,7 +93,7 @@ class MirrorApi:
             raise ApiError(ErrorCode.UNSUPPORTED_VERSION, reason)
 
     async def _learn_of_writer(self, topics: Iterable[Topic | None], writer: str) -> None:
-        """Apply the newest metadata unless all topics have this writer: a promotion may have just changed it."""
+        """Catch up with the metadata if a topic is unknown or has another mirror writer: it may just have changed."""
         if any(topic is None or topic.mirror_writer != writer for topic in topics):
             await self._controller.catch_up()
 

@@ -42,12 +42,12 @@ class NewPartitionWaiter:
         self._changed: asyncio.Future[None] | None = None
 
     def may_come(self, result: ProduceResult) -> bool:
-        """Return whether this broker may lead the partition soon, although it has refused a batch."""
+        """Return whether a refused batch may succeed soon, because its partition is new and this broker may lead it."""
         named = result.error is ErrorCode.NOT_LEADER_OR_FOLLOWER and result.leader == self._manager.local
         return named or (result.error in _UNKNOWN and result.partition >= 0)
 
     def roles_changed(self) -> None:
-        """Check the metadata again, because it has changed."""
+        """Wake the waiting requests, because the metadata has changed."""
         if self._changed is not None:
             self._changed.set_result(None)
             self._changed = None

@@ -58,7 +58,7 @@ from .controller_client import ControllerClient
 
 
 class PartitionsApi:
-    """The handler of these requests. It responds once the quorum has committed the change.
+    """Handles requests about replicas and leaders. It responds once the quorum has committed the change.
 
     ``describe`` and the metadata show the progress of a change.
     """
@@ -98,7 +98,7 @@ class PartitionsApi:
         return ConfigsAltered(index)
 
     def describe(self, request: DescribeReplicasRequest) -> DescribeReplicasResponse:
-        """Return the progress of each partition's replicas, in order. Only leaders know it."""
+        """Return how far the replicas of each requested partition have replicated. Only its leader knows that."""
         return DescribeReplicasResponse(
             tuple(self._describe(*topic_partition) for topic_partition in request.partitions)
         )
@@ -160,7 +160,7 @@ def _described(replica: Replica, leader: PartitionLeader) -> ReplicasResult:
 async def replicas_response(
     manager: ReplicaManager, request: OffsetForLeaderEpochRequest | DescribeProducersRequest
 ) -> ReplicaResponse:
-    """Handle the request, with one result per partition in order."""
+    """Handle OffsetForLeaderEpoch or DescribeProducers, with one result per partition in order."""
     if isinstance(request, OffsetForLeaderEpochRequest):
         return OffsetForLeaderEpochResponse(tuple(_epoch_end(manager, query) for query in request.partitions))
     found: list[PartitionProducers] = []
@@ -254,7 +254,7 @@ class _Trim:
             self.wanted = wanted
 
     def readable(self, replica: Replica) -> None:
-        """Check the low watermark again: it may have risen, or the role changed."""
+        """Wake ``finish``, because a replica's log start offset may have risen, or the leader may have changed."""
         self._changed.set()
 
     def refuse(self, error: ErrorCode, message: str) -> None:

@@ -32,7 +32,7 @@ SendSchemasRequest = Callable[[SchemasRequest], Awaitable[SchemasResponse]]
 
 
 class SchemaIdentifier(NamedTuple):
-    """The schema that a record names, by number or GUID. None: it names none."""
+    """The id or GUID of the schema that a record's key or value names. ``schema`` is None if it names none."""
 
     what: RecordPart
     schema: int | UUID | None
@@ -67,7 +67,7 @@ def _named_in_piece(columns: DecodedColumns, config: LogConfig) -> list[SchemaId
 
 
 def _named_in_data(what: RecordPart, contents: list[bytes | None]) -> Iterator[SchemaIdentifier]:
-    """Yield the schemas that records without headers name, without a step in Python for each record."""
+    """Yield the distinct schemas that the prefixes of these keys or values name. Each prefix is parsed once."""
     prefixes = [None if data is None else data[:PREFIX_SIZE] for data in contents]
     first = dict(zip(reversed(prefixes), range(len(prefixes) - 1, -1, -1), strict=True))
     for prefix, number in first.items():
@@ -140,7 +140,7 @@ class SchemaValidator:
             yield each["id"]
 
     async def _get(self, *path: str) -> list[Any] | None:
-        """Return the document; an empty list if there is no such schema, and None without a response."""
+        """GET a list from the registry. Returns an empty list for status 404, and None for any other failure."""
         response = await self._send(SchemasRequest("GET", path, {}, b""))
         if response.status == 404:
             return []

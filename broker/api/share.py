@@ -110,7 +110,7 @@ class ShareApi:
     # --- administration ----------------------------------------------------------------------------------------------
 
     async def _describe(self, request: DescribeJobsRequest, partition: int, keys: list[BlockingKey]) -> DescribedJobs:
-        """Describe a partition, and add its blocking keys to ``keys``."""
+        """Return the state of one partition's jobs. Adds the keys that block jobs of an ordered queue to ``keys``."""
         try:
             share_partition = self.queues.share_partition(
                 SharePartitionKey(request.group_id, request.topic_id, partition)

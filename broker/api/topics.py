@@ -62,7 +62,7 @@ class TopicsApi:
         self._default_replication_factor = default_replication_factor
 
     def check_sum(self, partitions: int, replicas: int) -> None:
-        """Raise ApiError if the topics of a dry run, each of which fits by itself, add too much together."""
+        """Raise ApiError if the topics of a dry run exceed the limit of replicas together, though each fits alone."""
         if self._limit is not None:
             self._limit.check_sum(partitions, replicas)
 
@@ -166,7 +166,7 @@ class ReplicaLimit:
 
     @asynccontextmanager
     async def admit(self, body: Body, partitions: int) -> AsyncIterator[None]:
-        """Enclose the execution of a command that adds so many partitions. Raises ApiError if it adds too many here."""
+        """Count the new partitions while the block executes their command. Raises ApiError if they exceed the limit."""
         partitions = max(0, partitions)
         while self._undecided and self._undecided + partitions > self._free:
             self._decided.clear()

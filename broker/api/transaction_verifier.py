@@ -75,7 +75,7 @@ class TransactionVerifier:
                 )
 
     async def _admit(self, replica: Replica, producer: ProducerId, waiting: _PendingVerification) -> ApiError | None:
-        """Return None in the step in which the batch may be appended, or why it may not."""
+        """Wait until the partition is in the transaction. Returns why not, or None: then append without an await."""
         request = waiting.request
         transaction = TransactionOf(request.transactional_id, producer, waiting.epoch, begins=request.begins)
         join = partial(self._shared.join, replica) if request.begins else self._join

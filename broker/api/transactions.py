@@ -105,7 +105,7 @@ class TransactionsApi:
         return AddPartitionsResponse(await self._coordinator.handle(request.request))
 
     def _append(self, replica: Replica, requested: PartitionMarker) -> Offset:
-        """Append a marker. The state of groups must follow it in the same step."""
+        """Append a marker, and return its offset. In `__consumer_offsets` the group coordinator also replays it."""
         log = self._groups.context_at(requested.partition) if requested.topic == INTERNAL_TOPIC else replica
         return log.append_marker(requested.marker, raises_epoch=requested.raises_epoch)
 

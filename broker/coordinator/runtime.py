@@ -83,13 +83,13 @@ class Future(Protocol):
     """Gets the response to a request, as a future of asyncio does."""
 
     def done(self) -> bool:
-        """Return whether it has its response, or was cancelled."""
+        """Return whether the response was set, or the future was cancelled."""
 
     def set_result(self, response: Any, /) -> None:
-        """Take the response."""
+        """Deliver the response."""
 
     def cancel(self) -> object:
-        """Take no response any more."""
+        """Cancel the future, so that it gets no response."""
 
 
 class CoordinatorShard(Protocol[RecordT, ResponseT]):
@@ -169,7 +169,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
 
     @staticmethod
     def producer_of(record: RecordT) -> TransactionalProducer | None:
-        """Return the producer in whose transaction a record and the others of its decision are written."""
+        """Return the producer in whose transaction the record is written, or None. A decision has only one."""
         return None
 
     @staticmethod
@@ -427,7 +427,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         yield from ()
 
     def sweeping(self) -> Iterator[None]:
-        """Take the steps of a sweep while this context leads, until the log refuses a record."""
+        """Run ``sweep_steps``, yielding after each. Stops if this broker no longer leads, or an append is refused."""
         try:
             for _ in self.sweep_steps() if self.loaded and self.leads else ():
                 yield
@@ -716,7 +716,7 @@ KEEP_S_MAX, COMMITS_S_MAX = 300.0, 10.0
 
 
 class BackupHold:
-    """The work that this node postpones for a backup.
+    """Two holds for a backup: one postpones transaction commits, the other compaction and trimming.
 
     While ``keeps``, compaction and the trimming of the share state log must not begin. They could replace records that
     the backup has not copied yet by newer ones, which do not belong to it.
@@ -731,13 +731,13 @@ class BackupHold:
 
     @property
     def keeps(self) -> bool:
-        """Whether nothing may be replaced by newer records now."""
+        """Whether compaction and the trimming of the share state log are on hold now."""
         return self._clock.monotonic() < self._keep_until_s
 
     def begin(self, keep_s: float, commits_s: float, holder: str = "") -> tuple[bool, bool]:
-        """Set the remaining duration of both holds, replacing that of the holder's previous call.
+        """Hold compaction for ``keep_s`` and commits for ``commits_s`` from now, replacing the holder's last call.
 
-        Returns whether each hold of that call has lasted until now.
+        Returns for each of the two whether the hold of that last call has lasted until now.
         """
         now_s = self._clock.monotonic()
         keep_until_s, commit_from_s = self._holds.get(holder, (-inf, -inf))
@@ -749,7 +749,7 @@ class BackupHold:
         return now_s < keep_until_s, now_s < commit_from_s
 
     async def may_commit(self) -> None:
-        """Return when a transaction may be committed."""
+        """Wait until no backup holds the commits of transactions."""
         while (left_s := self._commit_from_s - self._clock.monotonic()) > 0:
             with suppress(TimeoutError):
                 async with asyncio.timeout(left_s):

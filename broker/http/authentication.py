@@ -100,7 +100,7 @@ _Text = Annotated[str, msgspec.Meta(max_length=8_000)]
 
 
 class _Login(msgspec.Struct, forbid_unknown_fields=True):
-    """A message of a client that logs in by SCRAM: the first one, or the last one with the first repeated."""
+    """A step of a SCRAM login: the client's ``first`` message, or its ``last`` one together with the first."""
 
     first: _Text
     made_ms: Annotated[int, msgspec.Meta(ge=0, le=2**62)] = 0
@@ -113,7 +113,7 @@ def current_caller() -> Caller:
 
 
 def when_revoked(end: EndStream) -> None:
-    """Let ``end`` complete the response that has begun if the current request loses its permission."""
+    """Register ``end``, which finishes the current request's streamed response if the caller loses its permission."""
     _end_stream.set(end)
 
 
@@ -225,7 +225,7 @@ class AuthMiddleware:
         return problem(403, code, refusal_text(caller.principal, operation, "cluster", CLUSTER))
 
     async def _handle_node(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Handle a request that must come from another node, which the handler makes sure of."""
+        """Handle a request on a route between nodes. The handler itself checks that the sender is a node."""
         return await self._handle(
             request, self._logins.node(host=request.remote or "", has_tls=request.secure), handler
         )

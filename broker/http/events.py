@@ -43,8 +43,8 @@ class ReaderStalled(Exception):
 class EventStream:
     """One response with server-sent events.
 
-    ``show`` converts a record to JSON types. ``one`` is true if the stream has a single partition. ``states`` is
-    true if all nodes accept ids with leader epochs.
+    ``show`` converts a record to JSON types. ``one`` is true if the stream has a single partition. ``states`` is true
+    if event ids may contain leader epochs, because all nodes understand those.
     """
 
     def __init__(
@@ -109,7 +109,7 @@ class EventStream:
         return event("error", {"code": error.code, "detail": str(error)})
 
     async def _reposition(self, error: OttlaError) -> None:
-        """Send a gap and continue after it, if deleted records are the cause of ``error``. Otherwise raise an error.
+        """If ``error`` is caused by deleted records, send a ``gap`` event and continue after them. Otherwise raise.
 
         If the log has lost records that the reader has seen, the position moves back, and the error is LogTruncated.
         """

@@ -157,7 +157,7 @@ def _lags(
 async def _look_up(
     topic_partitions: Iterable[TopicPartitionKey], position: str, image: MetadataImage, send: SendListOffsets
 ) -> dict[TopicPartitionKey, Offset]:
-    """Return the offsets at ``position``, as far as they are known."""
+    """Return the offsets at ``position``, EARLIEST or LATEST, of those partitions whose leaders respond."""
     found: dict[TopicPartitionKey, Offset] = {}
 
     async def query_leader(leader: BrokerId, led: list[TopicPartitionKey]) -> None:
@@ -227,7 +227,7 @@ async def _lag_samples(group_id: str, found: GroupLagSample) -> list[Sample]:
 
 
 def _collected(metrics: Mapping[str, GroupLagSample]) -> Iterator[tuple[str, GroupLagSample]]:
-    """Yield the first groups, as many as `/metrics` shows."""
+    """Yield the first groups with their metrics, up to the limits of groups and offsets in `/metrics`."""
     left = COLLECTED_OFFSETS_MAX
     for group_id, found in islice(metrics.items(), COLLECTED_GROUPS_MAX):
         if (left := left - len(found.committed)) < 0:

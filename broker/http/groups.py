@@ -49,7 +49,7 @@ class GroupHandlers:
 
 
 def takes_no_parameters(request: web.Request) -> web.Response:
-    """Return the problem for a request with parameters, which its path does not have."""
+    """Return the error response for a request with query parameters, on a path that accepts none."""
     name = min(request.query)
     return problem(
         400,

@@ -101,7 +101,10 @@ class KafkaMetrics:
         return response.message if isinstance(response, ErrorResponse) else "it sent an unexpected response"
 
     def _sums(self, page: MetricsPage) -> Steps:
-        """Add the metrics that the console needs. With thousands of partitions, all others take too long."""
+        """Add only the sums by topic, which the console needs.
+
+        With thousands of partitions, a full page is too slow.
+        """
         node, logs = str(self._manager.local), defaultdict[str, list[int]](lambda: [0, 0, 0])
         for replica in list(self._manager.replicas.values()):
             yield

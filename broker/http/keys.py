@@ -38,14 +38,14 @@ _ANY = ["*"]
 
 
 class KeyQuery(msgspec.Struct, forbid_unknown_fields=True):
-    """``wait_s`` is how long to wait if the key has no value. ``type`` is STRING or BINARY, as for other reads."""
+    """The query of a read. ``wait_s`` is how long to wait if the key has no value. ``type`` is STRING or BINARY."""
 
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=WAIT_S_MAX)] = 0.0
     type: str | None = None
 
 
 class KeyHistoryQuery(msgspec.Struct, forbid_unknown_fields=True):
-    """Up to ``limit`` records from the offset ``from`` on. ``type`` is STRING or BINARY, as for other reads."""
+    """The query for a key's history: up to ``limit`` records from the offset ``from``. ``type`` is STRING or BINARY."""
 
     start: Annotated[int, msgspec.Meta(ge=0, le=OFFSET_MAX)] = msgspec.field(default=0, name="from")
     limit: Annotated[int, msgspec.Meta(ge=1, le=HISTORY_PAGE_MAX)] = READ_LIMIT_DEFAULT
@@ -53,11 +53,11 @@ class KeyHistoryQuery(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class KeyWriteQuery(msgspec.Struct, forbid_unknown_fields=True):
-    """A write has no parameters."""
+    """The query of a write, which accepts no parameters."""
 
 
 class KeyHistory(msgspec.Struct):
-    """``next`` is the ``from`` of the next page, or null at the end. ``etag`` belongs to the last of ``records``."""
+    """A page of a key's records. ``next`` is the next page's ``from``, or null. ``etag`` is that of the last record."""
 
     records: list[dict[str, Any]]
     next: int | None
@@ -169,9 +169,9 @@ async def _read(client: Client, name: str, key: bytes, start: int | None, limit:
 async def _append_if(
     client: Client, name: str, topic_id: TopicId, record: Outgoing, expected: set[After]
 ) -> RecordMetadata:
-    """Append a record if one of these conditions holds. Raises Conflict.
+    """Append a record if the key's newest offset is one of ``expected``, and return its position. Raises Conflict.
 
-    Without any, it tries an offset that no record has: the conflict tells the key's offset without a read.
+    If ``expected`` is empty, it tries an offset that no record has: the conflict tells the key's offset without a read.
     """
     batch = await conditional_batch([(name, *record)], NEW, "none", client.cluster.clock.now_ms())
     after = expected.pop() if expected else OFFSET_MAX

@@ -55,7 +55,7 @@ class _NeedsMore(Exception):
 
 
 class RequestMemory:
-    """The reservations of one request. ``handler`` is that for the handler's work, and then for its response."""
+    """The memory reservations of one request. ``handler`` covers the handler's work, and then its response."""
 
     def __init__(self, budget: MemoryBudget, request: web.Request, parsing: asyncio.Lock) -> None:
         self.budget = budget
@@ -75,7 +75,7 @@ class RequestMemory:
             raise ConnectionResetError("the client has disconnected")
 
     async def read(self, size: int, work: Callable[[], Awaitable[T]]) -> T:
-        """Reserve ``size`` bytes and do ``work``, which changes nothing. It is restarted if ``grow`` must wait."""
+        """Reserve ``size`` bytes and run ``work``, which has no side effects: it restarts if ``grow`` must wait."""
         while True:
             await self.reserve(size)
             try:
@@ -84,7 +84,10 @@ class RequestMemory:
                 size = more.size
 
     def grow(self, size: int) -> None:
-        """Hold at least ``size`` bytes for the ``work`` of ``read``. A handler never waits while it holds records."""
+        """Enlarge the reservation to ``size`` within ``read``.
+
+        If that must wait, the work restarts, freeing its data.
+        """
         if size > self.handler.size and not self.handler.try_resize(size):
             raise _NeedsMore(size)
 
@@ -282,5 +285,5 @@ class DecodedBatches:
         self._reservation.depend_on(self._client)
 
     def release(self) -> None:
-        """Note that no batch is decoded."""
+        """Release the memory, because no decoded batch is held any more."""
         self._reservation.release()

@@ -35,7 +35,7 @@ class _Problem(msgspec.Struct):
 
 
 def count_errors(codes: Iterable[str]) -> None:
-    """Count errors of single records or events of the current request. Its status is then not counted as another."""
+    """Count the errors of single records or events of the current request, instead of its HTTP status."""
     if (timing := current_timing()) is not None:
         timing.count_errors(list(codes))
 
@@ -166,7 +166,7 @@ def _refusal(name: str, user: str, wait_s: int) -> web.Response:
 
 @web.middleware
 async def refuse_conditions(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Refuse a condition in a request that would write its records whether it holds or not."""
+    """Middleware that refuses If-Match and If-None-Match on a POST of records, which would ignore them."""
     if request.method == "POST" and (hdrs.IF_MATCH in request.headers or hdrs.IF_NONE_MATCH in request.headers):
         resource = request.match_info.route.resource
         if resource is not None and _QUOTAS.get((request.method, resource.canonical)) == PRODUCE:

@@ -94,7 +94,7 @@ class RecordWriter:
         return web.Response(body=msgspec.json.encode(shown), content_type=JSON)
 
     async def _with_warning(self, shown: list[dict[str, Any]], results: Sequence[SendResult]) -> list[dict[str, Any]]:
-        """Add a warning to the oldest record if its topic deletes records of that age."""
+        """Return the results ``shown``, with a warning on the oldest record if retention will soon delete it."""
         stored = [
             (result.timestamp_ms, index) for index, result in enumerate(results) if not isinstance(result, OttlaError)
         ]
@@ -132,7 +132,7 @@ def position(result: SendResult) -> dict[str, Any]:
 
 
 def refuse_other_types(request: web.Request) -> web.Response | None:
-    """Return a problem unless the body is JSON. Pages of another origin can send other types without being allowed."""
+    """Return an error response unless the body is JSON. Other types could come from pages of any origin."""
     if request.content_type in JSON_TYPES:
         return None
     return problem(

@@ -46,7 +46,7 @@ class LastRecords(NamedTuple):
 
 
 class ReadOptions(NamedTuple):
-    """The records that a request asks for. None for ``kind`` shows JSON as JSON, and other text as text."""
+    """The parameters of a read. If ``kind`` is None, JSON in a record is shown as JSON, and other text as text."""
 
     start: str | int | StartTimestamp | LastRecords = "earliest"
     group: str | None = None
@@ -129,7 +129,7 @@ def _start(text: str, now_ms: int) -> str | int | StartTimestamp | LastRecords:
 
 
 def whole(text: str, name: str, largest: int, *, smallest: int = 0) -> int:
-    """Return the number that a request has as text. Raises ValueError, which names the limits."""
+    """Parse the parameter ``name`` as a whole number within these limits. Raises ValueError, which names them."""
     is_whole = text.isascii() and text.isdigit() and len(text) <= DIGITS_MAX
     if not is_whole or not smallest <= int(text) <= largest:
         raise ValueError(f"{name} is {text[:50]!r}, not a whole number from {smallest} to {largest}")
@@ -275,7 +275,7 @@ Gap = dict[str, int]
 
 
 class OpenConsumer(NamedTuple):
-    """An open consumer, where it begins in the partitions for which that is known, and the gaps before that."""
+    """An open consumer, its start positions as far as they are known, and the deleted ranges that it has skipped."""
 
     consumer: Consumer
     positions: dict[int, EventPosition]

@@ -149,7 +149,7 @@ class SdkHandlers:
         return await (await self._opened(NODE)).records.producer()
 
     async def repartition_lags(self, unread: Mapping[TopicPartitionKey, range]) -> Mapping[TopicPartitionKey, int]:
-        """Return the lag in repartition topics without leading watermark records, as far as they can be read."""
+        """Return the lag of partitions of repartition topics, not counting watermark records before the first data."""
         try:
             client = await (await self._opened(NODE)).records.client()
         except OttlaError:

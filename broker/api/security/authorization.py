@@ -85,19 +85,20 @@ class RequestAuthorizer:
 
     @property
     def apply(self) -> bool:
-        """Whether the client needs permissions now."""
+        """Whether the client's permissions are enforced now."""
         return self.caller.is_checked
 
     def handles(self, request: Request) -> bool:
-        """Return whether the request must go through ``begin``.
+        """Return whether the request must go through ``begin``, as all must in mode ``on``.
 
-        Even a trial must query the registry for schemas, and tell a connector which topics its user will be allowed.
+        In mode ``trial``, schema requests must, since only the registry shows what would be refused. So must a
+        connector's question which topics its user will be allowed.
         """
         mode = self.caller.mode
         return mode == "on" or (mode == "trial" and isinstance(request, SchemasRequest | ConnectAccessRequest))
 
     def check_in_trial(self, request: Request) -> None:
-        """Note what mode ``on`` would refuse of this request, in mode ``trial``. It is handled in full."""
+        """In mode ``trial``, record the permissions that mode ``on`` would find missing. Nothing is refused."""
         if type(request) in _OF_ADMINISTRATORS or (isinstance(request, MetadataRequest) and request.topics == ()):
             return
         self.caller.note_login()
@@ -124,7 +125,7 @@ class RequestAuthorizer:
     # --- requests that are allowed as a whole or not at all ----------------------------------------------------------
 
     def begin(self, request: Request, body: memoryview) -> Awaitable[AuthorizedResponse]:
-        """Handle any request except Produce and Fetch. Raises BadFrame if the frame has other batches than it says."""
+        """Handle any request except Produce and Fetch. Raises BadFrame if ``body`` lacks the announced batches."""
         assert not isinstance(request, FetchRequest)
         request_batches(request, body)
         return self._handle(request, body)
@@ -153,7 +154,7 @@ class RequestAuthorizer:
         return (await self._begin(request, NOTHING))[0]
 
     def _has_only_own_tokens(self, request: Request) -> bool:
-        """Return whether users manage their own tokens. That needs the password: no token creates or ends another."""
+        """Return whether the caller only manages its own tokens, and has not itself logged in with a token."""
         login = self.caller.login
         if login is None or login.token is not None or login.is_console:
             return False
@@ -165,9 +166,10 @@ class RequestAuthorizer:
         )
 
     def _is_own_password(self, request: AlterUsersRequest) -> bool:
-        """Return whether users change nothing but their own password. That needs the old one.
+        """Return whether the request changes only the caller's own password, and the caller has proved the old one.
 
-        A node that sends the request for an HTTP client has checked the old one, unless it is of an earlier release.
+        A node that sends the request for an HTTP client has checked the old password, unless it is of an earlier
+        release.
         """
         if len(request.changes) != 1 or self.caller.principal != f"User:{(change := request.changes[0]).name}":
             return False
@@ -293,7 +295,7 @@ class RequestAuthorizer:
     async def _create_missing(
         self, request: MetadataRequest, response: MetadataResponse, found: dict[str, TopicMetadata]
     ) -> MetadataResponse:
-        """Create the missing topics that the client may create. ``found`` gets the outcome."""
+        """Create the missing topics that the client may create, update ``found``, and return the newest response."""
         missing = [name for name, topic in found.items() if topic.error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
         may = self.caller.is_permitted
         creatable = tuple(name for name in missing if may("create", "topic", name, or_cluster=True))

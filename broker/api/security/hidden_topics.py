@@ -98,7 +98,7 @@ class _Filter:
         return replace(group, members=tuple(members), topics=await self._visible(group.topics, lambda each: each.topic))
 
     async def streams(self, group: DescribedStreamsGroup) -> DescribedStreamsGroup:
-        """A topology refers to its topics by their positions, so it is left out as a whole."""
+        """Return a streams group without hidden topics. A topology that has one is omitted, as it cannot be cut."""
         parts = () if group.topology is None else group.topology.subtopologies
         names = {name for part in parts for name in (*part.sources, *part.repartition_sink_topics)}
         names.update(topic.name for part in parts for topic in part.internal_topics)

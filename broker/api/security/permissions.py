@@ -81,7 +81,7 @@ ResourceNames = Callable[[Any, MetadataImage], Iterable[str | None]]
 
 
 class PerName(NamedTuple):
-    """The whole request is refused without this permission for each of the names.
+    """A permission that a request needs for each resource that it names; otherwise all of it is refused.
 
     With ``or_cluster``, the same permission for the cluster is enough.
     """
@@ -93,7 +93,7 @@ class PerName(NamedTuple):
 
 
 def _field(name: str) -> ResourceNames:
-    """Return the name or the names in a field of the request. The field may be empty."""
+    """Return a function that gets the resource name or names from a field of a request. The field may be empty."""
 
     def names(request: Any, image: MetadataImage) -> Iterable[str]:
         found = getattr(request, name)
@@ -103,12 +103,12 @@ def _field(name: str) -> ResourceNames:
 
 
 def _each(field: str, name: str = "topic") -> ResourceNames:
-    """Return the name in each element of a field, which may be None."""
+    """Return a function that gets the attribute ``name`` of each element in a request's field, which may be None."""
     return lambda request, image: {getattr(element, name) for element in getattr(request, field) or ()}
 
 
 def _topics_by_id(field: str = "partitions") -> ResourceNames:
-    """Return the topics whose ids are in a field: as its value, in each element, or first in each tuple."""
+    """Return a function that gets the names of the topics whose ids are in a request's field; see ``_topic_id``."""
 
     def names(request: Any, image: MetadataImage) -> Iterable[str | None]:
         found = getattr(request, field)
@@ -146,7 +146,7 @@ def _if_forgotten(request: Any, image: MetadataImage) -> Iterable[str]:
 
 
 def _without_owner(request: Any, image: MetadataImage) -> Iterable[str]:
-    """Return the cluster for settings that are neither a topic's nor a group's."""
+    """Return the cluster as the resource of a config request that names neither a topic nor a group."""
     return (CLUSTER,) if request.topic is None and request.group is None else ()
 
 
@@ -169,7 +169,7 @@ def _of_topic(request: Any, image: MetadataImage) -> Iterable[str]:
 
 
 def _if_keys(request: Any, image: MetadataImage) -> Iterable[str | None]:
-    """A lookup without a key returns no record, and a client sends it also before its first conditional append."""
+    """Return the topic if a lookup has a key. One without reveals no record, and precedes conditional appends."""
     has_keys = any(lookup.key is not None for lookup in request.lookups)
     return _topics_by_id("topic_id")(request, image) if has_keys else ()
 

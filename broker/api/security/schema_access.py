@@ -101,7 +101,7 @@ def is_version_read(request: SchemasRequest) -> bool:
 
 
 def _within_context(request: SchemasRequest) -> SchemasRequest:
-    """Return a request for an id that searches no other context, so that it fits the owners in its own."""
+    """Return a request for a schema id that searches only its own context, whose owners were checked."""
     context = context_of(in_context(split_path(request.path)[0], request.query.get("subject", "")))
     query = {name: value for name, value in request.query.items() if name != "topic"}
     return replace(request, query=query | {"subject": in_context(context, "")})
@@ -176,7 +176,7 @@ class SchemaAccess:
         return self._visible_page(request, response, owners)
 
     def _hides(self, owners: list[SchemaOwner]) -> bool:
-        """Return whether to hide a schema of which the caller may use no owner."""
+        """Return whether to answer "not found" for a schema, when the caller may use none of its ``owners``."""
         if not owners:
             return self._caller.is_checked
         # This check reaches the audit log. In mode trial it notes the refusal, and permits the request.
@@ -235,7 +235,7 @@ class SchemaAccess:
     async def _find(
         self, schema: SchemasRequest, fits: Callable[[SchemaOwner], bool]
     ) -> tuple[list[SchemaOwner], bool]:
-        """Return the owners of the requested schema, and whether one fits. Raises _Unavailable.
+        """Return the owners of the requested schema, and whether ``fits`` accepts one of them. Raises _Unavailable.
 
         Nodes cache owners. So before a refusal, the current ones are read from the registry's leader.
         """
@@ -251,7 +251,7 @@ class SchemaAccess:
         return owners, False
 
     async def _direct_owners(self, schema: SchemasRequest) -> list[SchemaOwner]:
-        """Return the subjects that have the schema, with the requests that earlier releases know."""
+        """Return the subjects that have the schema, using only requests that a registry of an earlier release knows."""
         context, path = split_path(schema.path)
         if path[0] == "subjects":
             return [SchemaOwner(in_context(context, path[1]))]
@@ -283,7 +283,7 @@ class SchemaAccess:
         return self._describes(name) or (not owner.is_referenced and self._reads_beside(name))
 
     def _reads_beside(self, subject: str) -> bool:
-        """Return whether the caller may read some topic. For a subject of a team, it must be one of that team."""
+        """Return whether the caller may read any topic. If the subject has a team's prefix, so must that topic."""
         if self._readable is None:
             allowing = [e for e in self._image().security.acls if (e.resource_type, e.permission) == ("topic", "allow")]
             names = {"*", *(entry.name for entry in allowing)}
@@ -307,7 +307,7 @@ class SchemaAccess:
         return self._allows("describe", topic)
 
     def _allows(self, operation: Operation, topic: str) -> bool:
-        """Return whether the ACLs let the caller do this. In mode ``trial``, they decide what is noted."""
+        """Return whether the ACLs allow the caller this operation on a topic, whatever the security mode is."""
         return self._caller.is_allowed(operation, "topic", topic, self._caller.host)
 
     def _may(self, operation: Operation, subject: str) -> bool:

@@ -20,7 +20,7 @@ _Partition = tuple[TopicId, int]
 
 
 class _Pool:
-    """Topics that have the same subscribers. For the balance, all their partitions are interchangeable."""
+    """Topics that have the same subscribers. For balancing, all their partitions are interchangeable."""
 
     def __init__(self, members: Iterable[str]) -> None:
         self.members = sorted(members)
@@ -28,7 +28,7 @@ class _Pool:
         self._heap: list[tuple[int, str]] = []
 
     def count(self, loads: Mapping[str, int]) -> None:
-        """Read the numbers of the members' partitions anew."""
+        """Rebuild the heap of subscribers from ``loads``, the number of partitions of each member."""
         self._heap = sorted((loads[member], member) for member in self.members)
 
     def least(self, loads: Mapping[str, int]) -> str:

@@ -456,7 +456,7 @@ class ClassicProtocol:
         return result
 
     def _fewer(self, group: ClassicGroup, now_s: float, now_ms: int, out: GroupResult) -> None:
-        """Rebalance if members have left, or if all that are missing from a rebalance have left."""
+        """After members were removed, start a rebalance, or complete the current one if nobody else is awaited."""
         if group.state is ClassicGroupState.PREPARING:
             self._maybe_complete(group, now_s, now_ms, out)
         elif group.state is not ClassicGroupState.EMPTY and group.changed:

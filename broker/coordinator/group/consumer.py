@@ -296,7 +296,7 @@ def take_over(decision: ConsumerGroupDecision, old: str, new: str) -> Subscribed
 
 
 def _returned(away: ConsumerGroupMember) -> CurrentValue:
-    """Return the assignment of a static member that is back. It rejoins, and need not revoke anything."""
+    """Return the assignment of a static member that has rejoined. It keeps all partitions that it held."""
     return CurrentValue(JOIN_EPOCH, JOIN_EPOCH, NOTHING.state, away.held)
 
 
@@ -309,7 +309,7 @@ def _change_identity(
 ) -> bool:
     """Return whether a member with a pattern may see other topics with its new identity.
 
-    If so, it gives up what the former identity was assigned, since the next target may take a while.
+    If so, its current partitions are revoked at once, since the next target may take a while.
     """
     if topics.visibility(before) == topics.visibility(now):
         return False

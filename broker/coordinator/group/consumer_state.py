@@ -46,7 +46,7 @@ def subscription_of(subscription: MemberValue) -> SubscribedTopics:
 
 
 class ConsumerGroupMember(msgspec.Struct, frozen=True):
-    """One member: its own description and its assignment."""
+    """A member of a consumer group: the metadata from its heartbeats, and its current assignment."""
 
     subscription: MemberValue
     current: CurrentValue = NOTHING

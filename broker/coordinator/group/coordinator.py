@@ -110,7 +110,7 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
             )
 
     async def first_target(self, group_id: str, member_epoch: int) -> bool:
-        """Wait for the target of a group's only member, which expects all partitions. Returns whether it is newer."""
+        """If the group has one member, wait briefly for its target. Returns whether that is newer than the member."""
         task, group = self._assigning.get(group_id), self.state.groups.get(group_id)
         if not isinstance(group, ConsumerGroupState | ShareGroupState) or len(group.members) != 1:
             return False
@@ -277,7 +277,7 @@ def _backwards(batch: RecordBatch) -> _Rows:
 
 
 def _only_record(batch: RecordBatch) -> _Rows | None:
-    """Return the same as ``_backwards`` for a batch of one small record, without columns. Otherwise return None."""
+    """Fast path of ``_backwards``: return the row of a batch that has one small record, and None for other batches."""
     # | length: varint | attributes, timestamp delta, offset delta: 0 | length | key | length | value | headers: 0 |
     # Varints are zigzag-encoded: one byte has twice a length of up to 63.
     if batch.record_count != 1 or batch.attributes or batch.magic != MAGIC or batch.last_offset_delta < 0:
@@ -317,7 +317,7 @@ class ShareStateInitializer:
         self._running: dict[tuple[GroupCoordinatorContext, str], asyncio.Task[None]] = {}
 
     def begin(self, shard: GroupCoordinatorContext, group_id: str) -> "asyncio.Task[None]":
-        """Work on a group, unless that has begun. The task ends when nothing is left to be done."""
+        """Return the task that applies a group's pending changes of share state, and start it if there is none."""
         key = (shard, group_id)
         task = self._running.get(key)
         if task is None:
@@ -326,7 +326,7 @@ class ShareStateInitializer:
         return task
 
     async def wait(self, shard: GroupCoordinatorContext, group_id: str, timeout_s: float) -> bool:
-        """Work on a group, and return whether that has ended in time."""
+        """Call ``begin``, and return whether the group's pending changes were applied within the timeout."""
         done, _ = await asyncio.wait([self.begin(shard, group_id)], timeout=timeout_s)
         return bool(done)
 
@@ -379,7 +379,7 @@ class ShareStateInitializer:
 async def _left(shard: GroupCoordinatorContext, group_id: str, done: StateChanges) -> StateChanges:
     """Record the completed changes, and return the next ones that committed records require. Raises ApiError.
 
-    Nothing is left for this broker if it is no longer the coordinator.
+    Returns no changes if this broker is no longer the coordinator.
     """
     left: list[StateChanges] = []
 
@@ -483,11 +483,11 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         return shard
 
     async def admit(self, group_id: str, member_id: str, topics: int = 0) -> None:
-        """Wait for a turn of the event loop that has time for a member's request, which names so many topics."""
+        """Wait until the event loop has time for a member's request. ``topics`` is the number of topics in it."""
         await self._turns.admit(lambda: 1 + (topics + self._size_for(group_id, member_id)) // REQUEST_TOPICS)
 
     def _size_for(self, group_id: str, member_id: str) -> int:
-        """Return how many topics, tasks or members a member's request may have to go through."""
+        """Estimate the cost of a member's request: the number of topics, tasks or members that it may iterate over."""
         try:
             group = self.context(group_id).state.groups.get(group_id)
         except ApiError:
@@ -684,7 +684,7 @@ def _assigned(table: GroupTable, group: object) -> frozenset[TopicPartitionKey]:
 
 
 def _committed(table: GroupTable, group_id: str) -> dict[TopicPartitionKey, Offset]:
-    """Return the offsets, without negative ones and those of a deleted topic, whose name may have a new topic."""
+    """Return a group's committed offsets, without negative ones and those of deleted or recreated topics."""
     found: dict[TopicPartitionKey, Offset] = {}
     for topic_partition, value in table.offsets.of(group_id).items():
         topic = table.find_topic(topic_partition[0])

@@ -114,7 +114,7 @@ class GroupTable:
             self._replay_assigned(record, key, written_ms)
 
     def _replay_assigned(self, record: GroupRecord, key: GroupKey | MemberKey, written_ms: int) -> None:
-        """Apply a record of a group whose coordinator assigns. The tombstone of its epoch is the last one."""
+        """Apply a record of a consumer, share or streams group. The tombstone of the group's epoch deletes it."""
         kind = _KINDS.get(key.kind, ConsumerGroupState)
         group = self.groups.get(key.group_id)
         if group is None or isinstance(group, ClassicGroup) or type(group) is not kind:
@@ -164,7 +164,7 @@ class GroupTable:
     # --- whole groups ------------------------------------------------------------------------------------------------
 
     def delete(self, group_id: str, offsets_max: int | None = None) -> list[GroupRecord]:
-        """Return tombstones for a group and its offsets, or only for ``offsets_max`` of more. Raises ApiError."""
+        """Return tombstones for a group and its offsets; with over ``offsets_max``, only so many. Raises ApiError."""
         group = self.groups.get(group_id)
         if group is None and group_id not in self.offsets:
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {group_id}")
@@ -219,10 +219,10 @@ class GroupTable:
         return partition in committed and self._is_gone(partition[0], committed[partition].topic_id)
 
     def read_topics(self, group: AnyGroup | None) -> set[str] | None:
-        """Return the topics that the members read, or None if only the members know.
+        """Return the topics that the members read, or None if the coordinator cannot know them.
 
-        That is so for groups that are not of consumers, and during a rebalance, after which a group may read other
-        topics.
+        It cannot for a classic group that is not of consumers, or that is rebalancing and may read other topics
+        afterwards.
         """
         if group is None or not group.members:
             return set()

@@ -18,9 +18,9 @@ among which it was matched."""
 
 
 class _Matched(NamedTuple):
-    """The names that match a pattern.
+    """The topic names that match a pattern.
 
-    ``among`` has the topics when they were matched, ``image`` counts the changes.
+    ``among`` has all topics at the time of the match, and ``image`` the number of changes of the topics until then.
     """
 
     among: Mapping[str, Any]

@@ -129,7 +129,7 @@ class Upgrade(NamedTuple):
         return cls(classic, records, group)
 
     def fits(self, classic: ClassicGroup) -> bool:
-        """Return whether this was made from a snapshot that still equals the group."""
+        """Return whether this upgrade is still valid: the classic group has not changed since its snapshot."""
         return vars(self.classic) == vars(classic.snapshot())
 
 

@@ -21,10 +21,10 @@ from .records import CommittedOffset, GroupRecord, OffsetCommitKey
 
 
 class PendingOffsets:
-    """Offsets by group, by topic and partition, and by producer. The last are in the order of the log.
+    """The offsets of open transactions: by group, by partition, and then by producer in the order of the log.
 
     Of several commits for one partition the newest record wins, no matter when its transaction was decided: compaction
-    keeps only that one. So a record that counts removes the pending ones before it.
+    keeps only that one. So a record that takes effect removes the pending ones before it.
     """
 
     def __init__(self) -> None:
@@ -43,7 +43,7 @@ class PendingOffsets:
         self._written.setdefault(producer_id, {})[group_id, where] = None
 
     def forget(self, group_id: str, where: TopicPartitionKey) -> None:
-        """Remove the pending offsets of a partition, because a newer record counts."""
+        """Remove the pending offsets of a partition, because a newer commit supersedes them."""
         group = self.groups.get(group_id, {})
         group.pop(where, None)
         if not group:
@@ -52,7 +52,7 @@ class PendingOffsets:
     def end(
         self, producer_id: ProducerId, *, commits: bool
     ) -> Iterator[tuple[str, TopicPartitionKey, CommittedOffset]]:
-        """Remove the offsets of a producer's transaction, and yield those that count from now on."""
+        """Remove the pending offsets of a producer's transaction. If it ``commits``, yield those that take effect."""
         for group_id, where in self._written.pop(producer_id, {}):
             waiting = self.groups.get(group_id, {}).get(where, {})
             if producer_id not in waiting:
@@ -116,7 +116,7 @@ class OffsetMetadataManager:
             self._groups.pop(key.group_id, None)
 
     def end_transaction(self, marker: Marker) -> None:
-        """Apply the marker that ends a transaction: its offsets count, or are forgotten."""
+        """Apply the marker that ends a transaction: its offsets take effect, or are discarded."""
         for group_id, where, value in self.pending.end(marker.producer_id, commits=marker.commits):
             self._groups.setdefault(group_id, {})[where] = value
 

@@ -294,7 +294,7 @@ def _member(value: MemberValue) -> bytes:
 
 
 def _classic_metadata(value: ClassicMetadata) -> bytes:
-    """Encode a struct that may be null: the first byte marks it as not null."""
+    """Encode the metadata of a classic member as a nullable struct, whose first byte says that it is not null."""
     protocols = compact_array(value.protocols, lambda each: compact(each[0]) + compact_octets(each[1]) + NO_TAGS)
     return i8(1) + i32(value.session_timeout_ms) + protocols + NO_TAGS
 
@@ -356,7 +356,7 @@ def decode_offset_commit(
 
 @lru_cache(1024)
 def _names_in(prefix: bytes) -> tuple[str, str] | None:
-    """Return group id and topic if this is the key of a committed offset without its partition."""
+    """Return the group id and topic in ``prefix``, an offset's key without the partition. None for other keys."""
     try:
         version, size = _OFFSET_KEY_START.unpack_from(prefix)
         end = _OFFSET_KEY_START.size + size

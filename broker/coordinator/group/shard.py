@@ -154,7 +154,7 @@ class GroupCoordinatorShard(GroupTable):
         return self._watched(outcome, group_id, now_s, version)
 
     def _watched(self, outcome: GroupResult, group_id: str, now_s: float, version: int | None = None) -> GroupResult:
-        """Return ``outcome`` with the steps that follow a change of a consumer group's members.
+        """Extend ``outcome.accept`` for a consumer group: count a rebalance, and schedule a possible downgrade.
 
         ``version`` is the version of the topics for which the target was computed.
         """
@@ -181,7 +181,7 @@ class GroupCoordinatorShard(GroupTable):
         prepared: migration.Upgrade | None = None,
         sender: consumer.HeartbeatSender = consumer.UNKNOWN_SENDER,
     ) -> GroupResult:
-        """Decide on a heartbeat of the consumer protocol. ``prepared`` may be outdated. Raises ApiError."""
+        """Decide on a heartbeat of the consumer protocol. ``prepared`` is used unless outdated. Raises ApiError."""
         if request.member_epoch == JOIN_EPOCH:
             self.check_capacity(joins=True, group_id=request.group_id)
         found = self.groups.get(request.group_id)
@@ -239,9 +239,9 @@ class GroupCoordinatorShard(GroupTable):
     def _watch_revocation(
         self, group: ConsumerGroupState, member_id: str, now_s: float, *, restart: bool = False
     ) -> None:
-        """Start or cancel the time limit for giving up partitions.
+        """Start or cancel the member's timeout for giving up revoked partitions.
 
-        ``restart`` restarts it, because other partitions are revoked.
+        ``restart`` restarts a running timeout, because the set of revoked partitions has changed.
         """
         key, member = (REVOKE, group.group_id, member_id), group.members[member_id]
         # a classic member first learns of it from a heartbeat response
@@ -261,7 +261,7 @@ class GroupCoordinatorShard(GroupTable):
     def set_target(
         self, group: ConsumerGroupState | ShareGroupState, computed: ComputedTarget, now_s: float
     ) -> tuple[GroupResult, bool]:
-        """Decide on a target that was computed in the background. Also returns whether the group needs no other."""
+        """Decide on a target that was computed in the background. Also returns whether that target is up to date."""
         decision = _decision_about(group)
         is_newest = write_target(decision, computed)
         if isinstance(group, ShareGroupState):
@@ -299,7 +299,7 @@ class GroupCoordinatorShard(GroupTable):
     def _upgrade(
         self, group: ClassicGroup, request: ConsumerGroupHeartbeatRequest, prepared: migration.Upgrade | None
     ) -> tuple[list[GroupRecord], ConsumerGroupState]:
-        """Return the records that end a classic group and convert its members, and the result. Raises ApiError."""
+        """Return the records that convert a classic group, and the resulting consumer group. Raises ApiError."""
         if not group.members:
             return self.forget_group(group), ConsumerGroupState(group.group_id)
         if request.member_epoch != JOIN_EPOCH:

@@ -46,7 +46,7 @@ class Subscribers:
         now: SubscribedTopics | None,
         identity: ClientIdentity | None = None,
     ) -> "Subscribers":
-        """Return these subscribers with another subscription of one member. None stands for no member."""
+        """Return a copy in which one member's subscription is ``now`` instead of ``before``. None: not a member."""
         entries, identities = dict(self._entries), dict(self.identities)
         identities.pop(member_id, None)
         if before is not None:
@@ -77,7 +77,7 @@ class Subscribers:
         return found
 
     def shared_names(self, subscribed: SubscribedTopics) -> tuple[str, ...]:
-        """Return the one copy of a present subscription's names."""
+        """Return the tuple of topic names that all members with this subscription share, to save memory."""
         return self._entries[subscribed][0]
 
     def names(self, matches: Callable[[str], tuple[str, ...]]) -> set[str]:

@@ -33,7 +33,7 @@ ID_MAX = (1 << 31) - 1
 
 
 class CheckedSchema(NamedTuple):
-    """A valid schema that a request has, in its stored form."""
+    """The schema of a request after validation, in the form in which it is stored."""
 
     kind: str
     text: str
@@ -56,7 +56,7 @@ class RequestedVersion(NamedTuple):
 
 
 def find(table: SchemaTable, subject: str, schema: CheckedSchema, *, deleted: bool = False) -> CompressedVersion | None:
-    """Return the newest version that has this schema. If a request has no metadata and rules, any will do."""
+    """Return the newest version with this schema, or None. Metadata and rules must match if ``schema`` has any."""
     for version in reversed(table.versions(subject, deleted=deleted)):
         more = (schema.metadata, schema.rule_set)
         if version.md5 == schema.md5 and (not schema.has_more or more == (version.metadata, version.rule_set)):
@@ -65,7 +65,7 @@ def find(table: SchemaTable, subject: str, schema: CheckedSchema, *, deleted: bo
 
 
 def look_up(table: SchemaTable, subject: str, found: CompressedVersion | None, *, deleted: bool) -> RegistryResult:
-    """Return the version that has a schema. Raises RegistryError if there is none."""
+    """Return the response to a lookup that has ``found`` this version. Raises RegistryError if it is None."""
     existing(table, subject, deleted=deleted)
     if found is None:
         raise RegistryError(40403, f"{subject[:200]} has no version with this schema")
@@ -96,7 +96,7 @@ def register(
     *,
     validate_only: bool = False,
 ) -> RegistryResult:
-    """Add a version that the subject does not have. ``found`` has what it would break. Raises RegistryError."""
+    """Decide on a new version of a subject. ``found`` has its incompatibilities. Raises RegistryError."""
     check_subject(subject)
     mode, before = table.mode(subject), table.versions(subject, deleted=True)
     if wanted.id is not None:
@@ -126,7 +126,7 @@ def register(
 
 
 def _new_id(table: SchemaTable, context: str) -> int:
-    """Return an id that no context has had, because records do not name their context.
+    """Return an id that no context has had, because the id in a Kafka record does not name its context.
 
     A context in which an import has used the highest possible id does not count for the others.
     """
@@ -158,7 +158,7 @@ def _import(
 
 
 def _version(table: SchemaTable, subject: str, schema: CheckedSchema, number: int, schema_id: int) -> SchemaVersion:
-    """Return a new version. A schema that has the id already keeps its text, which may have other comments."""
+    """Return a new version. If the id is in use, its stored text is kept, which may differ in comments."""
     known = table.with_id(context_of(subject), schema_id)
     return SchemaVersion(
         subject=subject,
@@ -193,9 +193,9 @@ def explained(subject: str, level: str, found: Iterable[CompatibilityResult]) ->
 def delete(
     table: SchemaTable, subject: str, found: Sequence[CompressedVersion], for_good: bool, *, whole: bool
 ) -> RegistryResult:
-    """Soft-delete versions, or permanently delete soft-deleted ones. ``whole`` is a whole subject.
+    """Soft-delete the versions ``found``, or with ``for_good`` permanently delete soft-deleted ones.
 
-    Raises RegistryError.
+    ``whole`` means that the request is for the whole subject, whose settings are deleted too. Raises RegistryError.
     """
     if not found:
         raise RegistryError(40401, f"there is no subject {subject[:200]!r}")
@@ -267,7 +267,7 @@ def _shown(config: RegistryConfig) -> dict[str, Any]:
 
 
 def _json(fields: dict[str, Any]) -> list[tuple[str, Any]]:
-    """Return fields of RegistryConfig as those of a document. What is None is left out."""
+    """Return the JSON name and value of each field of RegistryConfig that is not None."""
     names = dict(zip(RegistryConfig.__struct_fields__, RegistryConfig.__struct_encode_fields__, strict=True))
     return [(names[name], msgspec.to_builtins(value)) for name, value in fields.items() if value is not None]
 
@@ -333,7 +333,7 @@ def mode(table: SchemaTable, method: str, subject: str, request: RegistryRequest
 
 
 def _subject_in(table: SchemaTable, scope: str) -> str | None:
-    """Return a subject to which a mode would apply."""
+    """Return any subject in ``scope``, or None. A scope is a subject, a context, or if empty the whole registry."""
     subjects = table.subjects(deleted=True)
     is_context = scope.startswith(":.") and scope.endswith(":")
     return next(

@@ -24,14 +24,14 @@ WHOLE_MAX = 4 * TEXT_MAX
 
 
 class Preparation:
-    """Does what a decision needs in threads. The decision is valid as long as the table has not changed."""
+    """Parses and compares schemas in threads, before a decision. A result is valid until the table changes."""
 
     def __init__(self, run_blocking: RunBlocking, level: Callable[[], int] = lambda: 3) -> None:
         self._level = level
         self._run_blocking = run_blocking
 
     async def prepare(self, table: SchemaTable, request: RegistryRequest) -> DecideSchemaRequest:
-        """Return the decision about a request. Raises RegistryError."""
+        """Do the slow work of a request, and return a function that decides on it. Raises RegistryError."""
         decide = await self._decision(table, request)
         form = request.query.get("format")
         if not form or (version := decide(table).shown) is None:
@@ -172,7 +172,7 @@ class Preparation:
         others: tuple[ReferencedSchema, ...],
         versions: Iterable[CompressedVersion],
     ) -> list[CompatibilityResult]:
-        """Compare a schema with those of the versions to which the subject's level refers."""
+        """Return the incompatibilities of a schema with those ``versions`` that the compatibility level covers."""
         config = table.config(subject)
         level = config.compatibility_level or ""
         group = config.compatibility_group
@@ -192,7 +192,7 @@ class Preparation:
 def _pinned(
     table: SchemaTable, context: str, references: Iterable[SchemaReference], *, deleted: bool
 ) -> Iterable[SchemaReference]:
-    """Yield references with the numbers of their versions. Raises RegistryError if one does not exist."""
+    """Yield the references with "latest" resolved to a version number. Raises RegistryError if one is missing."""
     for each in references:
         try:
             version = version_at(table, in_context(context, each.subject), str(each.version), deleted=deleted)

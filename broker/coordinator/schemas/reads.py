@@ -18,7 +18,7 @@ LISTED_MAX = 1_000
 
 
 class RegistryResult(NamedTuple):
-    """A document, and the records that make it true. None is a response without a document.
+    """The JSON document of a response, or None, and the records that must be committed before it is sent.
 
     ``shown`` is the version whose text is in the document: clients may request another format of the text.
     """
@@ -135,7 +135,7 @@ def _subjects(table: SchemaTable, request: RegistryRequest) -> list[str]:
 
 
 def _with_prefix(request: RegistryRequest, subjects: Iterable[str]) -> list[str]:
-    """Leave out subjects that begin otherwise. Without a prefix, or after ``:*:``, those of all contexts count."""
+    """Return the subjects that match ``subjectPrefix``. Without one, or after ``:*:``, all contexts are searched."""
     prefix = request.query.get("subjectPrefix", ":*:")
     if prefix.startswith(":*:"):
         return [subject for subject in subjects if without_context(subject).startswith(prefix[3:])]
@@ -211,7 +211,7 @@ def _resolve(table: SchemaTable, text: str, request: RegistryRequest) -> _Resolv
 
 
 def _differ(by_context: dict[str, list[CompressedVersion]]) -> bool:
-    """Return whether contexts may decode an id differently. Equal references may name different schemas."""
+    """Return whether an id may mean different schemas in these contexts. References count as a difference."""
     versions = [found[0] for found in by_context.values()]
     return any(each.md5 != versions[0].md5 or each.references for each in versions[1:])
 

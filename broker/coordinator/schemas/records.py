@@ -101,7 +101,7 @@ def _check(rules: list[SchemaRule] | None, modes: tuple[str, ...]) -> None:
 
 
 def merged_metadata(first: SchemaMetadata | None, second: SchemaMetadata | None) -> SchemaMetadata | None:
-    """Return both. Properties of the second come before those of the first."""
+    """Return the union of two schemas' metadata. If both have a property, the second one's value wins."""
     if first is None or second is None:
         return second if first is None else first
     tags = dict(first.tags or {})
@@ -113,7 +113,7 @@ def merged_metadata(first: SchemaMetadata | None, second: SchemaMetadata | None)
 
 
 def merged_rules(first: RuleSet | None, second: RuleSet | None) -> RuleSet | None:
-    """Return both. A rule of the second replaces that of the first with the same name."""
+    """Return the union of two rule sets. A rule of the second replaces that of the first with the same name."""
     if first is None or second is None:
         return second if first is None else first
     return RuleSet(
@@ -160,7 +160,7 @@ class SchemaVersion(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
 
 
 class RegistryConfig(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
-    """The settings of a subject, of a context, or of all. A setting that is None has the value of the next of these."""
+    """The settings of a subject, a context or the registry. One that is None is inherited from the wider scope."""
 
     subject: str = ""
     compatibility_level: str | None = None

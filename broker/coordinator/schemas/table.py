@@ -65,7 +65,7 @@ class SchemaCompressor:
 
 
 def _dictionary(texts: list[bytes]) -> zstd.ZstdDict:
-    """Return what texts have in common. Besides strings this is how often each letter comes, which saves most time."""
+    """Return a zstd dictionary for these texts. A trained one has entropy tables too, which save most of the time."""
     try:
         return zstd.train_dict(texts, DICTIONARY_BYTES)
     except zstd.ZstdError:  # they have too little in common
@@ -89,7 +89,7 @@ class CompressedVersion(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     @classmethod
     def of(cls, version: SchemaVersion, subject: str, packing: SchemaCompressor) -> "CompressedVersion":
-        """Return what is kept of a version. All versions of a subject share the text of its name."""
+        """Return the compressed form of a version. ``subject`` is one string object that all its versions share."""
         return cls(
             subject=subject,
             version=version.version,
@@ -140,7 +140,7 @@ SubjectVersion = tuple[str, int]
 
 @dataclass(slots=True)
 class ContextIds:
-    """The ids of one context. Only an import gives another meaning to an id, after all its versions are gone."""
+    """The schema ids of one context. Only an import can reuse an id, after all versions with it are gone."""
 
     highest: int = 0
     by_identity: dict[str, int] = field(default_factory=dict)
@@ -227,7 +227,7 @@ class SchemaTable:
     # --- schemas -----------------------------------------------------------------------------------------------------
 
     def subjects(self, *, deleted: bool) -> list[str]:
-        """Return the names of all subjects; with ``deleted`` also of those without a version that exists."""
+        """Return the sorted names of all subjects; with ``deleted`` also of those whose versions are all deleted."""
         return sorted(subject for subject in self._subjects if self.versions(subject, deleted=deleted))
 
     def contexts(self) -> list[str]:
@@ -261,7 +261,7 @@ class SchemaTable:
         return {name: ids.highest for name, ids in self._ids.items()}
 
     def referring_to(self, subject: str, version: int) -> list[CompressedVersion]:
-        """Return the versions that use this one and exist."""
+        """Return the versions that refer to this one, without deleted ones."""
         return [each for each in self._all_at(self._users.get((subject, version), ())) if not each.deleted]
 
     def is_referenced(self, subject: str, version: int) -> bool:
@@ -321,12 +321,12 @@ def _scopes(subject: str) -> list[str]:
 
 
 def referenced_version(version: AnyVersion, reference: SchemaReference) -> SubjectVersion:
-    """Return to which version a reference points. Without a context, it is in that of its schema."""
+    """Return the subject and version that a reference in ``version`` names. The default context is the version's."""
     return in_context(context_of(version.subject), reference.subject), reference.version
 
 
 def others_of(table: SchemaTable, context: str, references: Iterable[SchemaReference]) -> tuple[ReferencedSchema, ...]:
-    """Return the schemas behind references, each after those that it refers to itself."""
+    """Return the schemas that these references name, directly or indirectly, each after its own dependencies."""
     found: dict[tuple[SubjectVersion, str], ReferencedSchema] = {}
     opened = set()
     pending = _named(context, references)

@@ -96,7 +96,7 @@ class ShareCoordinatorContext(
         return result.error is ErrorCode.GROUP_ID_NOT_FOUND
 
     def _is_held(self) -> bool:
-        """Return whether a backup forbids it to replace records. That may begin between two steps."""
+        """Return whether a backup forbids trimming the log now. That can change between two steps of a sweep."""
         return self._hold.keeps
 
     def sweep_steps(self) -> Iterator[None]:

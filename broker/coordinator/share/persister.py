@@ -198,9 +198,10 @@ def _fail(futures: "list[asyncio.Future[StateResult]]", error: ApiError) -> None
 async def restore_progress(
     states: RemotePersister, key: SharePartitionKey, epoch: LeaderEpoch, progress: bytes
 ) -> None:
-    """Replace the group's share state in a partition, as its leader of this epoch would. Raises ApiError.
+    """Replace the group's share state in a partition, acting as the partition's leader. Raises ApiError.
 
-    All jobs in it must have been stored up to this epoch. ``progress`` is the value of a snapshot's record.
+    ``progress`` is an encoded snapshot. The records of all its jobs must have been written in leader epochs up to
+    ``epoch``.
     """
     await write_progress(states, key, epoch, snapshot_in(key, progress))
 
@@ -223,7 +224,7 @@ async def write_progress(
     stored: ShareSnapshot,
     state_epoch: int | None = None,
 ) -> None:
-    """Do the work of ``restore_progress``. With ``state_epoch``, a state that was reset again is left as it is."""
+    """Like ``restore_progress``, with a decoded snapshot. Raises ApiError if ``state_epoch`` is given and outdated."""
     present = await _execute(states, ReadState(key, epoch))
     if state_epoch not in (None, present.state_epoch):
         raise ApiError(ErrorCode.FENCED_STATE_EPOCH, f"the progress of {key.group} was reset meanwhile")

@@ -72,9 +72,9 @@ class ShareSnapshot(NamedTuple):
 
 
 class ShareUpdate(NamedTuple):
-    """The changes since the last record. ``start`` is None if it is unchanged.
+    """The changes of a share partition since its last record. ``start`` is None if it is unchanged.
 
-    If ``number`` is that of the record before, a leader has only loaded the state.
+    ``number`` counts the writes. If it equals that of the record before, a leader has only loaded the state.
     """
 
     snapshot_epoch: int
@@ -203,7 +203,7 @@ class StateBatches:
         return len(self._ranges)
 
     def put(self, new: StateBatch) -> None:
-        """Replace the state of some jobs. A range of jobs that were never acquired removes them."""
+        """Set the state of a range of jobs. A range that equals the state of never acquired jobs is not stored."""
         ranges = self._ranges
         at = bisect_left(ranges, new.first, key=_last)  # the first range that does not end before the new one
         end = at
@@ -356,7 +356,7 @@ class ShareCoordinatorShard:
         return min((state.snapshot_at for state in self.states.values()), default=None)
 
     def old_snapshots(self, now_ms: int, among: Iterable[SharePartitionKey] | None = None) -> list[StateRecord]:
-        """Return new snapshots of the states whose last one is old and that have changed since, ``among`` some."""
+        """Return new snapshots of the changed states whose last snapshot is old. ``among`` limits the keys to check."""
         return [
             StateRecord(key, state.snapshot(now_ms))
             for key in (self.states if among is None else among)
@@ -418,9 +418,10 @@ class ShareCoordinatorShard:
 
 
 def _load(operation: ReadState, state: SharePartitionState) -> tuple[StateResult, StateRecord | None]:
-    """Fence all other leaders. This is written even if the epoch is the current one.
+    """Return the state for a leader, and a record that fences all other leaders.
 
-    Only a coordinator that is not deposed can commit it, so the response is the newest state.
+    The record is written even if the epoch is the current one. A deposed coordinator cannot commit it, so the response
+    is the newest state.
     """
     if operation.leader_epoch < state.leader_epoch:
         return _fenced(state), None

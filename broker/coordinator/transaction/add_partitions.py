@@ -39,9 +39,9 @@ _FINAL = frozenset(
 async def join_transaction(
     join: AddPartitions, replica: Replica, transaction: TransactionOf, *, retry: ErrorCode
 ) -> None:
-    """Return in the step in which a batch of the transaction may be appended. Raises ApiError if it may not be.
+    """Wait until the partition is in the transaction; then append without an await. Raises ApiError otherwise.
 
-    Clients of Produce and of groups retry after different errors, so the caller names the one for ``retry``.
+    ``retry`` is the error code for a temporary failure, since clients of Produce and of groups retry different ones.
     """
     producer, epoch = transaction.producer_id, ProducerEpoch(transaction.producer_epoch)
     add_request = AddToTransactionRequest(
@@ -83,7 +83,7 @@ PRODUCERS_MAX = 1_000
 
 
 class _Transaction:
-    """A producer's newest transaction here, whose end raises the producer's epoch. All partitions are in this order."""
+    """The partitions on this broker of a producer's newest transaction, which its epoch identifies (KIP-890)."""
 
     __slots__ = ("before", "epoch", "joined", "predicted", "request", "used", "waiting")
 
@@ -105,7 +105,7 @@ class AddPartitionsManager:
         self._newest: dict[ProducerId, _Transaction] = {}  # the producer that began last comes last
 
     def use(self, replica: Replica, producer: ProducerId, epoch: ProducerEpoch) -> bool:
-        """Note that a producer uses a partition. Returns whether it has been in the transaction without being used."""
+        """Note that a producer writes to a partition. Returns whether it was added to the transaction in advance."""
         known = self._newest.get(producer)
         if known is None or known.epoch < epoch:
             known = self._begin(producer, _Transaction(epoch, known))

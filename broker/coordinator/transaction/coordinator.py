@@ -136,7 +136,7 @@ class TransactionCoordinatorContext(
                 self._respond_concurrent(waiter)
 
     def decide(self, request: TransactionRequest, until_s: float, waiter: ResponseHandle) -> TransactionResult:
-        """Decide on a request. If the previous transaction has not ended, this happens when it has. Raises ApiError.
+        """Decide on a request, or hold it until the previous transaction has ended. Raises ApiError.
 
         If it has not ended at ``until_s``, the response is CONCURRENT_TRANSACTIONS.
         """
@@ -268,7 +268,7 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
                 return response
 
     async def certain(self, numbers: Iterable[int]) -> list[TransactionShard]:
-        """Return the states of partitions that this broker certainly coordinates now. Raises ApiError."""
+        """Return the shards of these partitions, once the quorum confirms that this broker leads. Raises ApiError."""
         await self._confirm()
         return [self.context_at(number).state for number in numbers]
 
@@ -322,7 +322,7 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
 async def find_transactions(
     coordinator: TransactionCoordinator, request: FindTransactionsRequest
 ) -> FindTransactionsResponse:
-    """Return which of the transactions have not ended, or were committed as the last ones of their producers."""
+    """Return the status of each queried transaction that is open, or is its producer's last and was committed."""
     try:
         shards = await coordinator.certain(request.coordinated)
     except ApiError as declined:

@@ -48,7 +48,7 @@ class OpenPartitionTransaction(NamedTuple):
 
     @property
     def is_unchanged(self) -> bool:
-        """True if, since then, the transaction has not ended here and its producer has sent nothing more.
+        """Return whether the transaction is still open in the same leader epoch, and has got no further records.
 
         Kafka clients may begin the next transaction with the same epoch, and its records would look like this one's.
         """
@@ -242,7 +242,7 @@ class HangingTransactionMonitor:
     async def check(self) -> None:
         """End the hanging ones among the transactions that are due. Raises ApiError if a coordinator is unavailable.
 
-        One that is certainly committed has only lost its marker, and gets it again.
+        A transaction that its coordinator knows as committed has only lost its marker, and gets it again.
         """
         due = await self._due()
         found = list(zip(due, await self._hanging.known(due), strict=True))

@@ -65,13 +65,13 @@ class ProducerIdentity(NamedTuple):
 
 
 class Transition(NamedTuple):
-    """The next state, or None if nothing must be written, and the response.
+    """The next state of a transactional id, or None if nothing must be written, and the identity for the response.
 
-    An unchanged state is written again if the response rests on it alone and a producer's epoch would not show that it
-    is outdated. A broker that was replaced as coordinator, and does not know this yet, cannot commit that record. So it
-    cannot confirm a transaction with the end of the one before.
+    An unchanged state is written again if the response depends on it alone and a producer's epoch would not show that
+    it is outdated. A deposed coordinator cannot commit that record, so it cannot mistake the end of the previous
+    transaction for that of the current one.
 
-    Without an identity the request must be decided again once the transaction has ended.
+    If ``identity`` is None, the request must be decided again once the transaction has ended.
     """
 
     transaction: TransactionMetadata | None
@@ -191,7 +191,7 @@ def _end_and_raise(
 
 
 def _identity_after(current: TransactionMetadata, commits: bool) -> ProducerIdentity:
-    """Return the response that a producer did not get, if its transaction ended as it now requests."""
+    """Answer a repeated commit or abort with the producer's next identity. Raises ApiError if it ended otherwise."""
     if current.state in (TransactionState.EMPTY, TransactionState.ONGOING):
         raise ApiError(ErrorCode.PRODUCER_FENCED, "another producer has taken over this transactional id")
     committed = current.state in (TransactionState.PREPARE_COMMIT, TransactionState.COMPLETE_COMMIT)
@@ -286,7 +286,7 @@ def _checked(current: TransactionMetadata | None, requester: ProducerIdentity) -
 
 
 def _had(current: TransactionMetadata, requester: ProducerIdentity) -> bool:
-    """Return whether ``requester`` is the identity with which the current producer requested its current one."""
+    """Return whether ``requester`` is the producer's previous identity, with which it requested the current one."""
     before = current.producer_id if current.previous_producer_id == NO_PRODUCER else current.previous_producer_id
     return current.last_epoch != NO_EPOCH and requester == ProducerIdentity(before, current.last_epoch)
 
@@ -408,7 +408,7 @@ class TransactionShard:
         return self._outcome(name, current, replies, now_s, now_ms)
 
     def expired_ids(self, now_ms: int, among: Iterable[str] | None = None) -> list[TransactionRecord]:
-        """Return the records that remove the ids without a transaction for a long time, of all or ``among`` some."""
+        """Return tombstones for the transactional ids that were idle too long. ``among`` limits the ids to check."""
         return [
             TransactionRecord(name, None)
             for name in (self.transactions if among is None else among)

@@ -89,7 +89,7 @@ async def _totals(sample: ClusterSample | None, image: MetadataImage) -> Counter
 
 
 async def _examine_partitions(image: MetadataImage) -> tuple[PartitionCounts, int, list[Finding]]:
-    """Return the counts, the number of partitions with a leader and a replica behind it, and the first findings."""
+    """Return the partition counts, the number of led partitions with a lagging replica, and the first findings."""
     counts, behind = PartitionCounts(0, 0, 0), 0
     findings: list[Finding] = []
     turns = 0

@@ -212,7 +212,7 @@ def _workers(each: ConnectorOverview) -> list[str]:
 
 
 def _lag(context: RestContext, now: ClusterSample, each: ConnectorOverview) -> int | None:
-    """Return what a sink has still to write, if that is known. Anybody can name a connector like another team's."""
+    """Return the lag of a sink, or None. The caller must be allowed to see its group, whatever its name suggests."""
     group = f"connect-{each.name}"
     return now.lag_of(group) if management.type_of(each) == "sink" and context.may_see("group", group) else None
 

@@ -40,7 +40,7 @@ StateT = TypeVar("StateT")
 
 
 class _Seen(Generic[StateT]):
-    """The state that follows from the records before ``ends``."""
+    """The state built from a topic's records so far. ``ends`` has the next offset to read in each partition."""
 
     def __init__(self, topic_id: TopicId | None, state: StateT) -> None:
         self.topic_id = topic_id
@@ -51,7 +51,7 @@ class _Seen(Generic[StateT]):
 
 
 class FollowedTopics:
-    """The topics that were read recently, with their states."""
+    """Caches the state built from each recently read topic, so that the next request reads only new records."""
 
     def __init__(self) -> None:
         self._seen: OrderedDict[str, _Seen[Any]] = OrderedDict()
@@ -139,7 +139,7 @@ class RestContext:
         begin: Callable[[], StateT],
         take: Callable[[StateT, ConsumerRecord[bytes, bytes]], None],
     ) -> StateT:
-        """Return the state that follows from the records of a small topic. See FollowedTopics.read."""
+        """Return the state built from all records of a small topic. See FollowedTopics.read."""
         if not self.may_see("topic", topic, "read"):
             self._followed.forget(topic)  # so that the nodes refuse to show it
         return await self._followed.read(await self._client(), topic, begin, take)
@@ -257,9 +257,9 @@ def part_of(
 
 
 def _after(names: list[str], last: str) -> int:
-    """Return where the page after the row ``last`` begins.
+    """Return the index in ``names`` at which the page after the row named ``last`` begins.
 
-    That row may have been deleted. A list in the order of its names then continues, and any other one begins again.
+    If that row was deleted, a list that is sorted by name continues with the next name, and any other one starts again.
     """
     with suppress(ValueError):
         return names.index(last) + 1

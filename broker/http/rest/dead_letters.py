@@ -55,9 +55,9 @@ async def count_dead_jobs(context: RestContext, query: Nothing, *, topic: str, g
 
 
 async def waiting_dead_letters(context: RestContext, now: ClusterSample, topic: str, retried: str) -> int:
-    """Return how many records of ``topic`` are left. The committed offsets of the group ``retried`` cover the others.
+    """Return how many dead letters in ``topic`` lie beyond the committed offsets of the group ``retried``.
 
-    Offsets alone also count transaction markers, so the dead letters are read unless there are many.
+    A difference of offsets also counts transaction markers, so the dead letters are read unless there are many.
     """
     found = now.topics.get(topic)
     most = 0 if found is None else found.groups.get(retried, found.records)

@@ -242,7 +242,7 @@ class Done(msgspec.Struct):
 
 
 class SettingsChanged(Done, omit_defaults=True):
-    """The same for the settings of a topic. ``warning`` is present if retention undermines a new key index."""
+    """Topic settings were changed, or would be. ``warning`` is present if retention undermines a new key index."""
 
     warning: str | None = None
 

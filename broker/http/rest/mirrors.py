@@ -17,7 +17,7 @@ TIMEOUT_S = 5.0
 
 
 class MirrorNotice(msgspec.Struct):
-    """Something that does not arrive, and the remedy if there is one. ``blocks``: it prevents a planned promotion."""
+    """A problem of a mirror, and its remedy if there is one. With ``blocks``, it prevents a planned promotion."""
 
     problem: str
     remedy: str

@@ -65,9 +65,9 @@ def _unescaped(escapes: re.Match[str]) -> str:
 
 
 class Terms:
-    """All terms of a search. ``texts`` are those that may be anywhere.
+    """The terms of a search, all of which a record must match. ``texts`` may occur anywhere in the record.
 
-    ``names`` has what precedes the = of the other terms, and ``key`` the value of a ``key=``.
+    ``names`` has the left sides of the terms with ``=``, and ``key`` the right side of a term ``key=``.
     """
 
     def __init__(
@@ -266,7 +266,7 @@ def _read_more(text: str, ends: dict[int, int]) -> dict[int, int]:
 
 @dataclass(slots=True)
 class _Result:
-    """The result of one window, or of all windows so far."""
+    """The matches and counts of one window, which is a range of offsets read at once, or of all windows so far."""
 
     found: list[ConsumerRecord] = field(default_factory=list)
     searched: int = 0
@@ -279,7 +279,7 @@ class _Result:
 
     @property
     def is_full(self) -> bool:
-        """Whether the records that were found have too many headers to keep more. ``cut`` does not limit these."""
+        """Whether the matches have too many headers to keep further ones. Truncating values does not limit those."""
         return self.headers > RECORD_HEADERS_MAX
 
     def reach(self, timestamp_ms: int | None) -> None:
@@ -323,9 +323,10 @@ class _Search:
         return any(end > self.begins[number] for number, end in self.ends.items())
 
     async def scan_older(self) -> None:
-        """Search some records before the ends.
+        """Search the next older records, by reading a window or by a lookup in the key index.
 
-        The first window is always read. If it has keys with a schema, ``key=`` names their JSON, which no index has.
+        The first window is always read, to see if keys have a schema: ``key=`` then names their JSON, which no index
+        has.
         """
         if self._indexed_key is None or self._span is None:
             await self._read_window()
@@ -337,7 +338,10 @@ class _Search:
             self._indexed_key = None
 
     async def _look_up(self, key: bytes, span: int) -> None:
-        """Search the key's records in the last ``span`` offsets, or halve that if they are more than a page."""
+        """Search the key's records in the ``span`` offsets before ``ends``.
+
+        If they exceed a page, only halve the span.
+        """
         number = key_partition(key, self._partitions)
         end = self.ends.get(number, 0)
         start = max(self.begins.get(number, 0), end - span)

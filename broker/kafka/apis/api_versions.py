@@ -111,7 +111,7 @@ def encode_api_versions(
 
 @cache
 def _keys(flexible: bool, at_level_2: bool, left_out: frozenset[ApiKey]) -> bytes:
-    """Encode the supported requests with their versions. Each new connection requests them."""
+    """Encode the supported requests with their versions. The result is cached, since every connection asks for it."""
     tags = NO_TAGS if flexible else b""
     supported = [key for key in SUPPORTED_VERSIONS if key not in left_out and (at_level_2 or key not in SINCE_LEVEL_2)]
     keys = (_KEY.pack(key, *advertised(key, at_level_2)) + tags for key in supported)

@@ -253,7 +253,7 @@ async def _synonyms(view: BrokerView, target: _Resource) -> Callable[[ConfigEntr
 
 
 def _of_description(error: ErrorCode, name: str) -> ErrorCode:
-    """Return the error that Kafka has in descriptions."""
+    """Translate an error to the one that Kafka returns in DescribeConfigs for the resource with this name."""
     if error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION and topic_name_error(name) is not None:
         return ErrorCode.INVALID_TOPIC_EXCEPTION
     return ErrorCode.INVALID_REQUEST if error is ErrorCode.BROKER_ID_NOT_REGISTERED else error

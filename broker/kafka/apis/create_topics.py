@@ -112,7 +112,7 @@ def _named_twice() -> ApiError:
 
 
 def _once(results: list[ResponseFields], twice: set[str]) -> list[ResponseFields]:
-    """Return one result for each name that was requested more than once."""
+    """Return the results for the names in ``twice``, which the request repeats, with only one for each name."""
     return list({result["name"]: result for result in results if result["name"] in twice}.values())
 
 

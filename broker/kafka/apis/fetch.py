@@ -290,7 +290,7 @@ class KafkaFetchSession(FetchSession):
         return order
 
     def _resolve_names(self) -> None:
-        """Look up the names of topics that do not exist any more, since they may belong to new topics now."""
+        """Resolve the names of deleted topics again, since a new topic may have the same name now."""
         for entry in self.dirty:
             if self._view.image.topic_by_id(entry.fetch.topic_id) is None:
                 entry.fetch.topic_id = _topic_id(self._view, entry.topic, self.version)
@@ -391,7 +391,7 @@ TASKLESS_BYTES_MAX = 64 << 10
 def _accept(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: FetchRequest, polls: LongPolls
 ) -> int:
-    """Make a request the current one of the connection's session. Returns why it does not continue that, or 0."""
+    """Begin a request in the connection's session, or in a new one. Returns 0, or the session's error code."""
     session: KafkaFetchSession | None = caller.fetch_session
     version, epoch = header.version, request.session_epoch
     if epoch in (INITIAL_EPOCH, FINAL_EPOCH):

@@ -239,7 +239,7 @@ async def _fetched(
 def _wanted(
     resolved_topics: Sequence[_ResolvedTopic], topics: Sequence[requests.OffsetFetchTopic]
 ) -> tuple[OffsetPartition, ...] | None:
-    """Return the partitions to fetch, or None for all offsets of the group if the client names very many."""
+    """Return the partitions to fetch. Above NAMED_MAX it returns None, which fetches all offsets of the group."""
     if sum(len(topic.partition_indexes) for topic in topics) > NAMED_MAX:
         return None
     return tuple(

@@ -91,7 +91,7 @@ def _varint(data: memoryview, position: int) -> tuple[int, int]:
 
 
 def read_metrics(data: memoryview, points_max: int) -> list[DataPoint]:
-    """Return the first ``points_max`` numbers. Raises Malformed."""
+    """Return the first ``points_max`` data points of an OpenTelemetry MetricsData message. Raises Malformed."""
     reader = _Reader()
     found: list[DataPoint] = []
     for number, resource in reader.fields(data):
@@ -144,7 +144,7 @@ def _attribute(reader: _Reader, attribute: ProtobufValue) -> tuple[str, str]:
 
 
 def _signed(number: int) -> int:
-    """Return the i64 that a varint has as two's complement."""
+    """Interpret an unsigned varint as a signed integer of 64 bits in two's complement."""
     number &= (1 << 64) - 1
     return number - (1 << 64) if number >> 63 else number
 

@@ -68,7 +68,7 @@ def begin_commit(
 def decode_commit(
     image: MetadataImage, frame: Buffer, position: int, version: int
 ) -> tuple[OffsetCommitRequest, CommittedTopics]:
-    """Decode a request's body. Raises Malformed also if it is valid, but names no, unknown or repeated partitions."""
+    """Decode a request's body. Raises Malformed, also if it names no partitions, or unknown or repeated ones."""
     flexible, cursor = version >= _FLEXIBLE_SINCE, Cursor(frame, position)
     group_id = cursor.string(flexible)
     generation = cursor.int32()
@@ -136,6 +136,6 @@ def _respond(
 
 
 def known_to_commits(error: ErrorCode, version: int) -> ErrorCode:
-    """Return an error that the client's version knows. Older ones know only that they are no longer members."""
+    """Replace GROUP_ID_NOT_FOUND by ILLEGAL_GENERATION for versions that do not know it. Other errors stay."""
     missing = error is ErrorCode.GROUP_ID_NOT_FOUND and version < NO_GROUP_SINCE
     return ErrorCode.ILLEGAL_GENERATION if missing else error

@@ -41,9 +41,9 @@ def _share(
     counts: Mapping[TopicId, int],
     current: TargetAssignment,
 ) -> None:
-    """Give each member without a partition the one of its topics that has the fewest members.
+    """Give each member that has no partition in ``target`` the least shared partition of its topics.
 
-    It keeps its current one if that has not more members than others.
+    A member keeps its current partition instead, unless that already has its even share of members.
     """
     idle = sorted(member for member, owned in target.items() if not owned)
     if not idle:

@@ -43,7 +43,7 @@ def first_epoch(now_ms: int) -> int:
 
 
 def begin(decision: ShareGroupDecision, names: Iterable[str], find_topic: FindTopic, start: str, now_ms: int) -> None:
-    """Note the partitions of these topics in which the group has no share state yet.
+    """Record that share state must be initialized in those partitions of these topics that have none yet.
 
     The group starts at ``start`` (see ``share_starts``); in partitions that were added to a known topic, at their first
     record. Topics that do not exist, and those whose share state is still being removed, are left out.
@@ -72,13 +72,13 @@ def seek(decision: ShareGroupDecision, topic_id: TopicId, starts: Mapping[int, S
 
 
 def remove(decision: ShareGroupDecision, topic_ids: Iterable[TopicId]) -> None:
-    """Note that the share state in some topics must be removed."""
+    """Record that the share state in these topics must be removed."""
     progress = decision.group.progress
     _write(decision, {each: replace(progress[each], making={}, deleting=True) for each in topic_ids})
 
 
 def expired(group: ShareGroupState, find_topic: FindTopic) -> list[GroupRecord]:
-    """Note that the share state in topics that do not exist any more must be removed."""
+    """Return the records that mark the group's share state in deleted topics for removal."""
     decision = ShareGroupDecision(group)
     remove(
         decision,
@@ -123,7 +123,7 @@ class StateChanges(NamedTuple):
 
 
 def work_of(group: ShareGroupState, enough: float = inf) -> StateChanges:
-    """Return what is left to be done for a group, in whole topics until there are ``enough`` changes."""
+    """Return the pending initializations and deletions of a group, topic by topic until there are ``enough``."""
     make: list[StateInitialization] = []
     remove: list[StateDeletion] = []
     for topic_id in sorted(group.progress):
@@ -141,7 +141,7 @@ def work_of(group: ShareGroupState, enough: float = inf) -> StateChanges:
 
 
 def note_done(decision: ShareGroupDecision, done: StateChanges) -> None:
-    """Note what was done, unless newer decisions have changed it since.
+    """Record that these initializations and deletions are complete, unless newer decisions supersede them.
 
     Members get the new partitions with the next epoch.
     """
@@ -173,7 +173,7 @@ def note_done(decision: ShareGroupDecision, done: StateChanges) -> None:
 def requested_partitions(
     group: ShareGroupState, request: DescribeShareOffsetsRequest, find_topic: FindTopic
 ) -> dict[TopicPartitionKey, TopicId | None]:
-    """Return the partitions that a request names, and their topics' ids. None: there is no such partition."""
+    """Return the topic id of each partition that a request names. It is None if there is no such partition."""
     if request.partitions is None:
         return {
             (topic.name, number): topic_id

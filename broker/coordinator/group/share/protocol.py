@@ -257,7 +257,7 @@ class ShareProtocol:
     def reset_mirrored(
         self, request: AlterShareOffsetsRequest, waiter: ResponseHandle, now_ms: int, epochs: StateEpochs
     ) -> GroupResult:
-        """Do the same for a mirror, in a group that is created if necessary. ``epochs`` gets the new state epochs.
+        """Alter offsets for a mirror, and create the group if necessary. ``epochs`` gets the new state epochs.
 
         The other partitions of a new topic start at their first records, so that none is skipped.
         """
@@ -278,7 +278,7 @@ class ShareProtocol:
     def done(
         self, group_id: str, done: StateChanges, waiter: ResponseHandle, left: list[StateChanges], enough: float = inf
     ) -> GroupResult:
-        """Note what share state was initialized and deleted. Appends the next changes to ``left``; see ``work_of``."""
+        """Record the completed changes of share state, and append the next ones to ``left``; see ``work_of``."""
         group = self._table.groups.get(group_id)
         if not isinstance(group, ShareGroupState):
             return GroupResult(replies=[(waiter, _opened(ready=True))])

@@ -31,7 +31,7 @@ OF_MEMBERS = frozenset({MEMBER, TARGET_MEMBER, CURRENT})
 
 
 class ShareMemberValue(msgspec.Struct, frozen=True):
-    """A member's own description."""
+    """The metadata that a member has sent in its heartbeats."""
 
     rack_id: str | None = None
     client_id: str = ""
@@ -74,7 +74,7 @@ class TopicProgress(msgspec.Struct, frozen=True):
 
     @property
     def usable(self) -> int:
-        """The number of partitions that members can use. Later ones follow when all before them can be used."""
+        """The number of partitions that can be assigned: all those before the first one that is not initialized."""
         return 0 if self.deleting else min(self.making, default=len(self.state_epochs))
 
     @property

@@ -155,7 +155,7 @@ class ShareService:
     async def reset_mirrored(self, request: AlterShareOffsetsRequest, check: Callable[[], None]) -> StateEpochs:
         """Reset start offsets for a mirror, and return the new state epochs once they are stored. Raises ApiError.
 
-        ``check`` may raise ApiError in the step of the decision.
+        ``check`` is called just before the decision, without an await in between, and may raise ApiError.
         """
         epochs: StateEpochs = {}
 

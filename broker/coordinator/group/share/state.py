@@ -37,7 +37,7 @@ EMPTY_SUBSCRIPTION = ShareMemberValue()
 
 
 class ShareMember(msgspec.Struct, frozen=True):
-    """One member: its own description and its assignment."""
+    """A member of a share group: the metadata from its heartbeats, and its current assignment."""
 
     subscription: ShareMemberValue
     current: ShareCurrentValue = NOTHING
@@ -137,7 +137,7 @@ class ShareGroupDecision(TargetDecision):
 
 
 def admit(group: ShareGroupState, request: ShareGroupHeartbeatRequest, limits: GroupLimits) -> None:
-    """Check that a new member may join, or the epoch of an existing one. Raises ApiError."""
+    """Raise ApiError if the group has no room for a new member, or if a heartbeat's member id or epoch is wrong."""
     member = group.members.get(request.member_id)
     joins = request.member_epoch == JOIN_EPOCH
     if member is not None and not joins:

@@ -70,9 +70,9 @@ def _share(
     before: Mapping[TaskId, Sequence[str]],
     load: Mapping[str, Collection[TaskId]] | None = None,
 ) -> dict[str, list[TaskId]]:
-    """Distribute tasks in proportion to ``weights``. Those who had a task keep it, up to their share.
+    """Return the tasks of each member or process, in proportion to its weight. Former owners are preferred.
 
-    ``load`` has the tasks that they have already, which count too.
+    ``before`` has each task's former owners. ``load`` has tasks that are assigned already, and count towards a share.
     """
     tasks = sorted(tasks, key=lambda task: (task.partition, task.subtopology))  # so that all keep some of each part
     taken = {name: len(load[name]) if load else 0 for name in weights}
@@ -102,7 +102,7 @@ def _share(
 def _shares(
     total: int, weights: Mapping[str, int], before: Mapping[TaskId, Sequence[str]], taken: Mapping[str, int]
 ) -> dict[str, int]:
-    """Return how many of ``total`` tasks each one gets. Where it does not divide, those who had more get one more."""
+    """Return the share of ``total`` tasks for each name in ``weights``. Remainders go to those that had more."""
     whole = sum(weights.values())
     shares = {name: total * weight // whole for name, weight in weights.items()}
     had = dict(taken)

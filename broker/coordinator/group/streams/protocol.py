@@ -64,7 +64,7 @@ def admit(
     owned: TasksByRole | None,
     limits: GroupLimits,
 ) -> None:
-    """Check that a new member may join, or the epoch of a current one."""
+    """Check the group's size for a new member, or the epoch of a current one. A static member may be replaced."""
     group, member_id = decision.group, request.member_id
     member = group.members.get(member_id)
     if request.member_epoch != JOIN_EPOCH:
@@ -93,7 +93,7 @@ def _take_over(decision: StreamsGroupDecision, old: str, new: str) -> None:
 
 
 def _returned(away: StreamsCurrentValue) -> StreamsCurrentValue:
-    """Return the assignment of a static member that is back. It rejoins, and need not give up anything."""
+    """Return the assignment of a static member that has rejoined. It keeps all tasks that it held."""
     return StreamsCurrentValue(JOIN_EPOCH, JOIN_EPOCH, NOTHING.state, away.held, since=away.since)
 
 
@@ -504,9 +504,9 @@ class StreamsProtocol:
     # --- time --------------------------------------------------------------------------------------------------------
 
     def _watch(self, group: StreamsGroupState, member_id: str, now_s: float, *, restart: bool = False) -> None:
-        """Restart a member's session, and start or cancel its time limit for giving up tasks.
+        """Restart a member's session, and start or cancel its timeout for giving up revoked tasks.
 
-        ``restart`` restarts the limit, because it must give up other tasks.
+        ``restart`` restarts a running timeout, because the set of revoked tasks has changed.
         """
         member = group.members[member_id]
         session_s = self._limits_of(group.group_id).streams_session_s
@@ -536,7 +536,7 @@ class StreamsProtocol:
         return GroupResult(decision.records, accept=lambda: self._count(decision.records))
 
     def _count(self, records: list[GroupRecord]) -> list[GroupReply]:
-        """Count a new target assignment. Sends no reply."""
+        """Count a rebalance if the records have a new target assignment. Returns no replies, to serve as ``accept``."""
         self.rebalances += any(record.key.kind == TARGET for record in records if isinstance(record.key, GroupKey))
         return []
 

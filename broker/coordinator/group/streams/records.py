@@ -106,7 +106,7 @@ class StreamsGroupValue(msgspec.Struct, frozen=True):
 
 
 class StreamsMemberValue(msgspec.Struct, frozen=True):
-    """A member's own description."""
+    """The metadata that a member has sent in its heartbeats."""
 
     instance_id: str | None = None
     rack_id: str | None = None
@@ -139,8 +139,8 @@ waits for tasks that others must give up."""
 class StreamsCurrentValue(msgspec.Struct, frozen=True):
     """The current assignment of a member.
 
-    ``revoking`` has tasks that it owns until it confirms that it has given them up. ``since`` has the member epoch from
-    which on it has each active task, in both.
+    ``revoking`` has tasks that it owns until it confirms that it has given them up. For each active task in
+    ``assigned`` or ``revoking``, ``since`` has the member epoch in which the member got it.
     """
 
     epoch: int

@@ -36,7 +36,7 @@ EMPTY_SUBSCRIPTION = StreamsMemberValue()
 
 
 class StreamsMember(msgspec.Struct, frozen=True):
-    """One member: its own description and its assignment."""
+    """A member of a streams group: the metadata from its heartbeats, and its current assignment."""
 
     subscription: StreamsMemberValue
     current: StreamsCurrentValue = NOTHING
