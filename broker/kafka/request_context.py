@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import count
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar, cast
 
 import msgspec
 
@@ -399,6 +399,14 @@ def check_bounds(request: Request) -> None:
         _decoder.decode(_encoder.encode(request))
     except msgspec.ValidationError as error:
         raise ApiError(ErrorCode.INVALID_REQUEST, f"the request is invalid: {error}") from error
+
+
+async def call_checked(view: BrokerView, request: Request, reply: type[ResponseT]) -> ResponseT:
+    """Check the limits of a request's fields, and send it. A refusal becomes a response of the type ``reply``."""
+    try:
+        return await view.call(request, reply, checked=True)
+    except ApiError as refused:
+        return cast("Callable[..., ResponseT]", reply)(refused.error, message=str(refused))
 
 
 def failed(refused: ApiError) -> tuple[ErrorCode, str | None]:

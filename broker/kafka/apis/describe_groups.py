@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from ottla.common.scheduling import AT_ONCE, in_turns, map_in_turns
 from ottla.protocol.consumer_groups import TopicPartitions
@@ -22,6 +23,9 @@ from ottla.protocol.group_admin import (
     ListGroupsResponse,
 )
 from ottla.protocol.message import CLASSIC, FEW_MAX
+from ottla.protocol.requests import Request
+from ottla.protocol.share_groups import DescribedShareGroup
+from ottla.protocol.streams_groups import DescribedStreamsGroup
 
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
@@ -35,6 +39,20 @@ if TYPE_CHECKING:
 GROUP_ID_NOT_FOUND_SINCE = 6
 ALL_GROUP_OPERATIONS = sum(1 << operation for operation in (3, 6, 8))
 UNKNOWN_OPERATIONS = -(2**31)
+T = TypeVar("T")
+
+
+async def call_for_groups(
+    view: BrokerView, ids: Sequence[str], request: Callable[..., Request], reply: type[Any], result: Callable[..., T]
+) -> list[T]:
+    """Send a ``request`` for each piece of these group ids. Returns a ``result`` for each group, also if refused."""
+    groups: list[T] = []
+    for some in pieces(ids, FEW_MAX):
+        try:
+            groups += (await view.call(request(some), reply, checked=True)).groups
+        except ApiError as refused:
+            groups += (result(group_id, refused.error, message=str(refused)) for group_id in some)
+    return groups
 
 
 async def list_groups(
@@ -62,12 +80,7 @@ async def describe_groups(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeGroups
 ) -> responses.DescribeGroups:
     """Handle DescribeGroups."""
-    groups: list[DescribedGroup] = []
-    for some in pieces(request.groups, FEW_MAX):
-        try:
-            groups += (await view.call(DescribeGroupsRequest(some), DescribeGroupsResponse, checked=True)).groups
-        except ApiError as refused:
-            groups += (DescribedGroup(group, refused.error, message=str(refused)) for group in some)
+    groups = await call_for_groups(view, request.groups, DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup)
     operations = group_operations(field(request, "include_authorized_operations", False))
     return {"groups": [_classic(group, header.version, operations) for group in groups]}
 
@@ -112,12 +125,7 @@ async def delete_groups(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DeleteGroups
 ) -> responses.DeleteGroups:
     """Handle DeleteGroups."""
-    deleted: list[DeletedGroup] = []
-    for some in pieces(request.groups_names, FEW_MAX):
-        try:
-            deleted += (await view.call(DeleteGroupsRequest(some), DeleteGroupsResponse, checked=True)).groups
-        except ApiError as refused:
-            deleted += (DeletedGroup(name, refused.error) for name in some)
+    deleted = await call_for_groups(view, request.groups_names, DeleteGroupsRequest, DeleteGroupsResponse, DeletedGroup)
     return {"results": [{"group_id": each.group_id, "error_code": each.error} for each in deleted]}
 
 
@@ -125,13 +133,9 @@ async def consumer_group_describe(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ConsumerGroupDescribe
 ) -> responses.ConsumerGroupDescribe:
     """Handle ConsumerGroupDescribe (KIP-848)."""
-    groups: list[DescribedConsumerGroup] = []
-    for some in pieces(request.group_ids, FEW_MAX):
-        try:
-            described = await view.call(ConsumerGroupDescribeRequest(some), ConsumerGroupDescribeResponse, checked=True)
-            groups += described.groups
-        except ApiError as refused:
-            groups += (DescribedConsumerGroup(group, refused.error, message=str(refused)) for group in some)
+    groups = await call_for_groups(
+        view, request.group_ids, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedConsumerGroup
+    )
     operations = group_operations(request.include_authorized_operations)
     return {"groups": [await _consumer_group(view, group, operations) for group in groups]}
 
@@ -140,6 +144,13 @@ async def _consumer_group(view: BrokerView, group: DescribedConsumerGroup, opera
     topics = sum(len(member.assignment) + len(member.target_assignment) for member in group.members)
     at_once = max(1, AT_ONCE * len(group.members) // max(1, topics))
     members = [await _consumer(view, member) async for some in in_turns(group.members, at_once) for member in some]
+    return {**group_fields(group, operations), "assignor_name": group.assignor, "members": members}
+
+
+def group_fields(
+    group: DescribedConsumerGroup | DescribedShareGroup | DescribedStreamsGroup, operations: int
+) -> ResponseFields:
+    """Return the fields that the descriptions of consumer, share and streams groups have in common."""
     return {
         "error_code": group.error,
         "error_message": group.message or None,
@@ -147,8 +158,6 @@ async def _consumer_group(view: BrokerView, group: DescribedConsumerGroup, opera
         "group_state": group.state,
         "group_epoch": group.group_epoch,
         "assignment_epoch": group.assignment_epoch,
-        "assignor_name": group.assignor,
-        "members": members,
         "authorized_operations": operations,
     }
 

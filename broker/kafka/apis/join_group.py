@@ -37,7 +37,7 @@ from ottla.raft.metadata.image import KAFKA
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
 from ..codec.messages import KafkaMessage, ResponseFields, duration, field, id_of, milliseconds, pieces, uuid_of
-from ..request_context import BrokerView, KafkaClient, KafkaHandler, failed
+from ..request_context import AdvertisedAddress, BrokerView, KafkaClient, KafkaHandler, call_checked, failed
 from ..versions import ApiKey
 
 if TYPE_CHECKING:
@@ -79,12 +79,13 @@ def _coordinator(
     if error is ErrorCode.NONE and address is None:
         listener = "Kafka listener" if caller.listener == KAFKA else "external Kafka listener"
         error, message = ErrorCode.COORDINATOR_NOT_AVAILABLE, f"the coordinator's {listener} is off"
-    known = error is ErrorCode.NONE and address is not None
+    if error is not ErrorCode.NONE or address is None or node_id is None:
+        node_id, address = -1, AdvertisedAddress("", -1)
     return {
         "key": key,
-        "node_id": node_id if known and node_id is not None else -1,
-        "host": address.host if known and address is not None else "",
-        "port": address.port if known and address is not None else -1,
+        "node_id": node_id,
+        "host": address.host,
+        "port": address.port,
         "error_code": error,
         "error_message": message,
     }
@@ -109,10 +110,7 @@ async def join_group(
         client_host=caller.host,
         needs_member_id=header.version >= MEMBER_ID_REQUIRED_SINCE,
     )
-    try:
-        joined = await view.call(join, JoinGroupResponse, checked=True)
-    except ApiError as refused:
-        joined = JoinGroupResponse(refused.error, message=str(refused))
+    joined = await call_checked(view, join, JoinGroupResponse)
     nothing = None if header.version >= NULL_PROTOCOL_SINCE else ""
     return {
         "error_code": joined.error,
@@ -165,10 +163,7 @@ async def heartbeat(
     beat = HeartbeatRequest(
         request.group_id, request.generation_id, request.member_id, field(request, "group_instance_id")
     )
-    try:
-        return {"error_code": (await view.call(beat, HeartbeatResponse, checked=True)).error}
-    except ApiError as refused:
-        return {"error_code": refused.error}
+    return {"error_code": (await call_checked(view, beat, HeartbeatResponse)).error}
 
 
 async def leave_group(

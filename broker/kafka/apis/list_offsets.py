@@ -85,11 +85,10 @@ async def list_offsets(
 
 
 def _query(view: BrokerView, topic: str, partition: requests.ListOffsetsPartition) -> OffsetQuery:
-    known = view.image.topics.get(topic)
     epoch = field(partition, "current_leader_epoch", -1)
     position = AT_TIME if partition.timestamp >= 0 else _POSITIONS.get(partition.timestamp, "")
     return OffsetQuery(
-        topic_id=NO_TOPIC if known is None else known.topic_id,
+        topic_id=view.topic_id(topic) or NO_TOPIC,
         partition=partition.partition_index,
         position=position,
         current_leader_epoch=None if epoch < 0 else LeaderEpoch(epoch),
@@ -127,8 +126,7 @@ async def offset_for_leader_epoch(
     """Handle OffsetForLeaderEpoch with the end offset of each epoch (KIP-320)."""
     queries = []
     for topic in request.topics:
-        known = view.image.topics.get(topic.topic)
-        topic_id = NO_TOPIC if known is None else known.topic_id
+        topic_id = view.topic_id(topic.topic) or NO_TOPIC
         for partition in topic.partitions:
             current = field(partition, "current_leader_epoch", -1)
             queries.append(
@@ -168,8 +166,7 @@ async def delete_records(
     """Handle DeleteRecords (KIP-107). Offset -1 means the high watermark."""
     targets: list[DeleteRecordsPartition] = []
     for topic in request.topics:
-        known = view.image.topics.get(topic.name)
-        topic_id = NO_TOPIC if known is None else known.topic_id
+        topic_id = view.topic_id(topic.name) or NO_TOPIC
         targets += (
             DeleteRecordsPartition(
                 topic_id, partition.partition_index, None if partition.offset == -1 else partition.offset

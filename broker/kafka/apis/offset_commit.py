@@ -36,7 +36,7 @@ from ...coordinator.runtime import partition_of
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
 from ..codec.messages import ResponseFields, field, id_of, pieces, uuid_of
-from ..request_context import BrokerView, KafkaClient, KafkaHandler, check_bounds
+from ..request_context import BrokerView, KafkaClient, KafkaHandler, call_checked, check_bounds
 from ..versions import JOINS_SINCE, ApiKey
 from .small_commit import known_to_commits
 from .transactions import call_coordinator
@@ -220,10 +220,7 @@ async def _fetched(
     fetch = OffsetFetchRequest(
         group_id, wanted, member_id or "", None if epoch < 0 else epoch, stable, with_negative=True
     )
-    try:
-        response = await view.call(fetch, OffsetFetchResponse, checked=True)
-    except ApiError as refused:
-        response = OffsetFetchResponse(refused.error)
+    response = await call_checked(view, fetch, OffsetFetchResponse)
     error, offsets, known = response.error, response.partitions, view.image.topics
 
     def build() -> responses.OffsetFetch:
@@ -302,12 +299,7 @@ async def offset_delete(
     named = [OffsetPartition(t.name, p.partition_index) for t in request.topics for p in t.partitions]
     partitions = tuple(each for each in named if _exists(view, each))
     unknown = {(each.topic, each.partition): ErrorCode.UNKNOWN_TOPIC_OR_PARTITION for each in named}
-    try:
-        response = await view.call(
-            OffsetDeleteRequest(request.group_id, partitions), OffsetDeleteResponse, checked=True
-        )
-    except ApiError as refused:
-        response = OffsetDeleteResponse(refused.error)
+    response = await call_checked(view, OffsetDeleteRequest(request.group_id, partitions), OffsetDeleteResponse)
     errors = unknown | _errors(response.partitions)
     topics = [_outcome(*each, errors) for each in zip(request.topics, resolved_topics, strict=True)]
     return {"error_code": response.error, "topics": [] if response.error else topics}

@@ -9,7 +9,6 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from ottla.protocol.committed_offsets import OffsetPartition
-from ottla.protocol.message import FEW_MAX
 from ottla.protocol.share_groups import (
     AlterShareOffsetsRequest,
     AlterShareOffsetsResponse,
@@ -27,12 +26,11 @@ from ottla.protocol.share_groups import (
     ShareStart,
 )
 
-from ...errors import ApiError
 from ..codec.frames import RequestHeader
-from ..codec.messages import ResponseFields, duration, pieces, uuid_of
-from ..request_context import BrokerView, KafkaClient, KafkaHandler
+from ..codec.messages import ResponseFields, duration, uuid_of
+from ..request_context import BrokerView, KafkaClient, KafkaHandler, call_checked
 from ..versions import ApiKey
-from .describe_groups import group_operations, java_host
+from .describe_groups import call_for_groups, group_fields, group_operations, java_host
 
 if TYPE_CHECKING:
     from ..codec import requests, responses
@@ -51,10 +49,7 @@ async def share_group_heartbeat(
         client_id=header.client_id,
         client_host=caller.host,
     )
-    try:
-        response = await view.call(beat, ShareGroupHeartbeatResponse, checked=True)
-    except ApiError as refused:
-        response = ShareGroupHeartbeatResponse(refused.error, message=str(refused))
+    response = await call_checked(view, beat, ShareGroupHeartbeatResponse)
     assigned = None
     if response.assignment is not None:
         partitions = [
@@ -78,30 +73,16 @@ async def share_group_describe(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ShareGroupDescribe
 ) -> responses.ShareGroupDescribe:
     """Handle ShareGroupDescribe."""
-    groups: list[DescribedShareGroup] = []
-    for some in pieces(request.group_ids, FEW_MAX):
-        try:
-            groups += (
-                await view.call(ShareGroupDescribeRequest(some), ShareGroupDescribeResponse, checked=True)
-            ).groups
-        except ApiError as refused:
-            groups += (DescribedShareGroup(group, refused.error, message=str(refused)) for group in some)
+    groups = await call_for_groups(
+        view, request.group_ids, ShareGroupDescribeRequest, ShareGroupDescribeResponse, DescribedShareGroup
+    )
     operations = group_operations(request.include_authorized_operations)
     return {"groups": [_group(group, operations) for group in groups]}
 
 
 def _group(group: DescribedShareGroup, operations: int) -> ResponseFields:
-    return {
-        "error_code": group.error,
-        "error_message": group.message or None,
-        "group_id": group.group_id,
-        "group_state": group.state,
-        "group_epoch": group.group_epoch,
-        "assignment_epoch": group.assignment_epoch,
-        "assignor_name": group.assignor,
-        "members": list(map(_member, group.members)),
-        "authorized_operations": operations,
-    }
+    members = list(map(_member, group.members))
+    return {**group_fields(group, operations), "assignor_name": group.assignor, "members": members}
 
 
 def _member(member: DescribedShareMember) -> ResponseFields:
@@ -134,11 +115,8 @@ async def _described(view: BrokerView, group: requests.DescribeShareGroupOffsets
     wanted = None
     if group.topics is not None:
         wanted = tuple(OffsetPartition(each.topic_name, number) for each in group.topics for number in each.partitions)
-    try:
-        internal_request = DescribeShareOffsetsRequest(group.group_id, wanted)
-        response = await view.call(internal_request, DescribeShareOffsetsResponse, checked=True)
-    except ApiError as refused:
-        response = DescribeShareOffsetsResponse(refused.error, message=str(refused))
+    internal_request = DescribeShareOffsetsRequest(group.group_id, wanted)
+    response = await call_checked(view, internal_request, DescribeShareOffsetsResponse)
     return {
         "group_id": group.group_id,
         "topics": _by_topic(view, response.partitions),
@@ -156,11 +134,8 @@ async def alter_share_group_offsets(
         for topic in request.topics
         for each in topic.partitions
     )
-    try:
-        internal_request = AlterShareOffsetsRequest(request.group_id, starts)
-        response = await view.call(internal_request, AlterShareOffsetsResponse, checked=True)
-    except ApiError as refused:
-        response = AlterShareOffsetsResponse(refused.error, message=str(refused))
+    internal_request = AlterShareOffsetsRequest(request.group_id, starts)
+    response = await call_checked(view, internal_request, AlterShareOffsetsResponse)
     return {
         "error_code": response.error,
         "error_message": response.message or None,
@@ -192,13 +167,8 @@ async def delete_share_group_offsets(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DeleteShareGroupOffsets
 ) -> responses.DeleteShareGroupOffsets:
     """Handle DeleteShareGroupOffsets."""
-    try:
-        internal_request = DeleteShareOffsetsRequest(
-            request.group_id, tuple(topic.topic_name for topic in request.topics)
-        )
-        response = await view.call(internal_request, DeleteShareOffsetsResponse, checked=True)
-    except ApiError as refused:
-        response = DeleteShareOffsetsResponse(refused.error, message=str(refused))
+    internal_request = DeleteShareOffsetsRequest(request.group_id, tuple(topic.topic_name for topic in request.topics))
+    response = await call_checked(view, internal_request, DeleteShareOffsetsResponse)
     topics = [
         {
             "topic_name": each.topic,

@@ -6,7 +6,6 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.message import FEW_MAX
 from ottla.protocol.streams_groups import (
     CopartitionGroup,
     DescribedStreamsGroup,
@@ -26,10 +25,10 @@ from ottla.protocol.streams_groups import (
 
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
-from ..codec.messages import NOT_THROTTLED, ResponseFields, duration, milliseconds, pieces
+from ..codec.messages import NOT_THROTTLED, ResponseFields, duration, milliseconds
 from ..request_context import BrokerView, KafkaClient, KafkaHandler
 from ..versions import ApiKey
-from .describe_groups import group_operations, java_host
+from .describe_groups import call_for_groups, group_fields, group_operations, java_host
 
 if TYPE_CHECKING:
     from ..codec import requests, responses
@@ -149,29 +148,16 @@ async def streams_group_describe(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.StreamsGroupDescribe
 ) -> responses.StreamsGroupDescribe:
     """Handle StreamsGroupDescribe."""
-    groups: list[DescribedStreamsGroup] = []
-    for some in pieces(request.group_ids, FEW_MAX):
-        try:
-            described = await view.call(StreamsGroupDescribeRequest(some), StreamsGroupDescribeResponse, checked=True)
-            groups += described.groups
-        except ApiError as refused:
-            groups += (DescribedStreamsGroup(group, refused.error, message=str(refused)) for group in some)
+    groups = await call_for_groups(
+        view, request.group_ids, StreamsGroupDescribeRequest, StreamsGroupDescribeResponse, DescribedStreamsGroup
+    )
     operations = group_operations(request.include_authorized_operations)
     return {"groups": [_group(group, operations) for group in groups]}
 
 
 def _group(group: DescribedStreamsGroup, operations: int) -> ResponseFields:
-    return {
-        "error_code": group.error,
-        "error_message": group.message or None,
-        "group_id": group.group_id,
-        "group_state": group.state,
-        "group_epoch": group.group_epoch,
-        "assignment_epoch": group.assignment_epoch,
-        "topology": None if group.topology is None else _described_topology(group.topology),
-        "members": list(map(_member, group.members)),
-        "authorized_operations": operations,
-    }
+    topology = None if group.topology is None else _described_topology(group.topology)
+    return {**group_fields(group, operations), "topology": topology, "members": list(map(_member, group.members))}
 
 
 def _described_topology(topology: Topology) -> ResponseFields:

@@ -39,7 +39,7 @@ from ...coordinator.transaction.shard import RAISES_EPOCH
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
 from ..codec.messages import ResponseFields, field, milliseconds
-from ..request_context import BrokerView, CloseConnection, KafkaClient, KafkaHandler
+from ..request_context import BrokerView, CloseConnection, KafkaClient, KafkaHandler, call_checked
 from ..versions import ApiKey
 from .list_offsets import by_name
 from .produce import NO_TOPIC
@@ -60,10 +60,7 @@ RAISES_EPOCH_SINCE = 5
 
 async def call_coordinator(view: BrokerView, header: RequestHeader, request: TransactionRequest) -> TransactionResponse:
     """Return the coordinator's response, with an error that this version's clients know."""
-    try:
-        response = await view.call(request, TransactionResponse, checked=True)
-    except ApiError as refused:
-        response = TransactionResponse(refused.error, message=str(refused))
+    response = await call_checked(view, request, TransactionResponse)
     if response.error is ErrorCode.PRODUCER_FENCED and header.version < _FENCED_SINCE[header.key]:
         response.error = ErrorCode.INVALID_PRODUCER_EPOCH
     return response
@@ -254,8 +251,8 @@ async def describe_producers(
     """Handle DescribeProducers (KIP-664)."""
     partitions: list[tuple[TopicId, int]] = []
     for topic in request.topics:
-        known = view.image.topics.get(topic.name)
-        partitions += ((NO_TOPIC if known is None else known.topic_id, number) for number in topic.partition_indexes)
+        topic_id = view.topic_id(topic.name) or NO_TOPIC
+        partitions += ((topic_id, number) for number in topic.partition_indexes)
     response = await view.call(DescribeProducersRequest(tuple(partitions)), DescribeProducersResponse)
     results = iter(response.partitions)
     return {

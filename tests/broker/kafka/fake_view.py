@@ -6,7 +6,7 @@ from typing import Any
 
 from ottla.broker.errors import ApiError
 from ottla.broker.kafka.codec.frames import RequestHeader
-from ottla.broker.kafka.request_context import AdvertisedAddress, EndTxnFence, KafkaClient
+from ottla.broker.kafka.request_context import AdvertisedAddress, BrokerView, EndTxnFence, KafkaClient
 from ottla.broker.kafka.router import _handlers
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.security.quotas import QuotaManager
@@ -55,6 +55,7 @@ class FakeView:
         return self._addresses.get(broker_id)
 
     registered_address = address
+    topic_id = BrokerView.topic_id
 
     def addresses(self, caller: KafkaClient) -> dict[BrokerId, AdvertisedAddress]:
         return self._addresses
