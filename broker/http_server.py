@@ -7,7 +7,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
-import msgspec
 import structlog
 from aiohttp import web
 from aiohttp.typedefs import Handler
@@ -39,7 +38,7 @@ from .http.permissions import (
     SCHEMA_PATHS,
     WORKER_CERTIFICATES_PATH,
 )
-from .http.problem import problem, problems
+from .http.problem import json_response, problem, problems
 from .http.worker_certificates import WorkerCertificates
 from .metrics.clients import OpenConnection
 from .metrics.node_metrics import CONTENT_TYPE, Metrics
@@ -165,12 +164,12 @@ class HttpServer:
         handler.add_routes(app)
         app.router.add_post(JOIN_PATH, joining.handle)
         app.router.add_post(RECOVERY_PATH, recovery.handle)
-        app.router.add_get(RAFT_PATH, self._raft)
-        app.router.add_get(SNAPSHOT_PATH, self._snapshot)
-        app.router.add_get(TAIL_PATH, self._tail)
-        app.router.add_get(CONTROL_PATH, self._control)
-        app.router.add_get(COORDINATOR_PATH, self._transaction)
-        app.router.add_get(REPLICA_PATH, self._replica)
+        app.router.add_get(RAFT_PATH, self._for_nodes(lambda to: to.quorum.raft_handler))
+        app.router.add_get(SNAPSHOT_PATH, self._for_nodes(lambda to: to.quorum.snapshot_handler))
+        app.router.add_get(TAIL_PATH, self._for_nodes(lambda to: to.quorum.tail_handler))
+        app.router.add_get(CONTROL_PATH, self._for_nodes(lambda to: to.internal.control))
+        app.router.add_get(COORDINATOR_PATH, self._for_nodes(lambda to: to.internal.transaction))
+        app.router.add_get(REPLICA_PATH, self._for_nodes(lambda to: to.internal.replica))
         app.router.add_get(CLIENT_PATH, self._node_stream)
         self._add_client_routes(app)
         return app
@@ -308,29 +307,14 @@ class HttpServer:
 
     # --- Requests of other nodes --------------------------------------------------------------------------------------
 
-    async def _raft(self, request: web.Request) -> web.StreamResponse:
-        components = self._node.components
-        return self._not_ready() if components is None else await components.quorum.raft_handler(request)
+    def _for_nodes(self, choose: Callable[[Components], Handler]) -> Handler:
+        """Return a handler that passes requests to a component. Nodes are served before this one is ready."""
 
-    async def _snapshot(self, request: web.Request) -> web.StreamResponse:
-        components = self._node.components
-        return self._not_ready() if components is None else await components.quorum.snapshot_handler(request)
+        async def handle(request: web.Request) -> web.StreamResponse:
+            components = self._node.components
+            return self._not_ready() if components is None else await choose(components)(request)
 
-    async def _tail(self, request: web.Request) -> web.StreamResponse:
-        components = self._node.components
-        return self._not_ready() if components is None else await components.quorum.tail_handler(request)
-
-    async def _control(self, request: web.Request) -> web.StreamResponse:
-        components = self._node.components
-        return self._not_ready() if components is None else await components.internal.control(request)
-
-    async def _replica(self, request: web.Request) -> web.StreamResponse:
-        components = self._node.components
-        return self._not_ready() if components is None else await components.internal.replica(request)
-
-    async def _transaction(self, request: web.Request) -> web.StreamResponse:
-        components = self._node.components
-        return self._not_ready() if components is None else await components.internal.transaction(request)
+        return handle
 
     # --- Requests of clients ------------------------------------------------------------------------------------------
 
@@ -452,7 +436,7 @@ class HttpServer:
             described = {name: getattr(response, name) for name in response.__struct_fields__}
             if self._node.components is not None:
                 described["cluster_id"] = self._node.components.manager.image.cluster_id
-        return web.Response(body=msgspec.json.encode(described), content_type="application/json")
+        return json_response(described)
 
     def _not_ready(self) -> web.Response:
         detail = f"this node is {self._node.reported_state}"

@@ -1,8 +1,7 @@
 """Consumer groups as JSON: the list of groups, and one group with its lag. The node reads them through the SDK."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 
-import msgspec
 from aiohttp import web
 
 from ottla.client.admin import Admin
@@ -10,9 +9,10 @@ from ottla.client.administration.group_descriptions import group_document, liste
 from ottla.client.client import Client
 from ottla.client.errors import RequestFailed
 from ottla.common.scheduling import map_in_turns
+from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 
-from .problem import problem
+from .problem import json_response, problem
 
 
 class GroupHandlers:
@@ -29,8 +29,8 @@ class GroupHandlers:
         if request.query:
             return takes_no_parameters(request)
         found = await (await self._admin()).list_groups()
-        unanswered = [{"node": node, "problem": problem} for node, problem in sorted(found.unanswered.items())]
-        return _json({"groups": await map_in_turns(listed_document, found.groups), "unanswered": unanswered})
+        unanswered = unanswered_nodes(found.unanswered)
+        return json_response({"groups": await map_in_turns(listed_document, found.groups), "unanswered": unanswered})
 
     async def show(self, request: web.Request) -> web.Response:
         """Return one group: its members, committed offsets and lag."""
@@ -42,10 +42,15 @@ class GroupHandlers:
             if error.error is ErrorCode.GROUP_ID_NOT_FOUND:
                 return problem(404, error.code, str(error.args[0]), hint="List the groups: GET /v1/groups")
             raise
-        return _json(group_document(described))
+        return json_response(group_document(described))
 
     async def _admin(self) -> Admin:
         return (await self._client()).admin
+
+
+def unanswered_nodes(problems: Mapping[BrokerId, str]) -> list[dict[str, object]]:
+    """Return the nodes that did not respond, each with the reason, as JSON."""
+    return [{"node": node, "problem": problem} for node, problem in sorted(problems.items())]
 
 
 def takes_no_parameters(request: web.Request) -> web.Response:
@@ -57,7 +62,3 @@ def takes_no_parameters(request: web.Request) -> web.Response:
         f"unknown parameter {name[:50]!r}; this path takes none",
         hint="See docs/reference/http.md.",
     )
-
-
-def _json(document: object) -> web.Response:
-    return web.Response(body=msgspec.json.encode(document), content_type="application/json")

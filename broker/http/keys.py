@@ -25,8 +25,8 @@ from ottla.protocol.key_hash import key_partition
 from ottla.protocol.keys import HISTORY_PAGE_MAX
 
 from .memory import request_memory
-from .problem import problem
-from .produce import JSON, position, read_outgoing
+from .problem import json_response, problem
+from .produce import position, read_outgoing
 from .read_options import OFFSET_MAX, data_type, typed_query
 from .record_json import Outgoing, show_record
 from .records import LARGE_READ_BYTES, READ_LIMIT_DEFAULT, SMALL_READ_BYTES
@@ -94,7 +94,7 @@ class KeyHandlers:
                 return _tagged(problem(412, Conflict.code, "the key has another ETag"), tag)
             if none_match == _ANY or {tag, f"W/{tag}"} & set(none_match or ()):
                 return _tagged(web.Response(status=304), tag)
-            return _tagged(_json(show_record(records[0], kind)), tag)
+            return _tagged(json_response(show_record(records[0], kind)), tag)
 
         if query.wait_s:  # without a reservation, which would make other requests wait as long
             await client.get(topic, key, wait_s=query.wait_s)
@@ -111,7 +111,7 @@ class KeyHandlers:
 
         async def respond() -> web.Response:
             records, next_offset, tag = await read(is_raw=kind == "BINARY")
-            return _json(KeyHistory([show_record(record, kind) for record in records], next_offset, tag))
+            return json_response(KeyHistory([show_record(record, kind) for record in records], next_offset, tag))
 
         return await request_memory().read(LARGE_READ_BYTES, respond)
 
@@ -152,7 +152,7 @@ class KeyHandlers:
             refusal = problem(412, conflict.code, f"the key has {found}; nothing was written", offset=conflict.offset)
             return refusal if conflict.offset is None else _tagged(refusal, _tag(topic.topic_id, conflict.offset))
         assert stored.offset is not None  # the producer waits for all in-sync replicas
-        return _tagged(_json(position(stored)), _tag(topic.topic_id, stored.offset))
+        return _tagged(json_response(position(stored)), _tag(topic.topic_id, stored.offset))
 
 
 async def _read(client: Client, name: str, key: bytes, start: int | None, limit: int, *, is_raw: bool) -> _Page:
@@ -224,10 +224,6 @@ def _tagged(response: web.Response, tag: str) -> web.Response:
     response.headers[hdrs.ETAG] = tag
     response.headers[hdrs.CACHE_CONTROL] = "no-store"
     return response
-
-
-def _json(document: object) -> web.Response:
-    return web.Response(body=msgspec.json.encode(document), content_type=JSON)
 
 
 def _invalid(detail: str) -> OttlaError:

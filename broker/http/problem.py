@@ -1,4 +1,4 @@
-"""HTTP error responses: problem JSON (RFC 9457) with the same stable codes as everywhere else."""
+"""HTTP responses with JSON. Errors are problem JSON (RFC 9457) with the same stable codes as everywhere else."""
 
 import traceback
 from typing import Any
@@ -61,6 +61,11 @@ def problem(
     }
     headers = {"Retry-After": "1"} if status == 503 else None
     return web.Response(status=status, body=msgspec.json.encode(document), content_type=CONTENT_TYPE, headers=headers)
+
+
+def json_response(document: object) -> web.Response:
+    """Return a response with status 200 and this document as JSON."""
+    return web.Response(body=msgspec.json.encode(document), content_type="application/json")
 
 
 def status_for(error: OttlaError) -> int:

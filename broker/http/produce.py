@@ -17,15 +17,15 @@ from ottla.client.errors import Fenced, NotAuthorized, OttlaError, TransactionAb
 from ottla.client.expiry import expiry_reason
 from ottla.client.producer import Producer, RecordMetadata
 from ottla.common.text_files import read_text
-from ottla.protocol.json_text import describe_decode_error, documents
+from ottla.protocol.json_text import documents
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.raft.metadata.topic_decisions import topic_name_error
 
 from .authentication import current_caller
 from .memory import parse_body
 from .middleware import count_errors
-from .problem import document_for, problem, problem_for, status_for
-from .record_json import RECORDS_MAX, Outgoing, RecordBody, outgoing, read_records
+from .problem import document_for, json_response, problem, problem_for, status_for
+from .record_json import RECORDS_MAX, Outgoing, RecordBody, decode_json, outgoing, read_records
 
 JSON = "application/json"
 JSON_TYPES = (JSON, "application/x-ndjson", "application/jsonl", "application/jsonlines", "application/json-lines")
@@ -91,7 +91,7 @@ class RecordWriter:
         errors = [result for result in results if isinstance(result, OttlaError)]
         if errors:
             return problem_for(errors[0], failed=len(errors), records=shown)
-        return web.Response(body=msgspec.json.encode(shown), content_type=JSON)
+        return json_response(shown)
 
     async def _with_warning(self, shown: list[dict[str, Any]], results: Sequence[SendResult]) -> list[dict[str, Any]]:
         """Return the results ``shown``, with a warning on the oldest record if retention will soon delete it."""
@@ -179,10 +179,7 @@ def read_transaction(body: bytes) -> list[TopicRecord]:
     found = list(islice(documents(read_text(body)), 2))
     if len(found) != 1:
         raise ValueError("it must be one object")
-    try:
-        records = msgspec.json.decode(found[0].text, type=TransactionBody).records
-    except (msgspec.MsgspecError, RecursionError) as error:
-        raise ValueError(describe_decode_error(error)) from error
+    records = decode_json(found[0].text, TransactionBody).records
     return [_topic_record(f"records[{number}]", record) for number, record in enumerate(records)]
 
 
@@ -235,7 +232,7 @@ class TransactionWriter:
             stored = await self._send(client, records)
         if isinstance(stored, web.Response):
             return stored
-        return web.Response(body=msgspec.json.encode([position(each) for each in stored]), content_type=JSON)
+        return json_response([position(each) for each in stored])
 
     async def _send(self, client: Client, records: Sequence[TopicRecord]) -> list[RecordMetadata] | web.Response:
         """Return the positions of the records, or a problem that names the record that was refused."""

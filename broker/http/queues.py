@@ -17,15 +17,15 @@ from ottla.client.queue.leasing import LeaseAcknowledgement, LeaseManager
 from ottla.common.clock import Clock
 from ottla.common.text_files import read_text
 from ottla.protocol.jobs import ACK, GIVE_BACK, POSTPONE, REJECT, RENEW, RETRY
-from ottla.protocol.json_text import describe_decode_error, documents
+from ottla.protocol.json_text import documents
 
 from .authentication import current_caller
 from .groups import takes_no_parameters
 from .memory import parse_body, read_body
 from .middleware import count_errors
-from .problem import problem
+from .problem import json_response, problem
 from .produce import position, refuse_other_types
-from .record_json import RECORDS_MAX, Outgoing, RecordBody, outgoing, show_record
+from .record_json import RECORDS_MAX, Outgoing, RecordBody, decode_json, outgoing, show_record
 
 LEASES_MAX = 1_000
 WAIT_S_MAX = 60.0
@@ -120,14 +120,14 @@ class QueueHandlers:
         for result in results:
             if isinstance(result, BaseException):
                 raise result
-        return _json([position(result) for result in results if not isinstance(result, BaseException)])
+        return json_response([position(result) for result in results if not isinstance(result, BaseException)])
 
     async def lease(self, request: web.Request) -> web.Response:
         """Acquire jobs, which the caller holds until their locks expire."""
         if (refused := refuse_other_types(request)) is not None:
             return refused
         try:
-            body = _read(await read_body(request) or b"{}", LeaseBody)
+            body = decode_json(await read_body(request) or b"{}", LeaseBody)
         except ValueError as error:
             hint = 'Send {"limit": 10, "wait_s": 20}.'
             return problem(400, "OTTLA-INVALID-REQUEST", f"the body is wrong: {error}", hint=hint)
@@ -137,14 +137,14 @@ class QueueHandlers:
         if found and (request.transport is None or request.transport.is_closing()):
             await leases.settle(topic, group, [LeaseAcknowledgement(job.lock, GIVE_BACK) for job in found])
         now_s = self._clock.monotonic()
-        return _json({"jobs": [_show(job, now_s) for job in found]})
+        return json_response({"jobs": [_show(job, now_s) for job in found]})
 
     async def acknowledge(self, request: web.Request) -> web.Response:
         """Apply a worker's acknowledgements, and return the leases that had already ended."""
         if (refused := refuse_other_types(request)) is not None:
             return refused
         try:
-            acknowledgements = _acknowledgements(_read(await read_body(request), SettleBody))
+            acknowledgements = _acknowledgements(decode_json(await read_body(request), SettleBody))
         except ValueError as error:
             hint = 'Send {"ack": ["3.17.2.19b4c0f1e2a"]}, or retry, reject, renew.'
             return problem(400, "OTTLA-INVALID-REQUEST", f"the body is wrong: {error}", hint=hint)
@@ -154,7 +154,7 @@ class QueueHandlers:
             request.match_info["topic"], request.match_info["group"], acknowledgements, current_caller().host
         )
         count_errors(["INVALID_RECORD_STATE"] * len(lost))
-        return _json({"lost": [str(lock) for lock in lost]})
+        return json_response({"lost": [str(lock) for lock in lost]})
 
     async def show(self, request: web.Request) -> web.Response:
         """Return the job counts of a queue."""
@@ -162,7 +162,7 @@ class QueueHandlers:
             return takes_no_parameters(request)
         client = await self._client()
         found = await client.admin.describe_queue(request.match_info["topic"], request.match_info["group"])
-        return _json(queue_document(found, self._clock.now_ms()))
+        return json_response(queue_document(found, self._clock.now_ms()))
 
 
 def _read_jobs(body: bytes) -> tuple[list[JobBody], list[Outgoing]]:
@@ -170,16 +170,8 @@ def _read_jobs(body: bytes) -> tuple[list[JobBody], list[Outgoing]]:
     found = list(islice(documents(read_text(body)), RECORDS_MAX + 1))
     if not 0 < len(found) <= RECORDS_MAX:
         raise ValueError("it is empty" if not found else f"it has more than {RECORDS_MAX} jobs")
-    jobs = [_read(document.text, JobBody, f"line {document.line}: ") for document in found]
+    jobs = [decode_json(document.text, JobBody, f"line {document.line}: ") for document in found]
     return jobs, [outgoing(job, "") for job in jobs]
-
-
-def _read(text: bytes | str, kind: Any, location: str = "") -> Any:
-    """Decode JSON. Raises ValueError with a readable message."""
-    try:
-        return msgspec.json.decode(text, type=kind)
-    except (msgspec.MsgspecError, RecursionError) as error:
-        raise ValueError(f"{location}{describe_decode_error(error)}") from error
 
 
 def _acknowledgements(body: SettleBody) -> list[LeaseAcknowledgement]:
@@ -200,7 +192,3 @@ def _show(job: AcquiredJob, now_s: float) -> dict[str, Any]:
     lock_s = round(max(0.0, job.until_s - now_s), 3)
     about = {"lease": str(job.lock), "attempt": job.attempt, "last_attempt": job.is_last, "lock_s": lock_s}
     return {**about, **show_record(job.record)}
-
-
-def _json(document: object) -> web.Response:
-    return web.Response(body=msgspec.json.encode(document), content_type="application/json")

@@ -2,7 +2,7 @@
 
 import base64
 from itertools import islice
-from typing import Annotated, Any, Literal, NamedTuple, get_args
+from typing import Annotated, Any, Literal, NamedTuple, TypeVar, get_args
 
 import msgspec
 
@@ -12,7 +12,6 @@ from ottla.client.records import to_timestamp_ms
 from ottla.common.text_files import read_text
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.json_text import (
-    JsonDocument,
     compact,
     decode_base64,
     describe_decode_error,
@@ -23,6 +22,7 @@ from ottla.protocol.json_text import (
 
 # --- Truncation -------------------------------------------------------------------------------------------------------
 # Truncates long keys, values and headers, so that a list of large records stays small.
+T = TypeVar("T")
 
 
 class TruncatedBytes(bytes):
@@ -109,12 +109,14 @@ def read_records(body: bytes) -> list[Outgoing]:
     found = list(islice(documents(read_text(body)), RECORDS_MAX + 1))
     if len(found) > RECORDS_MAX:
         raise ValueError(f"it has more than {RECORDS_MAX} records; send several requests")
-    return [_read_record(document, f"line {document.line}: " if len(found) > 1 else "") for document in found]
+    located = ((document.text, f"line {document.line}: " if len(found) > 1 else "") for document in found)
+    return [outgoing(decode_json(text, RecordBody, location), location) for text, location in located]
 
 
-def _read_record(document: JsonDocument, location: str) -> Outgoing:
+def decode_json(text: bytes | str, kind: type[T], location: str = "") -> T:
+    """Decode JSON as a value of the type ``kind``. Raises ValueError, whose message begins with ``location``."""
     try:
-        return outgoing(msgspec.json.decode(document.text, type=RecordBody), location)
+        return msgspec.json.decode(text, type=kind)
     except (msgspec.MsgspecError, RecursionError) as error:
         raise ValueError(f"{location}{describe_decode_error(error)}") from error
 

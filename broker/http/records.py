@@ -102,7 +102,7 @@ class RecordHandlers:
         self._producer: Producer | None = None
         self._opening = asyncio.Lock()
         self._sse = 0
-        self.writer = RecordWriter(self._get_client, self._get_producer, cluster_id)
+        self.writer = RecordWriter(self.client, self.producer, cluster_id)
 
     async def close(self) -> None:
         """Close the producer and the client."""
@@ -111,22 +111,16 @@ class RecordHandlers:
         if self._client is not None:
             await self._client.close()
 
-    async def _get_client(self) -> Client:
+    async def client(self) -> Client:
+        """Return the client with which this node accesses the cluster."""
         async with self._opening:
             if self._client is None:
                 self._client = self._connect()
             return self._client
 
-    async def client(self) -> Client:
-        """Return the client with which this node accesses the cluster."""
-        return await self._get_client()
-
     async def producer(self) -> Producer:
         """Return the producer with which this node writes for others."""
-        return await self._get_producer()
-
-    async def _get_producer(self) -> Producer:
-        client = await self._get_client()
+        client = await self.client()
         async with self._opening:
             if self._producer is None:
                 self._producer = client.producer(linger_ms=0, delivery_timeout_s=30, wait_for_space=False)
@@ -146,7 +140,7 @@ class RecordHandlers:
         except ValueError as error:
             return problem(400, "OTTLA-INVALID-REQUEST", str(error), hint="See docs/reference/http.md.")
         topic = request.match_info["topic"]
-        client = await self._get_client()
+        client = await self.client()
         if SSE in request.headers.get("accept", ""):
             return await self._stream(request, client, topic, options)
         read = partial(_read_page, client, topic, options)
@@ -154,7 +148,7 @@ class RecordHandlers:
 
     async def value(self, request: web.Request) -> web.StreamResponse:
         """Return the bytes of one record's value."""
-        return await send_value(await self._get_client(), request, request.query.get("isolation", ISOLATIONS[0]))
+        return await send_value(await self.client(), request, request.query.get("isolation", ISOLATIONS[0]))
 
     async def _stream(
         self, request: web.Request, client: Client, topic: str, options: ReadOptions

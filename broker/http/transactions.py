@@ -1,8 +1,7 @@
 """Transactions as JSON: list, show and abort them. The documents equal those of `ottla txn -o json`."""
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 
-import msgspec
 from aiohttp import web
 
 from ottla.client.admin import Admin
@@ -10,11 +9,10 @@ from ottla.client.administration.transactions import hanging_document, transacti
 from ottla.client.client import Client
 from ottla.common.clock import Clock
 from ottla.common.scheduling import map_in_turns
-from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 
-from .groups import takes_no_parameters
-from .problem import problem
+from .groups import takes_no_parameters, unanswered_nodes
+from .problem import json_response, problem
 from .produce import TransactionWriter, refuse_other_types
 
 
@@ -36,7 +34,7 @@ class TransactionHandlers:
         found = await (await self._admin()).list_transactions()
         now_ms = self._clock.now_ms()
         rows = await map_in_turns(lambda each: transaction_row(each, now_ms), found.transactions)
-        return _json({"transactions": rows, "unanswered": _unanswered(found.unanswered)})
+        return json_response({"transactions": rows, "unanswered": unanswered_nodes(found.unanswered)})
 
     async def show(self, request: web.Request) -> web.Response:
         """Return one transactional id, with the partitions of its transaction."""
@@ -46,7 +44,7 @@ class TransactionHandlers:
         found = await (await self._admin()).list_transactions()
         for each in found.transactions:
             if each.transactional_id == name:
-                return _json(transaction_document(each, self._clock.now_ms()))
+                return json_response(transaction_document(each, self._clock.now_ms()))
         if found.unanswered:
             detail = "not all nodes answered: " + "; ".join(found.unanswered.values())
             return problem(503, ErrorCode.COORDINATOR_NOT_AVAILABLE.stable_code, detail, retriable=True)
@@ -59,7 +57,7 @@ class TransactionHandlers:
             return refused
         name = request.match_info["id"]
         await (await self._admin()).abort_transaction(name)
-        return _json({"id": name})
+        return json_response({"id": name})
 
     async def list_hanging(self, request: web.Request) -> web.Response:
         """List the transactions that no coordinator knows, and the nodes that did not respond."""
@@ -67,7 +65,7 @@ class TransactionHandlers:
             return takes_no_parameters(request)
         found = await (await self._admin()).list_hanging_transactions()
         rows = [hanging_document(each) for each in found.transactions]
-        return _json({"transactions": rows, "unanswered": _unanswered(found.unanswered)})
+        return json_response({"transactions": rows, "unanswered": unanswered_nodes(found.unanswered)})
 
     async def abort_hanging(self, request: web.Request) -> web.Response:
         """Abort a transaction that no coordinator knows, in one partition."""
@@ -75,15 +73,7 @@ class TransactionHandlers:
             return refused
         topic, partition, producer = (request.match_info[name] for name in ("topic", "partition", "producer"))
         aborted = await (await self._admin()).abort_hanging_transaction(topic, int(partition), int(producer))
-        return _json(hanging_document(aborted))
+        return json_response(hanging_document(aborted))
 
     async def _admin(self) -> Admin:
         return (await self._client()).admin
-
-
-def _unanswered(problems: Mapping[BrokerId, str]) -> "list[dict[str, object]]":
-    return [{"node": node, "problem": problem} for node, problem in sorted(problems.items())]
-
-
-def _json(document: object) -> web.Response:
-    return web.Response(body=msgspec.json.encode(document), content_type="application/json")
