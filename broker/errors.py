@@ -15,3 +15,8 @@ class ApiError(Exception):
         super().__init__(message)
         self.error = error
         self.record_errors = record_errors
+
+
+def level_too_low(what_needs: str, level: int) -> ApiError:
+    """Return the refusal of a feature that needs this feature level. ``what_needs`` is such as "queues need"."""
+    return ApiError(ErrorCode.UNSUPPORTED_VERSION, f"{what_needs} a cluster of level {level}: ottla upgrade finalize")

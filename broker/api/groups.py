@@ -87,7 +87,7 @@ from ..coordinator.group.share.state import ShareGroupState
 from ..coordinator.group.streams.internal_topics import SendCreateTopic, create_missing
 from ..coordinator.group.streams.state import StreamsGroupState
 from ..coordinator.transaction.add_partitions import AddPartitions, join_transaction
-from ..errors import ApiError
+from ..errors import ApiError, level_too_low
 from ..peers.controller_channel import ControllerUnavailable
 from ..replication.replica_manager import ReplicaManager
 from ..security.access import acting_identity
@@ -329,10 +329,7 @@ class GroupsApi:
                 isinstance(request, StreamsGroupHeartbeatRequest)
                 and level_to_use(self._manager.image) < STREAMS_GROUPS_LEVEL
             ):
-                raise ApiError(
-                    ErrorCode.UNSUPPORTED_VERSION,
-                    f"streams groups need a cluster of level {STREAMS_GROUPS_LEVEL}: ottla upgrade finalize",
-                )
+                raise level_too_low("streams groups need", STREAMS_GROUPS_LEVEL)
             shard = self._coordinator.shard_of(request.group_id, may_be_empty=_only_offsets(request))
             if isinstance(request, OffsetFetchRequest):
                 await shard.until_stable(request)
@@ -440,11 +437,9 @@ class GroupsApi:
         return tuple(found)
 
     async def _describe_classic(self, shard: GroupCoordinatorContext, group_id: str) -> DescribedGroup:
-        group = shard.state.groups.get(group_id)
-        if group is None and group_id in shard.state.offsets:
+        if group_id not in shard.state.groups and group_id in shard.state.offsets:
             return DescribedGroup(group_id, ErrorCode.NONE, "Empty")
-        if not isinstance(group, ClassicGroup):
-            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no {CLASSIC} group {group_id}")
+        group = _group_of_type(shard, group_id, ClassicGroup, CLASSIC)
         members = tuple(
             DescribedMember(
                 m.member_id, m.instance_id, m.client_id, m.metadata(group.protocol), m.assignment, m.client_host
@@ -464,9 +459,7 @@ class GroupsApi:
 
     @staticmethod
     async def _describe_consumer(shard: GroupCoordinatorContext, group_id: str) -> DescribedConsumerGroup:
-        group = shard.state.groups.get(group_id)
-        if not isinstance(group, ConsumerGroupState):
-            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no consumer group {group_id}")
+        group = _group_of_type(shard, group_id, ConsumerGroupState, "consumer")
         group = group.copy()  # the original may change between the turns
 
         def describe(member_id: str) -> DescribedConsumer:
@@ -500,17 +493,11 @@ class GroupsApi:
 
     @staticmethod
     async def _describe_streams(shard: GroupCoordinatorContext, group_id: str) -> DescribedStreamsGroup:
-        group = shard.state.groups.get(group_id)
-        if not isinstance(group, StreamsGroupState):
-            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no streams group {group_id}")
-        return shard.state.streams.describe(group)
+        return shard.state.streams.describe(_group_of_type(shard, group_id, StreamsGroupState, "streams"))
 
     @staticmethod
     async def _describe_share(shard: GroupCoordinatorContext, group_id: str) -> DescribedShareGroup:
-        group = shard.state.groups.get(group_id)
-        if not isinstance(group, ShareGroupState):
-            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no share group {group_id}")
-        return describe_share_group(group)
+        return describe_share_group(_group_of_type(shard, group_id, ShareGroupState, "share"))
 
     async def _open_queue(self, request: OpenQueueRequest) -> GroupResponse:
         try:
@@ -551,6 +538,13 @@ class GroupsApi:
             if is_last or response.error is not ErrorCode.NONE:
                 return DeletedGroup(group_id, response.error)
             await asyncio.sleep(0)
+
+
+def _group_of_type(shard: GroupCoordinatorContext, group_id: str, kind: type[T], name: str) -> T:
+    group = shard.state.groups.get(group_id)
+    if not isinstance(group, kind):
+        raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no {name} group {group_id}")
+    return group
 
 
 def _topics_in(request: DirectRequest) -> int:

@@ -24,6 +24,7 @@ from ottla.protocol.replicas import (
 )
 from ottla.raft.metadata.feature_levels import level_to_use
 
+from ..errors import level_too_low
 from ..replication.directory_moves import DirectoryMoves
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
@@ -72,11 +73,7 @@ class LogDirectoriesApi:
     async def alter(self, request: AlterReplicaLogDirsRequest) -> AlterReplicaLogDirsResponse:
         """Begin or cancel moves, with one result for each in order. Raises ApiError below level 2."""
         if level_to_use(self._manager.image) < DIRECTORY_MOVES_LEVEL:
-            raise ApiError(
-                ErrorCode.UNSUPPORTED_VERSION,
-                f"moves between log directories need a cluster of level {DIRECTORY_MOVES_LEVEL}: "
-                "ottla upgrade finalize",
-            )
+            raise level_too_low("moves between log directories need", DIRECTORY_MOVES_LEVEL)
         results = []
         async for some in in_turns(request.replicas):
             for requested in some:

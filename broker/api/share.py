@@ -34,7 +34,7 @@ from ottla.raft.metadata.feature_levels import for_level, level_to_use
 from ottla.raft.metadata.group_configs import group_configs_at
 
 from ..coordinator.group.coordinator import GroupCoordinator
-from ..errors import ApiError
+from ..errors import ApiError, level_too_low
 from ..peers.coordinator_messages import SharePartitionKey
 from ..replication.replica_manager import ReplicaManager
 from ..share.record_states import AcknowledgeType
@@ -56,10 +56,7 @@ class ShareApi:
     async def handle(self, request: JobRequest, bytes_max: int = RESPONSE_BYTES_MAX) -> tuple[JobResponse, list[bytes]]:
         """Handle a request. Raises ApiError if the whole request is refused."""
         if level_to_use(self._manager.image) < SHARE_GROUPS_LEVEL:
-            raise ApiError(
-                ErrorCode.UNSUPPORTED_VERSION,
-                f"queues need a cluster of level {SHARE_GROUPS_LEVEL}: ottla upgrade finalize",
-            )
+            raise level_too_low("queues need", SHARE_GROUPS_LEVEL)
         match request:
             case TakeJobsRequest():
                 return await self._take(request, bytes_max)

@@ -67,7 +67,7 @@ def draw_traceback(line: TextIO, failure: structlog.types.ExcInfo) -> None:
         line.write(f"\n{drawn.getvalue()}")
 
 
-def configure_logs(level: str, *, node: str = "") -> None:
+def configure_logs(level: str) -> None:
     """Send the logs of structlog and of the standard library to standard error, from ``level`` on."""
     shared: list[structlog.types.Processor] = [
         structlog.contextvars.merge_contextvars,
@@ -100,8 +100,6 @@ def configure_logs(level: str, *, node: str = "") -> None:
         logger_factory=structlog.stdlib.LoggerFactory(),
         cache_logger_on_first_use=True,
     )
-    if node:
-        structlog.contextvars.bind_contextvars(node=node)
 
 
 def set_log_level(level: str) -> None:

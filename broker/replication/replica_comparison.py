@@ -50,7 +50,7 @@ from ottla.protocol.scrub import (
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import Partition
 
-from ..errors import ApiError
+from ..errors import ApiError, level_too_low
 from .replica import Replica
 from .replica_manager import ReplicaManager
 from .replica_roles import PartitionLeader
@@ -185,10 +185,7 @@ class ReplicaComparison:
     async def handle(self, request: ScrubRequest) -> ScrubResponse:
         """Begin or continue a client's scrub, or a leader's step. Raises ApiError."""
         if not self._has_level():
-            raise ApiError(
-                ErrorCode.UNSUPPORTED_VERSION,
-                f"a scrub needs a cluster of level {REPLICA_COMPARISON_LEVEL}: ottla upgrade finalize",
-            )
+            raise level_too_low("a scrub needs", REPLICA_COMPARISON_LEVEL)
         if isinstance(request, ScrubReplicaRequest):
             return ScrubReplicaResponse(await self._steps.poll(request))
 

@@ -82,7 +82,7 @@ from ottla.raft.metadata.security.commands import (
 )
 from ottla.raft.metadata.security.decisions import CLUSTER, acl_entry_error
 
-from ...errors import ApiError
+from ...errors import ApiError, level_too_low
 from ...replication.replica_manager import ReplicaManager
 from ...security.authorizer import Authorizer
 from ...security.trial import LOG_IN, MissingPermission, Trial, TrialClient
@@ -141,10 +141,7 @@ def new_entry(entry: WireAclEntry, level: int) -> AclEntry:
     if (reason := host_error(entry.host)) is not None:
         raise ApiError(ErrorCode.INVALID_REQUEST, reason)
     if level < ACL_NETWORKS_LEVEL and not is_literal(entry.host):
-        raise ApiError(
-            ErrorCode.UNSUPPORTED_VERSION,
-            f"the host {entry.host} needs a cluster of level {ACL_NETWORKS_LEVEL}: ottla upgrade finalize",
-        )
+        raise level_too_low(f"the host {entry.host} needs", ACL_NETWORKS_LEVEL)
     return stored_entry(entry)
 
 

@@ -100,9 +100,8 @@ def register(
     check_subject(subject)
     mode, before = table.mode(subject), table.versions(subject, deleted=True)
     if wanted.id is not None:
-        return _import(
-            table, subject, schema, wanted, "IMPORT" if validate_only else mode
-        )  # a dry run cannot set the mode
+        # A dry run cannot have set the mode.
+        return _import(table, subject, schema, wanted, "IMPORT" if validate_only else mode)
     if mode != "READWRITE":
         hint = (
             "Schemas need ids here. While a mirror runs, add them in its source. If neither a mirror nor a copy runs: "

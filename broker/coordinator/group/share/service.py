@@ -28,7 +28,7 @@ from ottla.protocol.share_groups import (
     ShareOffset,
 )
 
-from ....errors import ApiError
+from ....errors import ApiError, level_too_low
 from ...share.interface import SharePartitionKey
 from ..coordinator import CONCURRENT_MAX, GroupCoordinator, GroupCoordinatorContext
 from ..decision import GroupResult, OneGroupRequest, ShareGroupRequest, refusal
@@ -81,10 +81,7 @@ class ShareService:
 
     def _check(self) -> None:
         if self._level() < SHARE_GROUPS_LEVEL:
-            raise ApiError(
-                ErrorCode.UNSUPPORTED_VERSION,
-                f"share groups need a cluster of level {SHARE_GROUPS_LEVEL}: ottla upgrade finalize",
-            )
+            raise level_too_low("share groups need", SHARE_GROUPS_LEVEL)
 
     async def _heartbeat(self, request: ShareGroupHeartbeatRequest) -> GroupResponse:
         """Handle a heartbeat. A new member gets its partitions at once if the group's share state is stored soon."""
