@@ -160,7 +160,7 @@ class _SignalledStop:
         self._ignores_hangup = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
 
     def follow(self, read_again: Callable[[], None] | None) -> None:
-        """Set what SIGHUP does for this node. With ``read_again`` there is no terminal, and SIGHUP calls that."""
+        """Make SIGHUP call ``read_again``, which reloads the certificate, or without it stop the node."""
         if not self._ignores_hangup:
             asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, read_again or self._hung_up)
 

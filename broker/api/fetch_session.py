@@ -220,7 +220,6 @@ class FetchSessionCache:
             self.remove(oldest)
 
     def gauges(self) -> list[tuple[str, str, float]]:
-        """Return the gauges for `/metrics`."""
         partitions = sum(session.size for session in self._sessions)
         return [
             ("ottla_fetch_sessions", "Cached fetch sessions of consumers", float(len(self._sessions))),

@@ -760,6 +760,5 @@ class BackupHold:
         self._last_backup_s = self._clock.monotonic()
 
     def gauges(self) -> list[tuple[str, str, float]]:
-        """Return the gauges for `/metrics`."""
         age_s = self._clock.monotonic() - self._last_backup_s
         return [("ottla_backup_age_seconds", "Time since the last backup, or since this node started", age_s)]

@@ -85,5 +85,4 @@ class AuditWriter:
         return True
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
-        """Yield the gauges for `/metrics`."""
         yield "ottla_audit_dropped", "Audit log lines dropped", float(self._audit.dropped)

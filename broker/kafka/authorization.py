@@ -93,7 +93,7 @@ async def handle_permitted(
 
 
 class _Checked(Exception):
-    """Ends a check before the request is handled."""
+    """Raised in place of the handler in mode ``trial``, so that a request is only authorized and not handled."""
 
 
 async def check_in_trial(view: BrokerView, caller: KafkaClient, key: ApiKey, request: KafkaMessage) -> None:
@@ -129,7 +129,7 @@ def _of_producer_id(
 def _of_streams_member(
     view: BrokerView, caller: KafkaClient, request: requests.StreamsGroupHeartbeat
 ) -> Sequence[KafkaPermission]:
-    """Check the topics of a Kafka Streams application. Those that do not exist are created."""
+    """Raise ApiError unless the client may describe the topology's topics, and create the missing internal ones."""
     for part in () if request.topology is None else request.topology.subtopologies:
         internal = [topic.name for topic in (*part.repartition_source_topics, *part.state_changelog_topics)]
         for name in (*part.source_topics, *internal):

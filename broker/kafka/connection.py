@@ -404,7 +404,7 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
         self._pause_or_resume()
 
     def _resume(self) -> None:
-        """The same for the event loop, which cannot call a C method."""
+        """Call ``_advance``. The event loop needs this wrapper, since it cannot call a compiled C method."""
         self._advance()
 
     def _may_begin(self) -> bool:
@@ -418,7 +418,10 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
         return request.is_pipelined and previous.is_pipelined and self._begun < self._requests_max
 
     def _begin(self, request: _Request) -> None:
-        """An append may commit earlier batches. Their responses wait until the queue is consistent again."""
+        """Start a request on the data path, or else in a task, or let a Produce wait for its quota.
+
+        An append may commit earlier batches. Their responses wait until the queue is consistent again.
+        """
         caller, started_s = self.caller, self._now_s()
         self._begun += 1
         self._is_beginning, request.connection = True, self

@@ -89,7 +89,7 @@ class DataPath:
     def wait_for_quota(
         self, caller: KafkaClient, size: int, timeout_ms: int, on_end: Callable[[bool], None]
     ) -> ProduceWait:
-        """Begin the wait of a Produce that ``begin`` has declined. The connection has ``size`` bytes in memory."""
+        """Let a Produce that ``begin`` has declined wait for its quota. The connection holds ``size`` bytes."""
         return ProduceWait(self._view, caller.gates[PRODUCE], size, timeout_ms, on_end)
 
     def _begin_commit(

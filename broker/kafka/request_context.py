@@ -115,7 +115,7 @@ class KafkaClient(BatchSource):
 
     @property
     def is_in_trial(self) -> bool:
-        """Whether the client may do everything, and it is noted what mode ``on`` would refuse."""
+        """Whether the cluster is in mode ``trial``, which allows everything but records what ``on`` would refuse."""
         return self.access is not None and self.access.mode == "trial"
 
     def may_with_any(self, operation: Operation, resource_type: ResourceType) -> bool:

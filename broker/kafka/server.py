@@ -300,7 +300,6 @@ class KafkaServer:
         ]
 
     def gauges(self) -> list[tuple[str, str, float]]:
-        """Return the gauges for `/metrics`."""
         return [
             ("ottla_kafka_connections", "Connections to the Kafka ports", float(len(self._connections))),
             ("ottla_kafka_connections_refused", "Connections refused because of connections.max", float(self._refused)),

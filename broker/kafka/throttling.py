@@ -77,7 +77,7 @@ def close_gates(view: BrokerView, caller: KafkaClient) -> None:
 
 
 def pause(caller: KafkaClient, over_s: float) -> int:
-    """Have the connection of a client pause that is over a quota for so long. Returns the pause in milliseconds."""
+    """Pause the connection of a client that is ``over_s`` seconds over a quota. Returns the capped pause in ms."""
     pause_ms = math.ceil(1000 * min(over_s, GROUP_PAUSE_S_MAX if caller.is_member else PAUSE_S_MAX))
     caller.pause_ms = max(caller.pause_ms, pause_ms)
     return pause_ms

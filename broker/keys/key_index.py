@@ -103,7 +103,7 @@ class IndexContext:
     open_runs: OrderedDict[Path, File] = field(default_factory=OrderedDict)  # the one used last is at the end
 
     def search(self, run: KeyRun) -> RunSearch:
-        """Return a search in a run, which is valid until the next one. Raises OSError."""
+        """Return a reader for a run's file, which is valid until the next call. Raises OSError."""
         if (file := self.open_runs.get(run.path)) is None:
             if len(self.open_runs) >= OPEN_RUNS_MAX:
                 self.open_runs.popitem(last=False)[1].close()
@@ -147,7 +147,7 @@ class KeyIndex:
     """The index of one replica. ``end`` is the first offset that it lacks."""
 
     def __init__(self, replica: Replica, context: IndexContext, serials: Iterator[int] | None = None) -> None:
-        """With ``serials``, which number the files of another index, this one begins without runs."""
+        """``serials`` is the file counter of an index that this one will replace. With it, no runs are loaded."""
         self.replica = replica
         self.end = replica.log.log_start_offset
         self._waiters: dict[bytes, dict[asyncio.Event, None]] = {}  # by the digest of their key
@@ -186,9 +186,9 @@ class KeyIndex:
     # --- lookups -----------------------------------------------------------------------------------------------------
 
     async def before(self, digest: bytes, offset: int | None, until_s: float) -> IndexEntry | None:
-        """Return a key's last entry below an offset. Raises ApiError.
+        """Return a key's last entry below ``offset``, or None. Raises ApiError.
 
-        With None, it is the last one in the whole log as that is when this returns.
+        Without an offset, the whole log is searched, including what is appended while this waits.
         """
         return await self._look_up(
             offset, until_s, lambda: self._before(digest, self.end if offset is None else offset)
@@ -464,7 +464,7 @@ class KeyIndex:
         self._serials = count(max([self._context.clock.now_ms() * 1000, *map(int, serials)]) + 1)
 
     def _tail_share(self) -> float:
-        """Return 1 if the tail is full."""
+        """Return how full the in-memory tail is, by entries or by log bytes. At 1 it is full."""
         indexes = self._context.count or 1
         entries_max = min(TAIL_ENTRIES, 1 + ALL_TAILS_ENTRIES // indexes)
         log_bytes_max = min(TAIL_LOG_BYTES, ALL_TAILS_LOG_BYTES // indexes)
@@ -506,7 +506,7 @@ class KeyIndex:
             self._begin("merge", self._merge)
 
     def _mergeable(self) -> list[KeyRun]:
-        """Return the most runs at the end whose first has at most a third of their entries.
+        """Return the runs to merge: the longest suffix whose first run has at most a third of its entries.
 
         So the number of runs, and how often an entry is written, grow with the logarithm of the entries. Uncommitted
         records are left out, since their truncation would cost the whole result.

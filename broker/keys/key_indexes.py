@@ -96,7 +96,6 @@ class KeyIndexes:
         return sorted({each.replica.name.topic for each in self._indexes.values() if each.misplaced is not None})
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
-        """Yield the gauges for `/metrics`."""
         indexes = self._indexes.values()
         lag = sum(max(0, each.replica.log.log_end_offset - each.end) for each in indexes)
         misplaced = sum(each.misplaced is not None for each in indexes)

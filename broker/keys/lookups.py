@@ -103,10 +103,10 @@ class KeyFinder:
         return HistoryPage(records, size, None)
 
     async def last(self) -> IndexEntry | None:
-        """Return the entry that decides a condition. It holds until the caller's next await.
+        """Return the key's last entry that is not aborted, for a conditional append before the caller's next await.
 
-        It is the last one of the whole log that is not aborted. While a transaction with the key is open, its outcome
-        could make each decision wrong, so this raises a retriable error.
+        While a transaction with the key is open, its outcome could make each decision wrong, so this raises a retriable
+        error.
         """
         own = self._replica.log
         top = await self._index.before(self.digest, None, self._until_s)

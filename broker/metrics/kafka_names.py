@@ -243,7 +243,7 @@ def add_partitions(
 def add_sums(
     page: MetricsPage, node: str, logs: Mapping[str, Sequence[int]], traffic: Mapping[str, TopicStats]
 ) -> Steps:
-    """Add the sums of a node by topic. ``logs`` has the size of its replicas, and the ends and starts of those led."""
+    """Add a node's sums by topic. ``logs`` has the size of its replicas, and the end and start offsets of leaders."""
     for topic, (size, end, start) in logs.items():
         yield
         values = {

@@ -86,9 +86,9 @@ class RequestResources(NamedTuple):
 
 
 def named_in(request: object, topic_name: Callable[[TopicId], str | None]) -> RequestResources:
-    """Return what a decoded request of any protocol names.
+    """Return the topics and groups that a decoded request of any protocol names.
 
-    A string stands for a request with only this topic id, and a fetch session for its requests.
+    ``request`` may also be a topic id, or an object with ``topic_ids``, such as a fetch session.
     """
     if not isinstance(request, msgspec.Struct) and hasattr(request, "topic_ids"):
         request = {"topic_ids": request.topic_ids}

@@ -239,7 +239,7 @@ class RequestTiming:
         self.metrics.count_errors(errors)
 
     def delay(self, seconds: float) -> None:
-        """Move a time for which a quota has held the request out of the total."""
+        """Count these seconds as throttle time, and exclude them from the request's total time."""
         self.throttle_s += seconds
         self.received_s += seconds
 

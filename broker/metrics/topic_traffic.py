@@ -154,7 +154,7 @@ class MetricsHistory:
         return grown
 
     def _choose(self, newcomers: Mapping[str, float]) -> None:
-        """Remember further topics. If there are too many, they replace quieter ones."""
+        """Start series for the busiest ``newcomers``, by their traffic. At TOPICS_MAX, they replace quieter topics."""
         free = TOPICS_MAX - len(self._topics)
         for name in nlargest(max(free, NEWCOMERS), newcomers, key=newcomers.__getitem__):
             if len(self._topics) >= TOPICS_MAX:

@@ -26,10 +26,10 @@ READ_BYTES = 16 << 10
 
 
 class ProtocolDetector(asyncio.BufferedProtocol):
-    """Reads a connection for ``protocol``. All connections may share ``buffer``.
+    """Passes a connection's events on to the HTTP ``protocol``, and detects Kafka clients by their first byte.
 
-    ``on_kafka`` is called with the client's address if the first bytes are the length of a Kafka request, which begins
-    with a zero byte. HTTP never does.
+    A Kafka request begins with a zero byte of its length, which HTTP never does. ``on_kafka`` is then called with the
+    client's address. All connections may share ``buffer``.
     """
 
     def __init__(self, protocol: asyncio.Protocol, buffer: bytearray, on_kafka: Callable[[str], None]) -> None:
@@ -39,36 +39,29 @@ class ProtocolDetector(asyncio.BufferedProtocol):
         self._host: str | None = None  # until the first bytes have come
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Pass the event on."""
         address = transport.get_extra_info("peername")
         self._host = str(address[0]) if isinstance(address, tuple) else ""
         self._protocol.connection_made(transport)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Return the buffer for the next bytes."""
         return self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Pass the bytes on."""
         host, self._host = self._host, None
         if host is not None and not self._buffer[0]:
             self._on_kafka(host)
         self._protocol.data_received(self._buffer[:nbytes].tobytes())
 
     def eof_received(self) -> bool | None:
-        """Pass the event on."""
         return self._protocol.eof_received()
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Pass the event on."""
         self._protocol.connection_lost(error)
 
     def pause_writing(self) -> None:
-        """Pass the event on."""
         self._protocol.pause_writing()
 
     def resume_writing(self) -> None:
-        """Pass the event on."""
         self._protocol.resume_writing()
 
 
@@ -161,7 +154,7 @@ class ConnectionLimiter:
         return True
 
     def _forget_closed(self) -> Collection[asyncio.BaseProtocol]:
-        """Return the open connections, the oldest first, and keep no others."""
+        """Remove closed connections from the sets of clients and nodes. Returns the open ones, the oldest first."""
         connections = dict.fromkeys(each for each in self._server.connections if _is_open(each))
         self._clients = self._clients & connections.keys()
         self._nodes &= connections.keys()

@@ -335,7 +335,7 @@ class SdkConnection:
         size: int,
         timing: RequestTiming,
     ) -> None:
-        """``number`` counts the requests of the stream."""
+        """Authorize a Produce and append its batches. ``number`` is its position among the stream's requests."""
         targets, checks = request.partitions, self._checks
         if len(targets) == 1 and targets[0].size == len(body):
             batches = [body]
@@ -399,7 +399,7 @@ class SdkConnection:
         on_done: Callable[[ProduceResponse], None],
         response: ProduceResponse,
     ) -> None:
-        """Respond after the throttle time. Meanwhile the request does not count in the total, so it stops no others."""
+        """Respond after ``wait_s``. Meanwhile the request's bytes are returned to the node's memory budget."""
         pending, correlation_id, size, total = self._producing[number]
         self._total.give(total)
         self._producing[number] = pending, correlation_id, size, 0

@@ -120,7 +120,7 @@ class SdkAcceptor:
         return asyncio.get_running_loop().call_later(left_s, data.end, "the token has expired", error)
 
     def connections(self) -> list[OpenConnection]:
-        """Return the connections of the SDK's clients. Those of other nodes are none."""
+        """Return the connections of the SDK's clients, without those of other nodes."""
         found = []
         for data, (caller, _, stream, opened_s) in self._open.items():
             if caller.port == "sdk":

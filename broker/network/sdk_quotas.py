@@ -114,7 +114,10 @@ class ClientQuota:
         return response, parts
 
     async def _fetch(self, request: FetchRequest, begin: Begin, wait_s: float) -> ApiResponse:
-        """The fetch itself asks the gate, when its size is known."""
+        """Handle a fetch after the gate's current wait, with a smaller size limit.
+
+        The fetch then pays for its bytes.
+        """
         gate = self.gate(FetchRequest)
         if gate.is_waiting:
             with waiting_as("throttle"):
@@ -122,7 +125,7 @@ class ClientQuota:
         return await begin(replace(request, max_bytes=gate.fetch_bytes_max(request.max_bytes)))
 
     async def _take(self, request: TakeJobsRequest, begin: Begin, wait_s: float) -> ApiResponse:
-        """Acquired jobs must be delivered. So a worker pays in advance for a few, and afterwards for larger ones."""
+        """Handle a request for jobs. Acquired jobs must be sent, so some bytes are paid first and the rest later."""
         gate = self.gate(TakeJobsRequest)
         if not request.count or (size := gate.advance_bytes()) is None:
             return await begin(request)
@@ -209,7 +212,7 @@ class WaitingProduces:
     def add(
         self, size: int, timeout_ms: int, begin: Callable[[], None], refuse: Callable[[ErrorResponse], None]
     ) -> bool:
-        """Call ``begin`` or ``refuse`` later. Returns whether ``begin``, and so the request's memory, is kept."""
+        """Queue a Produce, for ``begin`` or ``refuse`` later. Returns False if memory is short: it will be refused."""
         is_kept = (not self._waiting or self._waiting[-1].begin is not None) and self._gates.hold(self.gate.user, size)
         wait_s = min(PRODUCE_WAIT_S_MAX, PRODUCE_WAIT_SHARE * timeout_ms / 1000)
         timer = asyncio.get_running_loop().call_later(wait_s, self.refuse_all)

@@ -125,7 +125,7 @@ class ControllerLink(Protocol):
         """
 
     async def read_index(self) -> int | None:
-        """Return such an index without an entry in the quorum's log. From feature level 3 on."""
+        """Return an index as ``barrier`` does, but without an entry in the quorum's log. From feature level 3 on."""
 
     async def report_logs(self, report: LogReport) -> None:
         """Report the ends of this broker's logs."""
@@ -143,7 +143,6 @@ class LocalLink:
         self._opened_for: BrokerEpoch | None = None
 
     async def submit(self, command: Command) -> SubmitReply:
-        """Submit ``command`` to the local controller."""
         return await self._controller.submit(command)
 
     async def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
@@ -155,15 +154,12 @@ class LocalLink:
         return self._controller.heartbeat(beat)
 
     async def barrier(self) -> int | None:
-        """Return the local controller's response."""
         return await self._controller.barrier()
 
     async def read_index(self) -> int | None:
-        """Return the local controller's response."""
         return await self._controller.read_index()
 
     async def report_logs(self, report: LogReport) -> None:
-        """Hand a report to the local controller."""
         self._controller.note_logs(report)
 
     def close(self) -> None:
@@ -360,11 +356,10 @@ class ControllerChannel:
     # --- the link ----------------------------------------------------------------------------------------------------
 
     async def _connected(self) -> ControllerLink | None:
-        """Return the connection to the quorum's current leader.
+        """Return the connection to the quorum's leader, and connect if needed. Returns None if there is none.
 
-        Connects if needed; returns None while there is no leader. While this node knows of none, the last one may still
-        lead: it sends no more to a voter that it has removed, which must learn that from the responses to its
-        heartbeats.
+        While this node knows no leader, the existing connection is kept. The leader sends nothing to a voter that it
+        has removed, which must learn of its removal from the responses to its heartbeats.
         """
         leader = self._leader()
         if self._link is not None and leader in (None, self._linked_to):
@@ -470,7 +465,7 @@ class BarrierRequest(msgspec.Struct, frozen=True, tag="barrier"):
 
 
 class ReadIndexRequest(msgspec.Struct, frozen=True, tag="read_index"):
-    """Requests such an index without a log entry. From feature level 3 on."""
+    """Requests the same index as a ``BarrierRequest``, but without a log entry. From feature level 3 on."""
 
 
 class BarrierResponse(msgspec.Struct, frozen=True, tag="barred"):
@@ -483,7 +478,7 @@ class BarrierResponse(msgspec.Struct, frozen=True, tag="barred"):
 
 
 class ReportLogsRequest(msgspec.Struct, frozen=True, tag="logs"):
-    """The ends of a broker's logs, after a recovery of the quorum. Only controllers that want them get them."""
+    """Reports the ends of a broker's logs after a recovery of the quorum. It is sent only if the controller asks."""
 
     report: LogReport
 

@@ -189,35 +189,27 @@ class Dialer:
 
 
 class ControlLink(RpcChannel[control.ControlRequest, control.ControlResponse]):
-    """A control stream to a remote controller."""
+    """A ``ControllerLink`` over a control stream to another node."""
 
     def __init__(self, stream: WebSocketStream) -> None:
         super().__init__(stream, control.encode, control.decode_response, "the controller")
 
     async def submit(self, command: Command) -> "RemoteSubmitReply":
-        """Submit ``command`` once. Raises LinkLost."""
         response = await self.call(control.SubmitRequest(command))
         if not isinstance(response, control.SubmitResponse) or response.outcome not in SubmitOutcome.__members__:
             raise LinkLost(f"the controller responded with {response}")
         return RemoteSubmitReply(SubmitOutcome[response.outcome], response.index, response.result, response.reason)
 
     async def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
-        """Send a heartbeat. Raises LinkLost."""
         response = await self.call(control.BrokerHeartbeatRequest(beat))
         if not isinstance(response, control.BrokerHeartbeatResponse):
             raise LinkLost(f"the controller responded with {response}")
         return response.answer
 
     async def barrier(self) -> int | None:
-        """Return a metadata index that covers all earlier commits, or None if the controller cannot confirm that it
-        leads.
-
-        Raises LinkLost.
-        """
         return await self._index(control.BarrierRequest())
 
     async def read_index(self) -> int | None:
-        """Return an index as ``barrier`` does, without an entry in the quorum's log. Raises LinkLost."""
         return await self._index(control.ReadIndexRequest())
 
     async def _index(self, request: control.BarrierRequest | control.ReadIndexRequest) -> int | None:
@@ -227,7 +219,6 @@ class ControlLink(RpcChannel[control.ControlRequest, control.ControlResponse]):
         return response.index
 
     async def report_logs(self, report: LogReport) -> None:
-        """Report the ends of this node's logs. Raises LinkLost."""
         await self.call(control.ReportLogsRequest(report))
 
 

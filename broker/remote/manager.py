@@ -603,7 +603,6 @@ class RemoteLogManager:
         )
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
-        """Return the gauges for `/metrics`."""
         store, footers, blocks = self.store, self._access.footers, self._access.blocks
         led_bytes = sum(replica.pointer.size_bytes for replica in self._leaderships if replica.leader is not None)
         yield "ottla_remote_available", "Whether the remote store has the cluster's id and responds", store.is_healthy

@@ -131,7 +131,6 @@ class BackupScheduler:
         return self._now_s() - max(0.0, self._manager.clock.now_ms() / 1000 - max(times)) if times else None
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
-        """Return the gauges for `/metrics`."""
         age_s = 0.0 if self._newest_s is None else self._now_s() - self._newest_s
         yield "ottla_remote_backup_age_seconds", "Age of the newest backup in the store, on the quorum's leader", age_s
         yield "ottla_remote_backup_failures", "Backups into the remote store that have failed here", self.failures

@@ -40,7 +40,6 @@ class AbsentReplicas:
         self._image = image
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
-        """Yield the gauges for `/metrics`."""
         yield "ottla_log_fresh_starts", "Logs copied again because compaction had outrun them", self.fresh_starts
 
     def has_notices(self) -> bool:

@@ -61,7 +61,6 @@ class DamagedReplicas:
         self._found: defaultdict[Path, list[tuple[float, TopicPartition]]] = defaultdict(list)
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
-        """Yield the gauges for `/metrics`."""
         yield (
             "ottla_log_incomplete",
             "Logs whose first segments were missing at the start",
@@ -136,7 +135,7 @@ class DamagedReplicas:
         return isinstance(response, ListOffsetsResponse) and response.partitions[0].offset is not None
 
     def _may_set_aside(self, name: TopicPartition) -> bool:
-        """Return whether the log is worth another copy on its disk, and count this one.
+        """Return whether a damaged log may be set aside and copied again: at most TIMES_MAX times a day. Counts it.
 
         One mistake or failure often damages many logs, so the limit is for each of them.
         """
@@ -157,7 +156,7 @@ class DamagedReplicas:
 
 
 def log_ends(manager: ReplicaManager) -> list[LogEnd]:
-    """Return the ends of all logs here whose partitions wait for a leader since the recovery."""
+    """Return the ends of this broker's logs whose partitions have had no leader since the quorum's recovery."""
     ends = []
     for key, replica in manager.replicas.items():
         partition = manager.image.partition(*key)

@@ -124,7 +124,7 @@ class DirectoryBalancer:
             self._is_blocked = any(self._logs.home_of(replica.name) in self._logs.full for replica in replicas)
 
     def _measure(self, directories: Sequence[LogManager], strays: Collection[Path]) -> dict[Path, DirectorySpace]:
-        """Return the space of each directory. One on probation may be a mount point, so it has no room. Blocks."""
+        """Return the space of each directory. One on probation may lack its disk, so it gets no room. Blocks."""
         devices = {each.path: self._storage.disk_space(each.path).device for each in directories}
         spaces = {}
         for each in directories:
@@ -134,7 +134,7 @@ class DirectoryBalancer:
         return spaces
 
     def _movable(self) -> dict[Path, dict[Replica, int]]:
-        """Return the sizes of the replicas, except those that move between brokers, were placed, or failed to move."""
+        """Return the replicas' sizes by directory, except those being reassigned, placed by hand, or failed to move."""
         sizes: dict[Path, dict[Replica, int]] = {}
         for key, replica in self._manager.replicas.items():
             state, path = self._manager.image.partition(*key), self._logs.path_of(replica.name)

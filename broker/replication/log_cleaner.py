@@ -122,7 +122,6 @@ class LogCleaner:
         self._garbage: deque[tuple[float, Path]] = deque()  # files to remove, each with its due time
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
-        """Yield the gauges for `/metrics`."""
         tally = self.tally
         yield "ottla_log_deleted_segments", "Segments deleted by retention", tally.deleted_segments
         yield "ottla_log_deleted_bytes", "Bytes of the segments deleted by retention", tally.deleted_bytes
@@ -452,7 +451,10 @@ class LogCleaner:
         return self._others.awaited(partition_log) if self._others is not None and is_in_use else []
 
     async def _announce(self, partition_log: PartitionLog, removed_below: Offset | None) -> bool:
-        """Store that tombstones or markers are about to go. Returns False if they must stay. Raises OSError."""
+        """Record that tombstones and markers below this offset will go. Returns False if they must stay.
+
+        Raises OSError.
+        """
         if removed_below is None:
             return True
         if self._awaited(partition_log) or self._high_watermark(partition_log) is None:

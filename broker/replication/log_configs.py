@@ -53,7 +53,7 @@ def topic_settings(image: MetadataImage, topic: Topic, broker: BrokerId) -> dict
 
 
 def log_config(image: MetadataImage, topic: Topic, broker: BrokerId) -> LogConfig:
-    """Return the same configs as the ``LogConfig`` of the topic's logs."""
+    """Return the effective configs of a topic on ``broker`` as the ``LogConfig`` of its logs."""
     fields: dict[str, Any] = {}
     for name, field in _FIELDS.items():
         value, source = _topic_setting(image, topic, broker, name)

@@ -92,7 +92,7 @@ class MirrorTruncations:
         return [each for each in truncations if each.leader_epoch > applied]
 
     def _exists(self, replica: Replica) -> bool:
-        """Return whether the replica is still to get a role. If not, its log may be closed, and syncs do nothing."""
+        """Return whether the broker is active and still has this replica. If not, its log may already be closed."""
         key = TopicIdPartition(replica.topic_id, replica.partition)
         return self._manager.active and self._manager.find(key) is replica
 

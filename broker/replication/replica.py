@@ -498,7 +498,7 @@ class Replica:
         )
 
     def truncate_committed(self, offset: Offset) -> None:
-        """Remove these records; see mirror_truncations.py. Raises LogError."""
+        """Remove the records from ``offset`` on, even committed ones; see mirror_truncations.py. Raises LogError."""
         self.log.truncate_to(offset)
         self.copied_clean_below = Offset(0)
         self.uncommit(offset)

@@ -163,7 +163,6 @@ class ReplicaComparison:
         self._work: PolledWork[PartitionScrub] = PolledWork()
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
-        """Yield the gauges for `/metrics`."""
         yield "ottla_log_comparisons", "Comparisons of the replicas of partitions led here", self.compared
         yield "ottla_log_comparisons_incomplete", "Scrubs that had to leave out a replica", self.incomplete
 
@@ -260,7 +259,7 @@ class ReplicaComparison:
         scrub.conclude(scrub.nodes, "unchecked", "it could not be compared with another replica")
 
     async def _views(self, scrub: _Scrub, way: ComparedBy) -> dict[BrokerId, View]:
-        """Return the views of at least two replicas, or none."""
+        """Have the replicas compute digests, and return the ``View`` of each. Empty unless at least two succeed."""
         if len(scrub.nodes) < 2 or scrub.replica.leader is not scrub.leader or not scrub.leader.latest_is_known:
             return {}
         before = await self._step(scrub, "begin")
@@ -281,7 +280,7 @@ class ReplicaComparison:
         return views
 
     async def _retained_from(self, replica: Replica) -> Offset | None:
-        """Return the first offset of this log that no replica's retention may have deleted, if that is known."""
+        """Return an offset of this log that retention cannot have deleted on any replica, or None if none is known."""
         stored, config = replica.log, replica.log.config
         if stored.remote is not None or config.is_tiered or (config.deletes and config.retention_bytes is not None):
             return None

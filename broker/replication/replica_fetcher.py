@@ -319,7 +319,7 @@ class ReplicaFetcher:
         link.send_short(positions)
 
     def _continued(self) -> list[ShortPosition] | None:
-        """Return the positions of the partitions to name, or None if the leader must learn more than these."""
+        """Return the positions for a fetch in the short form, or None if a partition needs the long form."""
         positions: list[ShortPosition] = []
         continued: list[_Named] = []
         for key, named in self._to_fetch.items():
@@ -512,7 +512,7 @@ class ReplicaFetcher:
             self._later(key)
 
     def _postpones(self, key: TopicIdPartition, replica: Replica, truncate_to: Offset | None) -> bool:
-        """Return whether a truncation would wait for the disk. Raises LogError.
+        """Return whether a truncation must be postponed, because it would wait for the disk. Raises LogError.
 
         Then that work is done in a thread, and the partition is fetched again, so that the leader repeats its response.
         """
@@ -621,7 +621,7 @@ class _Named:
         self.is_dropped = False  # after an error, the next fetch must be a full one; data may still be in flight
 
     def is_continued(self) -> bool:
-        """Return whether the log's end can be acknowledged, and the leader needs to learn nothing else."""
+        """Return whether a fetch in the short form is enough: only the log's end has changed, and may be reported."""
         replica, follower = self.replica, self.follower
         log = replica.log
         return (
@@ -642,7 +642,7 @@ def _taken(keys: dict[TopicIdPartition, Any]) -> list[TopicIdPartition]:
 
 
 def _is_below_segments(replica: Replica, batches: Buffer) -> bool:
-    """Return whether batches begin among the remote records that a log continues."""
+    """Return whether the batches begin below the local segments of a log whose older records are remote."""
     start = replica.log.local_start_offset
     return replica.log.log_start_offset < start and int.from_bytes(batches[:8], "big") < start
 
@@ -659,7 +659,7 @@ def _is_empty_ahead(replica: Replica, result: FetchResult) -> bool:
 
 
 def _cuts_into_compacted(replica: Replica, offset: Offset) -> bool:
-    """Return whether a truncation may remove records in favour of which compaction has removed older ones.
+    """Return whether a truncation may remove records for whose keys compaction has removed the older ones.
 
     Only an unclean election truncates committed records. The new leader still has the older ones.
     """

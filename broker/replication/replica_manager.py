@@ -574,7 +574,7 @@ class ReplicaManager:
         self._report(replica)
 
     def complete(self, replica: Replica, leader_start: Offset) -> None:
-        """Let a follower fetch whose first segments are missing: from ``leader_start`` if it lacks records there."""
+        """Resume a follower whose first segments are missing. It starts anew if the leader's log begins earlier."""
         if replica.log.local_start_offset <= leader_start:
             replica.log.accept_start()
         else:
@@ -803,10 +803,10 @@ class ReplicaManager:
 
 
 def _as_ours(error: LogError | OSError, *, is_registered: bool) -> LogError:
-    """Return why a log cannot be opened. With StorageFull it is tried again.
+    """Convert an error of opening a log to a LogError. After StorageFull, the log is opened again later.
 
-    A log that gets no file at the start stays offline until the next one. The registration would otherwise report it as
-    damaged, since it was not checked.
+    A lack of file descriptors counts as StorageFull only after the registration, which would otherwise report the
+    unchecked log as damaged. So at the start, such a log stays offline until the next start.
     """
     if isinstance(error, LogError):
         return error

@@ -160,7 +160,7 @@ class ReplicaSession:
                 self._name(fetch)
 
     def _name(self, fetch: FetchPartition) -> None:
-        """Add a partition or replace its fetch, after all checks."""
+        """Check a partition's fetch, and add it to the session or update it. A refused one gets an error."""
         key = TopicIdPartition(fetch.topic_id, fetch.partition)
         number, replica = self._numbers.name(key), self._find(key)
         if replica is None:

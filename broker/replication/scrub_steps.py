@@ -94,7 +94,6 @@ class ScrubSteps:
         self._differing: dict[TopicIdPartition, Replica] = {}
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
-        """Yield the gauges for `/metrics`."""
         yield "ottla_log_differing", "Replicas that differed from others without a majority", len(self.differing())
 
     def differing(self) -> list[str]:

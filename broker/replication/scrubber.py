@@ -41,7 +41,7 @@ TICK_S_MAX = 60.0
 
 
 def is_due(replica: Replica, period_ms: int, after_ms: int, until_ms: int) -> bool:
-    """Return whether the partition's moment in each period is after ``after_ms``, and not after ``until_ms``."""
+    """Return whether the partition's scrub time lies in (after_ms, until_ms]. It recurs every ``period_ms``."""
     phase_ms = crc32(f"{replica.topic_id}-{replica.partition}".encode()) * period_ms >> 32
     return (until_ms - phase_ms) // period_ms > (after_ms - phase_ms) // period_ms
 
@@ -74,7 +74,6 @@ class Scrubber:
         self._suspected = asyncio.Event()
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
-        """Yield the gauges for `/metrics`."""
         yield "ottla_log_scrubbed_bytes", "Bytes of logs read to find damage", self.scrubbed_bytes
         yield "ottla_log_suspicions", "Reports of corrupt data from readers of this broker", self.suspicions
         yield "ottla_log_damaged", "Replicas taken out of service because their logs were damaged", self.found

@@ -41,7 +41,6 @@ class TruncationGuard:
         self._ask = ask
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
-        """Yield the gauges for `/metrics`."""
         yield "ottla_log_committed_dropped", "Committed offsets that followers dropped for a new leader", self.dropped
 
     def refuses(self, replica: Replica, truncate_to: Offset, leader_high_watermark: Offset | None) -> bool:
@@ -62,7 +61,7 @@ class TruncationGuard:
         await self._ask(follower.leader, ScrubReplicaRequest("follower", *position, "condemn", problem=problem), ASK_S)
 
     def saving(self, replica: Replica, truncate_to: Offset) -> Callable[[], None] | None:
-        """Return the blocking work that must precede the truncation, or None if there is none left."""
+        """Return a blocking function that copies the segments that the truncation cuts, or None if none is needed."""
         name = replica.name
         if name in self._saved or level_to_use(self._image()) < REPLICA_COMPARISON_LEVEL:
             return None

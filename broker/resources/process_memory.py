@@ -137,7 +137,7 @@ class GcFreezer:
             self._plan(gc.get_freeze_count())
 
     def _plan(self, frozen: int) -> None:
-        """Thaw all objects if too many are frozen. Otherwise, put off the next count until that is possible."""
+        """Unfreeze all objects if too many are frozen, and set how many more may be frozen before the next count."""
         headroom = 2 * self._alive + self._growth_max - frozen
         self._thawed = headroom < 0
         if self._thawed:

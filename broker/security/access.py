@@ -126,7 +126,7 @@ class AccessControl:
     def obstacle(
         self, sender: AuthenticatedClient, operation: Operation, resource_type: ResourceType, name: str
     ) -> str:
-        """Return the cause of a refusal that was just decided, unless it is only a missing grant."""
+        """Return why a request was refused: a deny entry, or grants only for other hosts. Empty for a missing grant."""
         principal, roles, decide = sender.principal, sender.roles, self._authorizer.decide
         decided = decide(principal, sender.host, operation, resource_type, name, roles)
         if decided.entry is not None and not decided.allowed:
@@ -288,7 +288,7 @@ class Caller:
         return self.host if self._access.names_hosts else ""
 
     def note_refusal(self, error: OttlaError) -> None:
-        """Note an error with which another node refused a request of this client, since it did not know the address."""
+        """Audit another node's refusal of this client's request. That node cannot, since it lacks the address."""
         found = refused_permission(str(error.args[0])) if error.args else ("", "")
         if self.relevant_host or not self.is_checked or not found[0]:
             return
@@ -328,7 +328,7 @@ class Caller:
         return self._access.may(self.principal, self.host, operation, resource_type, name, self.roles)
 
     def is_allowed(self, operation: Operation, resource_type: ResourceType, name: str, host: str) -> bool:
-        """Return whether the ACLs allow a user this from an address. Without a login, it depends on the mode only."""
+        """Return whether the ACLs allow the caller this from ``host``. Without a login, only mode ``on`` forbids it."""
         if self.is_node:
             return True
         if self.principal == ANONYMOUS:

@@ -58,7 +58,7 @@ class Audit:
             self._add(sender, lack.operation, resource_of(lack), "refused", reason())
 
     def used(self, sender: TrialSender, lack: MissingPermission) -> None:
-        """Note that a client reads or writes data."""
+        """Note that a client reads or writes data. ``lack`` names the permission that it has used."""
         if self._is_first_in_interval("allowed", sender, lack):
             self._add(sender, lack.operation, resource_of(lack), "allowed", "")
 

@@ -59,7 +59,7 @@ class _FairQueue:
         self._timer: asyncio.TimerHandle | None = None
 
     def put(self, gate: "QuotaGate") -> None:
-        """Add a gate, or note that it wants another amount. It never moves back."""
+        """Add a gate to the queue, or update the amount that it wants. It never loses its place by that."""
         if gate.place is None:
             gate.start = self._ahead.pop(gate, self._virtual)
         place = gate.start + gate.wanted, next(self._numbers), gate
@@ -125,7 +125,7 @@ class QuotaGates:
         meter.on_change = self._dissolve
 
     def open(self, name: str, user: str, client: str = "", host: str | None = None) -> "QuotaGate":
-        """Return a gate for the quota ``name``. With a ``host``, it is one that such a client has left, if any."""
+        """Return a gate for the quota ``name``. With a ``host``, it reuses a gate that the same client has parked."""
         key = name, user, client, host
         return self._unpark(key, next(iter(self._parked[key]))) if key in self._parked else QuotaGate(self, *key[:3])
 
@@ -261,7 +261,7 @@ class QuotaGate:
         return min(wanted, math.ceil(fitting))
 
     def paid(self, debt_s: float) -> None:
-        """Take the bytes for which the gate has waited."""
+        """Add the bytes for which the gate has waited to its credit, and end the wait."""
         self.credit += self.wanted
         self.queue, self.place, self._debt_s = None, None, debt_s
         self._wake()

@@ -91,7 +91,7 @@ class Trial:
         times[1] = self._now_ms()
 
     def logged_in(self, sender: TrialSender, anonymous: str) -> None:
-        """Forget what this program lacked before it logged in. If another one like it does not, it is noted again."""
+        """Forget the refusals of this program and host as ``anonymous``, now that it has logged in."""
         if self._seen:
             lacks = self._seen.pop((anonymous, sender.program, sender.host), None)
             self._distinct -= len(lacks or ())

@@ -174,9 +174,9 @@ class QuorumComponents(ABC):
         return _addresses([*self.machine.image.brokers.values(), *self.voters.values()])
 
     def silent_members(self) -> list[str]:
-        """Return the addresses of the members that the quorum does not hear, if this node leads it.
+        """Return the addresses to probe for a newer quorum. On the leader, these are the members that do not respond.
 
-        Without a leader nobody knows them. Then the voters query all members, and the others query the voters.
+        Without a leader, voters probe all members, and other nodes probe the voters. A follower probes nobody.
         """
         quorum = self.quorum
         if quorum.leader_id is None:
@@ -346,10 +346,10 @@ class QuorumComponents(ABC):
         return ControlLink(stream)
 
     def _addresses_of(self, leader: int) -> list[tuple[str, int]]:
-        """Return a leader's address as a voter, and the one that it has registered as a broker.
+        """Return the addresses to try for the quorum's leader: as a voter, and as a broker. Raises LinkLost.
 
-        A voter that lags may not have the record with its vote yet. If the leader has moved, that record keeps its old
-        address until another voter leads.
+        Either may be missing or old: a lagging node may not know it as a voter yet, and if the leader has moved, its
+        voter record keeps the old address until another voter leads.
         """
         known = self.quorum.address_of(leader) or self.voters.get(leader)
         broker = self.machine.image.brokers.get(BrokerId(leader))

@@ -144,7 +144,7 @@ class RunRegistration:
         ]
 
     def _sole_returned_replicas(self) -> list[TopicIdPartition]:
-        """Return those of them that are a partition's only replica, if no broker has led it since its log was lost.
+        """Return the ``_returned_replicas`` that are a partition's only replica, if nobody has led it since.
 
         No record was committed meanwhile, so they are complete. Call this before the registration changes the state.
         """
@@ -209,9 +209,9 @@ class RunRegistration:
         )
 
     def _with_machine(self, plain: RegisterBroker3) -> RegisterBroker3:
-        """Add what only clusters of feature level 2 know, if the settings require it.
+        """Return the registration with the settings ``machine`` and ``quorum.eligible``, if they are not the defaults.
 
-        Raises NodeStopped at feature level 1.
+        Raises NodeStopped if the cluster is at feature level 1, which does not know them.
         """
         machine, eligible = self._settings.machine or "", self._settings.quorum_eligible
         if not machine and eligible:

@@ -129,7 +129,7 @@ class InFlightRecords:
                 yield Offset(number), _job_of(run)
 
     def _job(self, offset: Offset) -> InFlightRecord | None:
-        """Return the job, with a state of its own from now on; None if it is finished or was never acquired."""
+        """Return a job's own state object, split off its run if needed. None if it is finished or never acquired."""
         job = self._jobs.get(offset)
         if job is None and (run := self._runs.find(offset)) is not None:
             self._runs.cut(run, offset, offset)
@@ -388,13 +388,13 @@ class InFlightRecords:
         self._finished.fill(first, last, keep=self.archiving)
 
     def gone(self, offset: Offset) -> None:
-        """Count a job as done, because its record was removed. Its dead letter is still written."""
+        """Count a job as done, because its record was removed. An archiving job stays, to get its dead letter."""
         job = self._job(offset)
         if job is None or job.stage is not RecordState.ARCHIVING:
             self._finish(offset, job)
 
     def removed(self, offset: Offset) -> None:
-        """Count a job as done that was just acquired, because its record was removed from the log."""
+        """Call ``gone`` for a job that was just acquired, and advance the start offset."""
         self.gone(offset)
         self._advance()
 
@@ -435,7 +435,7 @@ class InFlightRecords:
         return bool(heap or self.new) and self.held + len(self.archiving) < self._limits().locks_max
 
     def has_enough(self, wanted: int) -> bool:
-        """Return whether the scan has found about so many jobs that only wait for a worker."""
+        """Return whether scanning can stop: ``wanted`` jobs are available, or an ordered queue has no lock left."""
         if self.order is None:
             return len(self.new) >= wanted
         is_at_limit = self.held + len(self.archiving) >= self._limits().locks_max

@@ -51,7 +51,7 @@ class KeyOrder:
         return offset in self._first and self._first[offset] not in self._overtaken
 
     def unlock(self, offset: Offset) -> Offset | None:
-        """Note the end of a job's lock. If it was overtaking, returns the first job of its key."""
+        """Note the end of a job's lock. If it had overtaken the first job of its key, return that one's offset."""
         name = self._overtaking.pop(offset, None)
         if name is None:
             return None

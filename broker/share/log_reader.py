@@ -294,7 +294,7 @@ class ShareLogReader:
 
 
 def _cut_off(left: list[AcquiredRange], last: Offset) -> list[AcquiredRange]:
-    """Remove the jobs up to ``last`` from a list whose first ones are at its end, and return them."""
+    """Remove the jobs up to the offset ``last`` from ``left``, which is in descending order, and return them."""
     jobs = []
     while left and left[-1].first <= last:
         each = left.pop()

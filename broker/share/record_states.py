@@ -107,14 +107,14 @@ class FinishedRanges:
         return self._count
 
     def state_of(self, offset: Offset) -> StoredState | None:
-        """Return whether a job is done or dead, or None if it is neither."""
+        """Return DONE or DEAD for a finished job, and None for any other."""
         at = bisect_right(self._firsts, offset) - 1
         if at < 0 or self._lasts[at] < offset:
             return None
         return StoredState.DEAD if self._dead[at] else StoredState.DONE
 
     def end_of_range(self, offset: Offset) -> Offset:
-        """Return the first offset behind a finished job that is not finished in the same way."""
+        """Return the offset after the finished range that contains ``offset``, or ``offset`` if there is none."""
         at = bisect_right(self._firsts, offset) - 1
         return Offset(self._lasts[at] + 1) if at >= 0 and self._lasts[at] >= offset else offset
 

@@ -505,7 +505,7 @@ class SharePartitionManager:
         return ShareFetchResult(sent, refused, available, confirmed(acknowledgements, results, errors), is_throttled)
 
     async def _wait_for_reservation(self, fetch: ShareFetch) -> bool:
-        """Let a fetch that does not wait for jobs learn whether its group's rate permits some now."""
+        """For a fetch without a wait, briefly await its group's pending rate reservation. Returns whether one was."""
         permits = self._permits.get(fetch.keys[0].group) if fetch.keys and not fetch.wait_s else None
         if permits is None or permits.response is None:
             return False

@@ -43,7 +43,7 @@ def nodes_context(loaded: LoadedCertificate) -> ssl.SSLContext:
 
 
 def trusting_context(uri: str, ca: bytes | None) -> ssl.SSLContext:
-    """Return the same from the URI in this node's certificate, if it has one, and its CAs."""
+    """Return a client context that trusts ``ca``. With this node's ``uri``, it accepts only nodes of its cluster."""
     if uri:
         context: ssl.SSLContext = NodesContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False
@@ -83,7 +83,7 @@ class TlsBetweenNodes:
         return not self._is_demanded and not self._security().needs_tls
 
     async def demanded(self) -> bool:
-        """See PeerTls.demanded. A node that joins does not know the mode yet."""
+        """Start to use TLS because another node demands it, as at a join. Returns False without a certificate."""
         try:
             await self._certificates.begin()
         except BadCertificate:

@@ -78,7 +78,7 @@ def _file_state(path: Path) -> tuple[int, int, int] | None:
 class OwnCertificate:
     """A certificate that a short-lived process issues with the CA of the cluster's ``secret``.
 
-    The file begins with a line that only fits this secret and these names, so any change leads to a new certificate.
+    The file's first line is an HMAC of the names under the secret, so a change of either leads to a new certificate.
     """
 
     def __init__(

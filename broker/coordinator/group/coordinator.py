@@ -598,7 +598,6 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
     # --- metrics -----------------------------------------------------------------------------------------------------
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
-        """Yield the gauges for `/metrics`."""
         shards = [shard for shard in self._shards.values() if shard.loaded]
         yield "ottla_groups", "Groups that this broker coordinates", sum(len(s.state.ids()) for s in shards)
         yield (

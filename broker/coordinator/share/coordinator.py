@@ -148,6 +148,5 @@ class ShareCoordinator(CoordinatorRuntime[ShareCoordinatorContext]):
         return await context.handle(operations, lambda waiter: decide(waiter, self.clock.now_ms()))
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
-        """Yield the gauges for `/metrics`."""
         kept = sum(len(shard.state.states) for shard in self._shards.values() if shard.loaded)
         yield "ottla_queue_states", "Partitions of share groups whose progress this broker stores", kept

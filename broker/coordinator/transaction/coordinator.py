@@ -293,7 +293,6 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
             log.info("transactions.no_producer_ids", problem=str(refused))
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
-        """Yield the gauges for `/metrics`."""
         shards = [shard.state for shard in self._shards.values() if shard.loaded]
         started = [
             transaction.started_ms

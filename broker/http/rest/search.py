@@ -360,7 +360,7 @@ class _Search:
         self._span, self.has_used_index = 2 * span, True
 
     async def _read_window(self) -> None:
-        """Read a window before the ends. Its size follows the size of the records, and the time to decode them."""
+        """Search a window of records before ``ends``. Their bytes and decoding time decide the next window's size."""
         of_each = max(1, self._window // len(self.ends))
         starts = {number: max(self.begins[number], end - of_each) for number, end in self.ends.items()}
         for number, start in starts.items():

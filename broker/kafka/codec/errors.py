@@ -34,8 +34,7 @@ _ERRORS = ("error_code", "partition_error_code")
 def encode_error(key: ApiKey, version: int, error: ErrorCode, request: KafkaMessage | None = None) -> bytes | None:
     """Encode a response that contains only an error.
 
-    Returns None if its schema has no field for one, or only fields for what is named in the ``request`` and that is not
-    known.
+    Returns None if the schema has no error field, or has them only per element and ``request`` gives no elements.
     """
     from kio.index import load_response_schema
 
@@ -62,7 +61,7 @@ def refused_element(
 
 
 def _each_refused(schema: Any, requested: KafkaMessage, error: ErrorCode) -> ResponseFields | None:
-    """Return the array with an error for each thing that is named in ``requested``, or None if that names nothing."""
+    """Return the response's array with the error for each element of ``requested``, or None if there is none."""
     for name, inner in _arrays(schema):
         if not _can_have_errors(inner):
             continue
@@ -79,7 +78,7 @@ def _has_error(response: ResponseFields) -> bool:
 
 
 def _refused(schema: Any, requested: Any, error: ErrorCode) -> ResponseFields:
-    """Return the fields of one element, with the names and numbers in ``requested``, which may itself be one."""
+    """Return a response struct with the error, and with the identifiers of ``requested``: a struct, name or number."""
     response = {each.name: _nothing(each) for each in fields(schema) if "tag" not in each.metadata}
     if _names_errors(schema):
         response[_error_field(schema)] = error
