@@ -35,14 +35,14 @@ from ottla.raft.peers.session import PeerSession
 from .http_server import HttpServer
 from .kafka.listener import KafkaListener, open_kafka
 from .metrics.node_metrics import ClusterCollector, ExpiryCollector, Metrics, timing_syncs
-from .peers.controller_channel import NodeIds
+from .peers.node_ids import NodeIds
 from .resources.environment import Environment, Executors
 from .resources.file_budget import LIMIT_MAX, Budgets, FileBudget
 from .resources.memory_budget import MemoryBudget
-from .security.access import RememberedMode
 from .security.audit import SecurityLog
 from .security.http_logins import HttpLogins
 from .security.issuer.tokens import issued_tokens
+from .security.remembered_mode import RememberedMode
 from .server.components import Components
 from .server.installation import InstallationWatch
 from .server.metadata_catch_up import catch_up
@@ -119,7 +119,6 @@ class Node:
         self.metrics.registry.register(self.budgets.memory)
         self.metrics.registry.register(self.budgets.files)
         self.port = 0
-        self.schemas_port: int | None = None  # the second port, which has only the schema registry
         self.external_http: Address | None = None  # the advertised address of the external HTTP listener
         self.components: Components | None = None
         self.report: NodeReporter | None = None
@@ -229,9 +228,7 @@ class Node:
         self._spawn(self._watch_generation(handler, components, self._session).run(), "generation")
         self._spawn(components.controller.run(), "controller")
         self._spawn(downgrade_guard.run(), "downgrade-guard")
-        self._spawn(
-            components.watch_membership(), "quorum-seat"
-        )  # the quorum may have removed this node while it was away
+        self._spawn(components.watch_membership(), "quorum-seat")  # the quorum may have removed this node meanwhile
         self._watch_for_original(handler, components, self._session, is_new)
         await catch_up(components, self._report)
         await secured.add_admin(components, self.rng, self._workers.run_for_logs)
@@ -260,7 +257,7 @@ class Node:
     async def _open_ports(self, http: HttpServer) -> None:
         self.port = await self._listen(http.open, self.settings.http_address, "http")
         if (address := self.settings.schemas_address) is not None:
-            self.schemas_port = await self._listen(http.open_registry, address, "schemas_http")
+            await self._listen(http.open_registry, address, "schemas_http")
         if (address := self.settings.http_external_address) is not None:
             port = await self._listen(http.open_external, address, "http_external_listen")
             self.external_http = Address(*self.settings.advertised_external_http(port))

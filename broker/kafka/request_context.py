@@ -120,9 +120,9 @@ class KafkaClient(BatchSource):
 
     def may_with_any(self, operation: Operation, resource_type: ResourceType) -> bool:
         """Return whether the client may do this with any resource of the type."""
-        if self.access is None:
+        if self.access is None or not self.access.is_on:
             return True
-        return self.access.may_with_any(self.principal, self.host, operation, resource_type, self.roles)
+        return self.access.allows_with_any(self.principal, self.host, operation, resource_type, self.roles)
 
     def is_permitted(
         self, operation: Operation, resource_type: ResourceType, name: str, *, or_cluster: bool = False

@@ -26,7 +26,6 @@ from ottla.wire.stream import StreamEnded, WebSocketStream
 
 from ..metrics.node_metrics import Metrics
 from ..peers import controller_channel as control, coordinator_messages as messages
-from ..peers.controller_channel import NOT_REGISTERED
 from ..replication.replica_manager import ReplicaManager
 from ..replication.replica_session import FollowerStream, ReplicaSession
 
@@ -130,7 +129,7 @@ class ControlStream(RpcServerStream[control.ControlRequest]):
     def __init__(self, stream: WebSocketStream, controller: Controller, broker_id: BrokerId) -> None:
         super().__init__(stream, broker_id)
         self._controller = controller
-        self._opened_for: BrokerEpoch | None = None
+        self._link = control.LocalLink(controller, broker_id)
 
     def _decode(self, message: Payload) -> tuple[int, control.ControlRequest]:
         return control.decode_request(message)
@@ -152,14 +151,8 @@ class ControlStream(RpcServerStream[control.ControlRequest]):
     def _beat(self, number: int, request: control.BrokerHeartbeatRequest) -> None:
         if request.beat.broker_id != self._broker_id:
             return  # a node may send only its own heartbeats
-        if request.beat.broker_epoch not in (self._opened_for, NOT_REGISTERED):
-            self._on_disconnect()
-            self._controller.stream_opened(self._broker_id, request.beat.broker_epoch)
-            self._opened_for = request.beat.broker_epoch
         with contextlib.suppress(StreamEnded):  # the broker will retry on another stream
-            self._stream.send(
-                control.encode(number, control.BrokerHeartbeatResponse(self._controller.heartbeat(request.beat)))
-            )
+            self._stream.send(control.encode(number, control.BrokerHeartbeatResponse(self._link.beat(request.beat))))
 
     async def _submit(self, number: int, request: control.SubmitRequest) -> None:
         submitted = await self._controller.submit(request.command)
@@ -179,9 +172,7 @@ class ControlStream(RpcServerStream[control.ControlRequest]):
         await self._send(control.encode(number, control.BarrierResponse(await read())))
 
     def _on_disconnect(self) -> None:
-        if self._opened_for is not None:
-            self._controller.stream_closed(self._broker_id, self._opened_for)
-            self._opened_for = None
+        self._link.close()
 
 
 # --- coordinator stream -----------------------------------------------------------------------------------------------
@@ -203,10 +194,7 @@ class CoordinatorStream(RpcServerStream[messages.CoordinatorRequest]):
     def _decode(self, message: Payload) -> tuple[int, messages.CoordinatorRequest]:
         return messages.decode_request(message)
 
-    def _begin(self, number: int, request: messages.CoordinatorRequest) -> Coroutine[Any, Any, None]:
-        return self._reply(number, request)
-
-    async def _reply(self, number: int, request: messages.CoordinatorRequest) -> None:
+    async def _begin(self, number: int, request: messages.CoordinatorRequest) -> None:
         await self._send(messages.encode(number, await self._response(request)))
 
 

@@ -16,13 +16,12 @@ from ottla.common.backoff import Backoff
 from ottla.common.clock import Clock
 from ottla.common.scheduling import until_tick_s
 from ottla.common.tasks import cancel_and_wait
-from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId
+from ottla.log.model import BrokerEpoch, BrokerId
 from ottla.protocol.features import READ_INDEX_LEVEL
 from ottla.raft.controller.controller import Controller, SubmitOutcome
+from ottla.raft.controller.interfaces import Submitted
 from ottla.raft.controller.log_elections import ENDS_MAX, LogEnd, LogReport
 from ottla.raft.controller.sessions import DirectoryStatus, DiskUsage, Heartbeat, HeartbeatResult, ReplicaSizes
-from ottla.raft.membership.bootstrap import BootstrapResult
-from ottla.raft.membership.joining import JoinDelayed, JoinRefused
 from ottla.raft.metadata.commands import (
     AllocateProducerIds,
     AlterConfigs,
@@ -56,11 +55,10 @@ from ottla.raft.metadata.commands import (
 )
 from ottla.raft.metadata.digests import ImageDigest
 from ottla.raft.metadata.image import RESULT_WINDOW
-from ottla.raft.metadata.results import CommandResult, NodeIdAssigned, Refused, decode_result
+from ottla.raft.metadata.results import CommandResult, Refused, decode_result
 from ottla.raft.metadata.security.commands import ADMIN, AlterUsers, SecurityCommand
 from ottla.raft.peers.feature_levels import KNOWN
 from ottla.raft.peers.handshake import HandshakeRefused
-from ottla.raft.peers.identity import cluster_mismatch
 
 log = structlog.get_logger(__name__)
 
@@ -90,39 +88,17 @@ class LinkLost(Exception):
     """The stream to the controller broke. The outcome of open requests is unknown."""
 
 
-class SubmitReply(Protocol):
-    """The outcome of one attempt to submit a command; see raft.controller.Submitted."""
-
-    @property
-    def outcome(self) -> SubmitOutcome:
-        """Whether the command was executed, and if not, why."""
-
-    @property
-    def index(self) -> int | None:
-        """The command's index in the quorum's log, if it was executed."""
-
-    @property
-    def result(self) -> bytes | None:
-        """The command's encoded result, if it was executed."""
-
-    @property
-    def reason(self) -> str:
-        """Why the command failed."""
-
-
 class ControllerLink(Protocol):
     """A connection to one controller, in this process or over a control stream. Methods raise LinkLost."""
 
-    async def submit(self, command: Command) -> SubmitReply:
+    async def submit(self, command: Command) -> Submitted:
         """Submit ``command`` once."""
 
     async def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
         """Send a heartbeat."""
 
     async def barrier(self) -> int | None:
-        """Return a metadata index that covers all earlier commits, or None if the controller cannot confirm that it
-        leads.
-        """
+        """Return a metadata index that covers all earlier commits. None if the controller may not lead any more."""
 
     async def read_index(self) -> int | None:
         """Return an index as ``barrier`` does, but without an entry in the quorum's log. From feature level 3 on."""
@@ -135,17 +111,20 @@ class ControllerLink(Protocol):
 
 
 class LocalLink:
-    """The connection to a controller in this process."""
+    """A ``ControllerLink`` to the controller in this process, which tracks the session of one broker."""
 
     def __init__(self, controller: Controller, broker_id: BrokerId) -> None:
         self._controller = controller
         self._broker_id = broker_id
         self._opened_for: BrokerEpoch | None = None
 
-    async def submit(self, command: Command) -> SubmitReply:
+    async def submit(self, command: Command) -> Submitted:
         return await self._controller.submit(command)
 
     async def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
+        return self.beat(beat)
+
+    def beat(self, beat: Heartbeat) -> HeartbeatResult:
         """Hand a heartbeat to the local controller, and open a session for a new broker epoch."""
         if beat.broker_epoch not in (self._opened_for, NOT_REGISTERED):
             self.close()
@@ -212,9 +191,7 @@ class ControllerChannel:
         self._numbering = asyncio.Lock()
         self._resolved = asyncio.Event()
         self._tasks: set[asyncio.Task[tuple[CommandResult, int]]] = set()
-        self._limited: set[asyncio.Task[tuple[CommandResult, int]]] = (
-            set()
-        )  # the members of ``_tasks`` that have a timeout
+        self._limited: set[asyncio.Task[tuple[CommandResult, int]]] = set()  # those of ``_tasks`` with a timeout
         self.last_response: HeartbeatResult | None = None
         self.accepted_at_s = -math.inf  # when a controller last responded that this broker is unfenced
 
@@ -534,88 +511,11 @@ def may_submit(broker_id: BrokerId, command: Command) -> bool:
 
 
 _encoder = msgspec.msgpack.Encoder()
-_requests: msgspec.msgpack.Decoder[tuple[int, ControlRequest]] = msgspec.msgpack.Decoder(tuple[int, ControlRequest])
-_responses: msgspec.msgpack.Decoder[tuple[int, ControlResponse]] = msgspec.msgpack.Decoder(tuple[int, ControlResponse])
+# The decoders return a message with its number, and raise msgspec.MsgspecError for any other bytes.
+decode_request = msgspec.msgpack.Decoder(tuple[int, ControlRequest]).decode
+decode_response = msgspec.msgpack.Decoder(tuple[int, ControlResponse]).decode
 
 
 def encode(number: int, message: ControlRequest | ControlResponse) -> bytes:
     """Encode a message with its number as one WebSocket message."""
     return _encoder.encode((number, message))
-
-
-def decode_request(data: bytes | bytearray) -> tuple[int, ControlRequest]:
-    """Decode a broker's message. Raises msgspec.MsgspecError for any other bytes."""
-    return _requests.decode(data)
-
-
-def decode_response(data: bytes | bytearray) -> tuple[int, ControlResponse]:
-    """Decode a controller's response. Raises msgspec.MsgspecError for any other bytes."""
-    return _responses.decode(data)
-
-
-# --- node ids ---------------------------------------------------------------------------------------------------------
-# The quorum assigns the ids of nodes that join the cluster.
-
-TIMEOUT_S = 5.0
-
-
-class NodeIds:
-    """Assigns node ids. Usable once this node is registered."""
-
-    def __init__(self, channel: ControllerChannel, formed: BootstrapResult) -> None:
-        self._channel = channel
-        self._formed = formed
-        self._pending: dict[
-            str, asyncio.Task[tuple[CommandResult, int]]
-        ] = {}  # by data directory id; requests share it
-
-    async def assign(self, cluster_id: str, directory_id: str) -> int:
-        """Return the node id of a new node's data directory. Raises JoinDelayed or JoinRefused."""
-        if cluster_id != self._formed.name:
-            if (reason := cluster_mismatch(cluster_id, self._formed.name)) is not None:
-                raise JoinDelayed(reason)  # one of the two nodes will follow the other's quorum
-            raise JoinRefused(f"this node belongs to cluster {self._formed.cluster_id}, not to {cluster_id}")
-        if any(voter.directory_id == directory_id for voter in self._formed.voters):
-            raise JoinRefused("this data directory belongs to a voter")
-        try:
-            async with asyncio.timeout(TIMEOUT_S):
-                result, _ = await asyncio.shield(self._request_id(directory_id))
-        except TimeoutError:
-            raise JoinDelayed("the metadata quorum does not answer") from None
-        match result:
-            case NodeIdAssigned(node_id):
-                return node_id
-            case Refused(code, message):
-                raise JoinRefused(f"{code}: {message}")
-            case other:
-                raise JoinDelayed(f"the quorum responded with {type(other).__name__}")
-
-    def _request_id(self, directory_id: str) -> "asyncio.Task[tuple[CommandResult, int]]":
-        task = self._pending.get(directory_id)
-        if task is None:
-            body = AssignNodeId(DirectoryId(directory_id), BrokerId(len(self._formed.voters) + 1))
-            task = self._pending[directory_id] = asyncio.create_task(self._channel.submit(body))
-            task.add_done_callback(lambda _: self._pending.pop(directory_id, None))
-        return task
-
-
-# --- port probe -------------------------------------------------------------------------------------------------------
-# Lets the controller distinguish a dead process from a slow one.
-
-PROBE_TIMEOUT_S = 1.0
-
-
-async def probe(host: str, port: int) -> bool:
-    """Return False only if the port refuses connections.
-
-    In any doubt (no route, no response) this is True, and the broker's session timeout decides.
-    """
-    try:
-        async with asyncio.timeout(PROBE_TIMEOUT_S):
-            transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, host, port)
-    except ConnectionRefusedError:
-        return False
-    except (OSError, TimeoutError):
-        return True
-    transport.close()
-    return True

@@ -297,24 +297,11 @@ CoordinatorRequest = TransactionPeerRequest | SharePeerRequest
 CoordinatorResponse = WriteMarkersResponse | AddPartitionsResponse | FindTransactionsResponse | SharePeerResponse
 
 _encoder = msgspec.msgpack.Encoder()
-_requests: msgspec.msgpack.Decoder[tuple[int, CoordinatorRequest]] = msgspec.msgpack.Decoder(
-    tuple[int, CoordinatorRequest]
-)
-_responses: msgspec.msgpack.Decoder[tuple[int, CoordinatorResponse]] = msgspec.msgpack.Decoder(
-    tuple[int, CoordinatorResponse]
-)
+# The decoders return a message with its number, and raise msgspec.MsgspecError for any other bytes.
+decode_request = msgspec.msgpack.Decoder(tuple[int, CoordinatorRequest]).decode
+decode_response = msgspec.msgpack.Decoder(tuple[int, CoordinatorResponse]).decode
 
 
 def encode(number: int, message: CoordinatorRequest | CoordinatorResponse) -> bytes:
     """Encode a message with its number as one WebSocket message."""
     return _encoder.encode((number, message))
-
-
-def decode_request(data: bytes | bytearray) -> tuple[int, CoordinatorRequest]:
-    """Decode a request. Raises msgspec.MsgspecError for any other bytes."""
-    return _requests.decode(data)
-
-
-def decode_response(data: bytes | bytearray) -> tuple[int, CoordinatorResponse]:
-    """Decode a response. Raises msgspec.MsgspecError for any other bytes."""
-    return _responses.decode(data)

@@ -1,7 +1,7 @@
-"""Outgoing WebSocket streams to other nodes, after a handshake in which both sides prove the cluster's secret."""
+"""Outgoing connections to other nodes: WebSocket streams, authenticated by the cluster's secret, and a port probe."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any, Generic, TypeVar
 
@@ -12,6 +12,7 @@ from ottla.common.randomness import RandomSource
 from ottla.common.tasks import retrieve_exception
 from ottla.log.model import BrokerId
 from ottla.raft.controller.controller import SubmitOutcome
+from ottla.raft.controller.interfaces import Submitted
 from ottla.raft.controller.log_elections import LogReport
 from ottla.raft.controller.sessions import Heartbeat, HeartbeatResult
 from ottla.raft.metadata.commands import Command
@@ -194,11 +195,12 @@ class ControlLink(RpcChannel[control.ControlRequest, control.ControlResponse]):
     def __init__(self, stream: WebSocketStream) -> None:
         super().__init__(stream, control.encode, control.decode_response, "the controller")
 
-    async def submit(self, command: Command) -> "RemoteSubmitReply":
+    async def submit(self, command: Command) -> Submitted:
         response = await self.call(control.SubmitRequest(command))
         if not isinstance(response, control.SubmitResponse) or response.outcome not in SubmitOutcome.__members__:
             raise LinkLost(f"the controller responded with {response}")
-        return RemoteSubmitReply(SubmitOutcome[response.outcome], response.index, response.result, response.reason)
+        leader = None if response.leader_id is None else BrokerId(response.leader_id)
+        return Submitted(SubmitOutcome[response.outcome], leader, response.index, response.result, response.reason)
 
     async def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
         response = await self.call(control.BrokerHeartbeatRequest(beat))
@@ -222,15 +224,6 @@ class ControlLink(RpcChannel[control.ControlRequest, control.ControlResponse]):
         await self.call(control.ReportLogsRequest(report))
 
 
-class RemoteSubmitReply(msgspec.Struct, frozen=True):
-    """The outcome of one attempt to submit a command; see raft.controller.Submitted."""
-
-    outcome: SubmitOutcome
-    index: int | None
-    result: bytes | None
-    reason: str
-
-
 # --- coordinator client -----------------------------------------------------------------------------------------------
 # The client for requests between brokers about transactions and share state. Local requests need no stream.
 
@@ -246,7 +239,7 @@ class CoordinatorClient:
     def __init__(
         self,
         local: BrokerId,
-        dial: Callable[[BrokerId], Awaitable[CoordinatorChannel]],
+        dial: Callable[[BrokerId], Coroutine[Any, Any, CoordinatorChannel]],
         handle_local: Callable[[CoordinatorRequest], Awaitable[CoordinatorResponse]],
     ) -> None:
         self._local = local
@@ -273,11 +266,8 @@ class CoordinatorClient:
         if dialing is not None and dialing.done() and (dialing.exception() is not None or dialing.result().closed):
             dialing = None
         if dialing is None:
-            dialing = self._links[broker] = asyncio.create_task(self._open(broker), name=f"coordinator-link-{broker}")
+            dialing = self._links[broker] = asyncio.create_task(self._dial(broker), name=f"coordinator-link-{broker}")
         return await asyncio.shield(dialing)
-
-    async def _open(self, broker: BrokerId) -> CoordinatorChannel:
-        return await self._dial(broker)
 
     async def close(self) -> None:
         """Close all links. Later requests to other brokers fail with LinkLost."""
@@ -288,3 +278,25 @@ class CoordinatorClient:
         for found in await asyncio.gather(*links, return_exceptions=True):
             if isinstance(found, RpcChannel):
                 found.close()
+
+
+# --- port probe -------------------------------------------------------------------------------------------------------
+# Lets the controller distinguish a dead process from a slow one.
+
+PROBE_TIMEOUT_S = 1.0
+
+
+async def probe(host: str, port: int) -> bool:
+    """Return False only if the port refuses connections.
+
+    In any doubt (no route, no response) this is True, and the broker's session timeout decides.
+    """
+    try:
+        async with asyncio.timeout(PROBE_TIMEOUT_S):
+            transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, host, port)
+    except ConnectionRefusedError:
+        return False
+    except (OSError, TimeoutError):
+        return True
+    transport.close()
+    return True

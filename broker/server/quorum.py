@@ -46,9 +46,8 @@ from ..peers.controller_channel import (
     ControllerUnavailable,
     LinkLost,
     LocalLink,
-    probe,
 )
-from ..peers.node_streams import ControlLink, Dialer
+from ..peers.node_streams import ControlLink, Dialer, probe
 from ..replication.directory_balance import DirectoryBalancer
 from ..replication.disk_monitor import DiskMonitor
 from ..resources.environment import Environment
@@ -174,9 +173,10 @@ class QuorumComponents(ABC):
         return _addresses([*self.machine.image.brokers.values(), *self.voters.values()])
 
     def silent_members(self) -> list[str]:
-        """Return the addresses to probe for a newer quorum. On the leader, these are the members that do not respond.
+        """Return the addresses of the members to query periodically. On the leader, these are the unresponsive ones.
 
-        Without a leader, voters probe all members, and other nodes probe the voters. A follower probes nobody.
+        Without a leader, voters query all members, and other nodes query the voters. A node that follows a leader
+        queries nobody.
         """
         quorum = self.quorum
         if quorum.leader_id is None:

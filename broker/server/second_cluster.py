@@ -23,7 +23,7 @@ from ottla.raft.membership.bootstrap import BootstrapHandler, OriginalCluster
 from ottla.raft.membership.identity import LockedDirectory, forget_cluster
 from ottla.raft.metadata.image import NO_SECURITY, MetadataImage
 
-from ..security.access import NAME as MODE_FILE
+from ..security.remembered_mode import NAME as MODE_FILE
 from ..settings import Settings
 from .components import Components
 from .secured_start import is_as_founded

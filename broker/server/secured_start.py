@@ -25,8 +25,8 @@ from ottla.raft.metadata.image import Credential, Security
 from ottla.raft.metadata.results import UsersAltered
 from ottla.raft.metadata.security.commands import ADMIN, AlterUsers, UserChange
 
-from ..security.access import RememberedMode
 from ..security.plain import matches
+from ..security.remembered_mode import RememberedMode
 from ..settings import Settings, is_loopback
 from ..tls.contexts import CA_SECRET_BYTES_MIN
 from .components import Components

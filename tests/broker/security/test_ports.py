@@ -18,8 +18,8 @@ from ottla.broker.http.permissions import ROUTES, RouteProtection
 from ottla.broker.http_server import HttpServer
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.metrics.node_metrics import Metrics
-from ottla.broker.security.access import RememberedMode
 from ottla.broker.security.http_logins import HttpLogins
+from ottla.broker.security.remembered_mode import RememberedMode
 from ottla.broker.settings import Settings
 from ottla.cli.main import run
 from ottla.client import AuthenticationFailed, NotAuthorized, sync

@@ -14,7 +14,7 @@ from aiohttp.test_utils import TestServer
 
 from ottla.broker.config import load_settings
 from ottla.broker.security import access
-from ottla.broker.security.access import NAME
+from ottla.broker.security.remembered_mode import NAME
 from ottla.broker.tls.authority import authority_of, client_certificate
 from ottla.broker.tls.between_nodes import nodes_context
 from ottla.broker.tls.contexts import load
