@@ -42,7 +42,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.commands import RestoreRemotePointers, RestoreRemotePointers2
 
 from ..coordinator.runtime import BackupHold
-from ..coordinator.share.persister import RemotePersister, restore_progress
+from ..coordinator.share.persister import RemotePersister, snapshot_in, write_progress
 from ..coordinator.transaction.coordinator import TransactionCoordinator
 from ..coordinator.transaction.records import TransactionState
 from ..errors import ApiError
@@ -234,7 +234,7 @@ class BackupApi:
         if epoch is None:
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, f"this node does not know the topic {request.topic_id}")
         key = SharePartitionKey(request.group_id, request.topic_id, request.partition)
-        await restore_progress(self._states, key, epoch, request.progress)
+        await write_progress(self._states, key, epoch, snapshot_in(key, request.progress))
         return QueueRestored()
 
     async def _begin_hold(self, request: HoldForBackupRequest) -> HeldForBackup:

@@ -124,7 +124,7 @@ class DirectoryBalancer:
             self._is_blocked = any(self._logs.home_of(replica.name) in self._logs.full for replica in replicas)
 
     def _measure(self, directories: Sequence[LogManager], strays: Collection[Path]) -> dict[Path, DirectorySpace]:
-        """Return the space of each directory. One on probation may lack its disk, so it gets no room. Blocks."""
+        """Return the space of each directory. A recent replacement may be a bare mount point: no room. Blocks."""
         devices = {each.path: self._storage.disk_space(each.path).device for each in directories}
         spaces = {}
         for each in directories:

@@ -156,9 +156,7 @@ class SchemaTable:
         self._packing = SchemaCompressor()
         self._subjects: dict[str, dict[int, CompressedVersion]] = {}
         self._ids: defaultdict[str, ContextIds] = defaultdict(ContextIds)  # by context
-        self._users: defaultdict[SubjectVersion, set[SubjectVersion]] = defaultdict(
-            set
-        )  # the versions that refer to one
+        self._users: defaultdict[SubjectVersion, set[SubjectVersion]] = defaultdict(set)  # the referring versions
         self._configs: dict[str, RegistryConfig] = {}
         self._modes: dict[str, str] = {}
 

@@ -79,14 +79,9 @@ class RemotePersister:
         waiting = self._next.get(leader)
         if waiting is None or operation.key in waiting or len(waiting) >= OPERATIONS_MAX:
             waiting = self._next[leader] = {}
-            self._begin(leader, waiting)
+            self._sending.begin(self._send(leader, waiting), f"queue-states-{leader}")
         waiting[operation.key] = operation, result
         return await result
-
-    def _begin(
-        self, broker: BrokerId, waiting: dict[SharePartitionKey, tuple[StateOperation, "asyncio.Future[StateResult]"]]
-    ) -> None:
-        self._sending.begin(self._send(broker, waiting), f"queue-states-{broker}")
 
     async def _send(
         self, broker: BrokerId, waiting: dict[SharePartitionKey, tuple[StateOperation, "asyncio.Future[StateResult]"]]
@@ -143,21 +138,19 @@ class RemotePersister:
     async def initialize(self, key: SharePartitionKey, state_epoch: int, start: ShareStartPosition) -> None:
         if not isinstance(start, int):
             start = await self._find_start(key, start)
-        result = await self.execute_with_retries(InitializeState(key, state_epoch, start))
-        _check(result)
+        result = _checked(await self.execute_with_retries(InitializeState(key, state_epoch, start)))
         if result.leader_epoch >= 0:
             await self.forget(UnloadPartitionRequest(key, state_epoch, result.leader_epoch))
 
     async def delete(self, key: SharePartitionKey, state_epoch: int) -> None:
-        dropped = await self.execute_with_retries(DeleteState(key, state_epoch))
-        _check(dropped)
+        dropped = _checked(await self.execute_with_retries(DeleteState(key, state_epoch)))
         await self.forget(UnloadPartitionRequest(key, state_epoch + 1, dropped.leader_epoch))
 
     async def summary(self, key: SharePartitionKey) -> ShareSummary | None:
         result = await self.execute_with_retries(ReadStateSummary(key))
         if result.error is ErrorCode.GROUP_ID_NOT_FOUND:
             return None
-        _check(result)
+        _checked(result)
         return ShareSummary(result.state_epoch, result.start, result.finished)
 
     async def execute_with_retries(self, operation: StateOperation) -> StateResult:
@@ -180,9 +173,10 @@ class RemotePersister:
         await self._sending.stop()
 
 
-def _check(result: StateResult) -> None:
+def _checked(result: StateResult) -> StateResult:
     if result.error is not ErrorCode.NONE:
         raise ApiError(result.error, result.message)
+    return result
 
 
 def _fail(futures: "list[asyncio.Future[StateResult]]", error: ApiError) -> None:
@@ -193,17 +187,6 @@ def _fail(futures: "list[asyncio.Future[StateResult]]", error: ApiError) -> None
 
 
 # --- progress from a backup or a mirror -------------------------------------------------------------------------------
-
-
-async def restore_progress(
-    states: RemotePersister, key: SharePartitionKey, epoch: LeaderEpoch, progress: bytes
-) -> None:
-    """Replace the group's share state in a partition, acting as the partition's leader. Raises ApiError.
-
-    ``progress`` is an encoded snapshot. The records of all its jobs must have been written in leader epochs up to
-    ``epoch``.
-    """
-    await write_progress(states, key, epoch, snapshot_in(key, progress))
 
 
 def snapshot_in(key: SharePartitionKey, progress: bytes) -> ShareSnapshot:
@@ -224,18 +207,15 @@ async def write_progress(
     stored: ShareSnapshot,
     state_epoch: int | None = None,
 ) -> None:
-    """Like ``restore_progress``, with a decoded snapshot. Raises ApiError if ``state_epoch`` is given and outdated."""
-    present = await _execute(states, ReadState(key, epoch))
+    """Replace the group's share state in a partition by ``stored``, acting as its leader. Raises ApiError.
+
+    The records of all jobs must have been written in leader epochs up to ``epoch``. With ``state_epoch``, a state that
+    was reset again is left as it is.
+    """
+    present = _checked(await states.execute_with_retries(ReadState(key, epoch)))
     if state_epoch not in (None, present.state_epoch):
         raise ApiError(ErrorCode.FENCED_STATE_EPOCH, f"the progress of {key.group} was reset meanwhile")
     number = max(present.number, stored.number) + 1
     write = WriteState(key, present.state_epoch, epoch, number, stored.start, stored.jobs, stored.finished)
-    await _execute(states, write)
+    _checked(await states.execute_with_retries(write))
     await states.forget(UnloadPartitionRequest(key, present.state_epoch + 1, epoch))
-
-
-async def _execute(states: RemotePersister, operation: StateOperation) -> StateResult:
-    result = await states.execute_with_retries(operation)
-    if result.error is not ErrorCode.NONE:
-        raise ApiError(result.error, result.message)
-    return result

@@ -76,7 +76,7 @@ async def create_topics(
             return _not_created(topic.name, refused)
 
     results = await _each(view, create, request.topics, validate_only=request.validate_only)
-    return {"topics": [result for result in results if result["name"] not in twice] + _once(results, twice)}
+    return {"topics": _once(results, twice)}
 
 
 async def _each(
@@ -112,8 +112,9 @@ def _named_twice() -> ApiError:
 
 
 def _once(results: list[ResponseFields], twice: set[str]) -> list[ResponseFields]:
-    """Return the results for the names in ``twice``, which the request repeats, with only one for each name."""
-    return list({result["name"]: result for result in results if result["name"] in twice}.values())
+    """Return one result for each name. Those of the names in ``twice``, which the request repeats, come last."""
+    repeats = {result["name"]: result for result in results if result["name"] in twice}
+    return [*(result for result in results if result["name"] not in twice), *repeats.values()]
 
 
 def _creation(topic: requests.CreatableTopic, *, validate_only: bool) -> CreateTopicRequest:
@@ -262,7 +263,7 @@ async def create_partitions(
         return {"name": topic.name, "error_code": error, "error_message": message}
 
     results = await _each(view, grow, request.topics, validate_only=request.validate_only)
-    return {"results": [result for result in results if result["name"] not in twice] + _once(results, twice)}
+    return {"results": _once(results, twice)}
 
 
 HANDLERS: dict[ApiKey, KafkaHandler] = {

@@ -95,41 +95,28 @@ async def describe_quorum(
 def _quorum(
     view: BrokerView, node: DescribeNodeResponse, topic: str, partition: requests.DescribeQuorumPartition
 ) -> ResponseFields:
-    if topic != METADATA_TOPIC or partition.partition_index != 0:
-        return _quorum_of(partition.partition_index, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, -1, -1, -1, [], [])
-    voters = [number for number, _, _ in node.voters]
-    observers = [number for number in sorted(view.image.brokers) if number not in voters]
-    if node.quorum_leader is None:
-        return _quorum_of(0, ErrorCode.LEADER_NOT_AVAILABLE, -1, node.quorum_term, -1, [], [])
-    return _quorum_of(
-        0,
-        ErrorCode.NONE,
-        node.quorum_leader,
-        node.quorum_term,
-        node.commit_index,
-        [_state(number, node) for number in voters],
-        [_state(number, node) for number in observers],
-    )
-
-
-def _quorum_of(
-    partition: int,
-    error: ErrorCode,
-    leader: int,
-    term: int,
-    committed: int,
-    voters: list[ResponseFields],
-    others: list[ResponseFields],
-) -> ResponseFields:
-    return {
-        "partition_index": partition,
-        "error_code": error,
+    unknown: ResponseFields = {
+        "partition_index": partition.partition_index,
         "error_message": None,
-        "leader_id": leader,
-        "leader_epoch": term,
-        "high_watermark": committed,
-        "current_voters": voters,
-        "observers": others,
+        "leader_id": -1,
+        "leader_epoch": -1,
+        "high_watermark": -1,
+        "current_voters": [],
+        "observers": [],
+    }
+    if topic != METADATA_TOPIC or partition.partition_index != 0:
+        return {**unknown, "error_code": ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
+    if node.quorum_leader is None:
+        return {**unknown, "error_code": ErrorCode.LEADER_NOT_AVAILABLE, "leader_epoch": node.quorum_term}
+    voters = [number for number, _, _ in node.voters]
+    return {
+        **unknown,
+        "error_code": ErrorCode.NONE,
+        "leader_id": node.quorum_leader,
+        "leader_epoch": node.quorum_term,
+        "high_watermark": node.commit_index,
+        "current_voters": [_state(number, node) for number in voters],
+        "observers": [_state(number, node) for number in sorted(view.image.brokers) if number not in voters],
     }
 
 

@@ -112,15 +112,10 @@ async def elect_leaders(
     topic_partitions = (
         list(_every_partition(view.image)) if request.topic_partitions is None else _named(request.topic_partitions)
     )
-    outcome: PartitionErrors = {}
-    known = [topic_partition for topic_partition in topic_partitions if topic_partition[0] in view.image.topics]
-    outcome.update(
-        {
-            topic_partition: _unknown(topic_partition[0])
-            for topic_partition in topic_partitions
-            if topic_partition[0] not in view.image.topics
-        }
-    )
+    known = [(name, number) for name, number in topic_partitions if name in view.image.topics]
+    outcome: PartitionErrors = {
+        (name, number): _unknown(name) for name, number in topic_partitions if name not in view.image.topics
+    }
     for some in pieces(known, MAX_PARTITION_ENTRIES):
         wanted = ElectLeadersRequest(
             tuple(PartitionName(*topic_partition) for topic_partition in some),

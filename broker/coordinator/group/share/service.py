@@ -66,7 +66,8 @@ class ShareService:
     async def handle(self, request: ShareGroupRequest) -> GroupResponse:
         """Handle a request. Errors are part of the response."""
         try:
-            self._check()
+            if self._level() < SHARE_GROUPS_LEVEL:
+                raise level_too_low("share groups need", SHARE_GROUPS_LEVEL)
             match request:
                 case ShareGroupHeartbeatRequest():
                     return await self._heartbeat(request)
@@ -78,10 +79,6 @@ class ShareService:
                     return await self._change_offsets(request)
         except ApiError as refused:
             return refusal(request, refused.error, str(refused))
-
-    def _check(self) -> None:
-        if self._level() < SHARE_GROUPS_LEVEL:
-            raise level_too_low("share groups need", SHARE_GROUPS_LEVEL)
 
     async def _heartbeat(self, request: ShareGroupHeartbeatRequest) -> GroupResponse:
         """Handle a heartbeat. A new member gets its partitions at once if the group's share state is stored soon."""
