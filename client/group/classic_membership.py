@@ -109,6 +109,7 @@ class ClassicMembership:
         self._reader = reader
         self._member_id = ""
         self._generation: int | None = None
+        self._is_joining = False
         self._owned: PartitionNames = NOTHING
         self._beginning: PartitionNames = NOTHING
         self._owned_in: int | None = None  # the generation that assigned ``_owned``
@@ -123,7 +124,13 @@ class ClassicMembership:
 
     def identity(self) -> MemberIdentity:
         """Return the member id and generation for offset commits."""
-        return MemberIdentity(self._member_id, self._generation, self._about.instance_id, names_itself_in_fetch=False)
+        return MemberIdentity(
+            self._member_id,
+            self._generation,
+            self._about.instance_id,
+            names_itself_in_fetch=False,
+            is_joining=self._is_joining,
+        )
 
     def start(self) -> None:
         """Start to join the group."""
@@ -291,7 +298,11 @@ class ClassicMembership:
     # --- joining -----------------------------------------------------------------------------------------------------
 
     async def _join_and_sync(self) -> PartitionNames:
-        joined = await (self._join() if self._member_id else self._join_as_new_member())
+        self._is_joining = True
+        try:
+            joined = await (self._join() if self._member_id else self._join_as_new_member())
+        finally:
+            self._is_joining = False
         self._check(joined.error, joined.message)
         assert joined.generation_id is not None
         self._member_id, self._generation = joined.member_id, joined.generation_id

@@ -72,6 +72,7 @@ class MemberIdentity(NamedTuple):
     epoch: int | None
     instance_id: str | None = None
     names_itself_in_fetch: bool = True  # only members of the consumer protocol do
+    is_joining: bool = False  # a classic member waits for a JoinGroup response, which brings the next generation
 
 
 class Commits:
@@ -190,6 +191,8 @@ class Commits:
             for key in offsets:
                 self.stored.pop(key, None)
             raise
+        if response.error is ErrorCode.ILLEGAL_GENERATION and self._has_rejoined(who):
+            self._check(ErrorCode.REBALANCE_IN_PROGRESS, response.message)
         self._check(response.error, response.message)
         failed = [result for result in response.partitions if result.error is not ErrorCode.NONE]
         for result in response.partitions:
@@ -202,6 +205,14 @@ class Commits:
             error = error_for(failed[0].error, f"no offsets were committed for {named}: {failed[0].error.name}")
             error.retriable = failed[0].error.retriable
             raise _PartitionsRefused(error)
+
+    def _has_rejoined(self, before: MemberIdentity) -> bool:
+        """Return whether the member itself has joined a later generation than ``before``, or is doing so.
+
+        A cooperative member keeps its partitions meanwhile, so its commit is repeated with the new generation.
+        """
+        now = self._identity()
+        return now.is_joining or now.epoch not in (None, before.epoch)
 
     def _check(self, error: ErrorCode, message: str) -> None:
         if error is ErrorCode.NONE:

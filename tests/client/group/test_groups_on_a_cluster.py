@@ -10,6 +10,7 @@ import pytest
 from ottla.client.client import Client, connect
 from ottla.client.errors import ConfigError, TopicNotFound
 from ottla.client.group import classic_membership, membership as alone
+from ottla.client.group.commits import Commits
 from ottla.client.group_consumer import GroupConsumer
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.model import TopicPartition
@@ -150,6 +151,35 @@ async def test_a_classic_member_reads_the_partitions_that_its_topic_grows_by(mon
             await until(lambda: len(consumer.assignment) == 6)
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
+
+
+async def test_a_cooperative_member_commits_while_it_joins_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    has_joined, is_refused = asyncio.Event(), asyncio.Event()
+    join, check = classic_membership.ClassicMembership._send_join, Commits._check
+
+    async def join_with_a_late_response(membership: Any) -> Any:
+        response = await join(membership)
+        has_joined.set()
+        await is_refused.wait()
+        return response
+
+    def noted(commits: Commits, *arguments: Any) -> None:
+        is_refused.set()
+        check(commits, *arguments)
+
+    monkeypatch.setattr(classic_membership, "METADATA_AGE_S", 0.0)
+    async with cluster(group_initial_rebalance_delay_ms=0) as servers, connect(servers) as client:
+        await client.admin.create_topic("t", 6)
+        await send(client, "t", 0)
+        options = {"protocol": "classic", "assignors": ("cooperative-sticky",), "auto_commit": False}
+        async with client.consumer("t", group="g", **options) as consumer:
+            await until(lambda: len(consumer.assignment) == 6)
+            monkeypatch.setattr(classic_membership.ClassicMembership, "_send_join", join_with_a_late_response)
+            await client.admin.grow_topic("t", 7)
+            await has_joined.wait()
+            monkeypatch.setattr(Commits, "_check", noted)
+            await consumer.commit({("t", 0): 3})
+            assert await consumer.committed(("t", 0)) == {("t", 0): 3}
 
 
 async def test_what_a_consumer_by_pattern_cannot_do() -> None:
