@@ -71,6 +71,7 @@ def test_headers_count_for_the_size_of_a_page(node, monkeypatch):
 
 
 def test_a_search_keeps_a_limited_number_of_headers(node, monkeypatch):
+    monkeypatch.setattr("ottla.broker.http.rest.search.TIME_S", 1e3)
     assert [each["offset"] for each in get(node, "search?find=v41.")["records"]] == [41]
     monkeypatch.setattr("ottla.broker.http.rest.search.RECORD_HEADERS_MAX", 30)
     offsets, more = [], "0:61"

@@ -114,7 +114,6 @@ def test_a_window_that_is_read_again_counts_once(servers: LocalCluster, monkeypa
 
     monkeypatch.setattr(search._Search, "_scan", scan_slowly_once)
     monkeypatch.setattr(search, "WINDOW_DECODING_S", 1e3)
-    monkeypatch.setattr(search, "TIME_S", 1e3)
     response = searched(servers, "many", ".id=7", limit=500)
     assert len(abandoned) == 1
     assert (offsets(response), response["searched"], response["undecoded"]) == (list(range(1, 600, 3)), 600, 200)
