@@ -6,7 +6,6 @@ The code behind a command is imported when the command runs, so that `--help` st
 import re
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Annotated, Any
 
 import typer
@@ -31,7 +30,7 @@ from .manage.quorum_commands import quorum_app
 from .manage.topic_commands import topic_app
 from .manage.transaction_commands import transaction_app
 from .mirror.commands import mirror_app
-from .options import DEFAULT_SERVERS, OutputOption, Servers, Watch, examples, interval, seconds
+from .options import DEFAULT_SERVERS, ConfigFile, OutputOption, Servers, Watch, examples, interval, seconds
 from .output import Output
 from .records.commands import bench_app, consume_command, get_command, produce_command
 from .remote.commands import remote_app
@@ -275,9 +274,7 @@ def _start(
         str | None,
         typer.Option(metavar="FILE", help="PEM file with the CAs of all nodes' certificates. Default: this machine's"),
     ] = None,
-    config: Annotated[
-        Path | None, typer.Option(metavar="FILE", help="TOML file of settings. Default: ./ottla.toml, if it exists")
-    ] = None,
+    config: ConfigFile = None,
     pairs: Annotated[
         list[str] | None, typer.Option("--set", metavar="KEY=VALUE", help="Change any setting; may be repeated.")
     ] = None,

@@ -26,6 +26,11 @@ _REWORDINGS = (
 )
 
 
+def command_group(summary: str, epilog: str) -> typer.Typer:
+    """Return an empty group of commands, which prints its help if no command follows its name."""
+    return typer.Typer(help=summary, epilog=epilog, no_args_is_help=True, rich_markup_mode=None)
+
+
 def use_help_layout(app: typer.Typer) -> None:
     """Give the layout to ``app`` and to all commands below it."""
     app.info.cls = _Group

@@ -1,5 +1,6 @@
 """Command-line options that several commands share, and the confirmation prompt before something is deleted."""
 
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -30,14 +31,12 @@ def node_or_machine(text: str) -> str:
 
 def seconds(text: str | float) -> float:
     """Read a duration: a number of seconds, or one with a unit such as 5m."""
-    try:
+    with suppress(ValueError):
         in_ms = amount(str(text), DURATION)
         found = float(text) if in_ms is None else in_ms / 1000
-    except ValueError as error:
-        raise typer.BadParameter(f"{text!r} is not a duration such as 30, 30s or 5m") from error
-    if not 0 <= found < float("inf"):
-        raise typer.BadParameter(f"{text!r} is not a duration such as 30, 30s or 5m")
-    return found
+        if 0 <= found < float("inf"):
+            return found
+    raise typer.BadParameter(f"{text!r} is not a duration such as 30, 30s or 5m")
 
 
 def interval(text: str | float) -> float:
@@ -89,12 +88,25 @@ SecretFile = Annotated[
     typer.Option("--secret-file", metavar="FILE", help="The cluster's secret, instead of a login as a super user."),
 ]
 Watch = Annotated[bool, typer.Option("-w", "--watch", help="Repeat every second until Ctrl-C.")]
+WatchMoves = Annotated[bool, typer.Option("-w", "--watch", help="Wait until all replicas are moved.")]
+ValidateOnly = Annotated[bool, typer.Option("--dry-run", help="Validate the change, but do not apply it.")]
+ConfigFile = Annotated[
+    Path | None,
+    typer.Option("--config", metavar="FILE", help="TOML file of settings. Default: ./ottla.toml, if it exists"),
+]
+TopicPattern = Annotated[
+    str | None, typer.Option("--topic", metavar="RE", help="Only topics whose whole name matches. Default: all")
+]
+PartitionNumbers = Annotated[
+    list[int] | None,
+    typer.Option("-p", "--partition", min=0, help="Change only this partition; may be repeated. Default: all"),
+]
 Partitions = Annotated[int | None, typer.Option("-p", "--partitions", min=1, help="Number of partitions.")]
 DevDirectory = Annotated[
     Path | None,
     typer.Option("--data", metavar="DIR", help="Directory of the cluster. Default: ./ottla-dev", show_default=False),
 ]
-DevNumber = Annotated[int, typer.Argument(metavar="NODE", parser=node_number, help="Number of the node: 2 or n2.")]
+NodeNumber = Annotated[int, typer.Argument(metavar="NODE", parser=node_number, help="Number of the node: 2 or n2.")]
 
 
 def examples(*commands: str) -> str:

@@ -9,12 +9,14 @@ import typer
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.messages import counted, eprint
 
+from ..help import command_group
 from ..options import (
     DEFAULT_SERVERS,
     DryRun,
     OutputOption,
     SecretFile,
     Servers,
+    TopicPattern,
     Yes,
     checked_pattern,
     confirm,
@@ -39,9 +41,6 @@ KeyFile = Annotated[
         help="File with aws_access_key_id and aws_secret_access_key. Default: the variables of these names",
     ),
 ]
-Topics = Annotated[
-    str | None, typer.Option("--topic", metavar="RE", help="Only topics whose whole name matches. Default: all")
-]
 Name = Annotated[str | None, typer.Option("--backup", metavar="NAME", help="Name of a backup, as `ls` shows it.")]
 ClusterId = Annotated[
     str | None, typer.Option("--cluster", metavar="ID", help="In a remote store: the cluster whose backups are meant.")
@@ -50,11 +49,9 @@ ClusterId = Annotated[
 
 def backup_app() -> typer.Typer:
     """Build the command group `ottla backup`."""
-    app = typer.Typer(
-        help="Back up a running cluster, and restore it.",
-        epilog=examples("ottla backup create /backups/ottla", "ottla backup ls /backups/ottla"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
+    app = command_group(
+        "Back up a running cluster, and restore it.",
+        examples("ottla backup create /backups/ottla", "ottla backup ls /backups/ottla"),
     )
     app.command(
         "create",
@@ -110,19 +107,9 @@ async def _resolved(
     return await choose_location(store, cluster, name, target_id=None if target is None else target.cluster_id)
 
 
-def _plain(configs: dict[str, str]) -> dict[str, str]:
-    """Return settings with Kafka's plain numbers. Raises UsageProblem."""
-    from ottla.common.units import plain_setting
-
-    try:
-        return {name: plain_setting(name, value) for name, value in configs.items()}
-    except ValueError as error:
-        raise UsageProblem(str(error)) from error
-
-
 def _create(
     where: Where,
-    topic: Topics = None,
+    topic: TopicPattern = None,
     metadata: Annotated[
         bool, typer.Option("--metadata", help="Only settings, users and permissions, without any record.")
     ] = False,
@@ -155,7 +142,7 @@ def _create(
 
 def _restore(
     where: Where,
-    topic: Topics = None,
+    topic: TopicPattern = None,
     prefix: Annotated[
         str, typer.Option("--as", metavar="PREFIX.", help="Prefix for the names of restored topics and groups.")
     ] = "",
@@ -193,11 +180,11 @@ def _restore(
     from ottla.backup.restore import RestoreSelection, restore
 
     from ..cluster.start import parse_pairs
+    from ..manage.configs import without_units
     from ..sdk import with_client
 
-    wanted = RestoreSelection(
-        name, checked_pattern(topic), prefix, _plain(parse_pairs(configs or [])), latest, take_over, skip_missing
-    )
+    overrides = without_units(parse_pairs(configs or []))
+    wanted = RestoreSelection(name, checked_pattern(topic), prefix, overrides, latest, take_over, skip_missing)
     location = _location(where, endpoint, region, key_file)
 
     async def run(client: "Client") -> None:

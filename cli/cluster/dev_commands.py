@@ -7,7 +7,7 @@ import typer
 
 from ottla.common.messages import eprint
 
-from ..options import DevDirectory, DevNumber, Yes, confirm, examples
+from ..options import DevDirectory, NodeNumber, Yes, confirm, examples
 
 
 def dev_app() -> typer.Typer:
@@ -103,28 +103,28 @@ def _wipe(context: typer.Context, data: DevDirectory = None, yes: Yes = False) -
     wipe(directory)
 
 
-def _kill(context: typer.Context, number: DevNumber, data: DevDirectory = None) -> None:
+def _kill(context: typer.Context, number: NodeNumber, data: DevDirectory = None) -> None:
     from .dev import kill
 
     kill(_chosen(context, data), number)
     eprint(f"n{number} killed.")
 
 
-def _pause(context: typer.Context, number: DevNumber, data: DevDirectory = None) -> None:
+def _pause(context: typer.Context, number: NodeNumber, data: DevDirectory = None) -> None:
     from .dev import pause
 
     pause(_chosen(context, data), number)
     eprint(f"n{number} paused.")
 
 
-def _resume(context: typer.Context, number: DevNumber, data: DevDirectory = None) -> None:
+def _resume(context: typer.Context, number: NodeNumber, data: DevDirectory = None) -> None:
     from .dev import resume
 
     resume(_chosen(context, data), number)
     eprint(f"n{number} resumed.")
 
 
-def _restart(context: typer.Context, number: DevNumber, data: DevDirectory = None) -> None:
+def _restart(context: typer.Context, number: NodeNumber, data: DevDirectory = None) -> None:
     from .dev import restart
 
     restart(_chosen(context, data), number)

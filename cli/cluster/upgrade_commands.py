@@ -1,21 +1,18 @@
 """The options of `ottla upgrade`."""
 
-from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from ..options import DEFAULT_SERVERS, OutputOption, Servers, Yes, examples, node_number
+from ..help import command_group
+from ..options import DEFAULT_SERVERS, ConfigFile, OutputOption, Servers, Yes, examples, node_number
 from ..output import Output
 
 
 def upgrade_app() -> typer.Typer:
     """Build the command group `ottla upgrade`."""
-    app = typer.Typer(
-        help="Do a rolling upgrade of a running cluster.",
-        epilog=examples("ottla upgrade check", "ottla upgrade status"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
+    app = command_group(
+        "Do a rolling upgrade of a running cluster.", examples("ottla upgrade check", "ottla upgrade status")
     )
     app.command(
         "check",
@@ -49,9 +46,7 @@ def _finalize(
 
 
 def _check(
-    config: Annotated[
-        Path | None, typer.Option(metavar="FILE", help="TOML file of settings. Default: ./ottla.toml, if it exists")
-    ] = None,
+    config: ConfigFile = None,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
 ) -> int:

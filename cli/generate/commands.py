@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from ..help import command_group
 from ..options import examples
 
 
@@ -25,11 +26,9 @@ Nodes = Annotated[
 
 def generate_app() -> typer.Typer:
     """Build the command group `ottla generate`."""
-    app = typer.Typer(
-        help="Print files for other programs.",
-        epilog=examples("ottla generate systemd --nodes a,b,c", "ottla generate completion bash"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
+    app = command_group(
+        "Print files for other programs.",
+        examples("ottla generate systemd --nodes a,b,c", "ottla generate completion bash"),
     )
     app.command(
         "completion",

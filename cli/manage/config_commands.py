@@ -5,27 +5,21 @@ from typing import Annotated
 
 import typer
 
-from ..options import DEFAULT_SERVERS, OutputOption, Servers, examples, node_number
+from ..help import command_group
+from ..options import DEFAULT_SERVERS, ConfigFile, OutputOption, Servers, ValidateOnly, examples, node_number
 from ..output import Output
 
 Node = Annotated[
     int | None,
     typer.Option("--node", metavar="NODE", parser=node_number, help="Only this node. Default: the whole cluster"),
 ]
-DryRun = Annotated[bool, typer.Option("--dry-run", help="Validate the change, but do not apply it.")]
-ConfigFile = Annotated[
-    Path | None,
-    typer.Option("--config", metavar="FILE", help="TOML file of settings. Default: ./ottla.toml, if it exists"),
-]
 
 
 def config_app() -> typer.Typer:
     """Build the command group `ottla config`."""
-    app = typer.Typer(
-        help="Show and change the settings of the cluster and of nodes.",
-        epilog=examples("ottla config ls", "ottla config set log.retention.ms=7d"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
+    app = command_group(
+        "Show and change the settings of the cluster and of nodes.",
+        examples("ottla config ls", "ottla config set log.retention.ms=7d"),
     )
     app.command(
         "ls",
@@ -69,7 +63,7 @@ def _ls(
 def _set(
     pairs: Annotated[list[str], typer.Argument(metavar="KEY=VALUE...", help="Names and new values of settings.")],
     node: Node = None,
-    dry_run: DryRun = False,
+    dry_run: ValidateOnly = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from ..cluster.start import parse_pairs
@@ -81,7 +75,7 @@ def _set(
 def _unset(
     keys: Annotated[list[str], typer.Argument(metavar="KEY...", help="Names of settings.")],
     node: Node = None,
-    dry_run: DryRun = False,
+    dry_run: ValidateOnly = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from .configs import change_broker_configs

@@ -4,6 +4,7 @@ from typing import Annotated
 
 import typer
 
+from ..help import command_group
 from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, Watch, Yes, examples
 from ..output import Output
 
@@ -12,11 +13,8 @@ Group = Annotated[str, typer.Argument(metavar="GROUP", help="Name of the consume
 
 def group_app() -> typer.Typer:
     """Build the command group `ottla group`."""
-    app = typer.Typer(
-        help="Show consumer groups, and change their offsets.",
-        epilog=examples("ottla group ls", "ottla group show billing"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
+    app = command_group(
+        "Show consumer groups, and change their offsets.", examples("ottla group ls", "ottla group show billing")
     )
     app.command("ls", help="List all consumer groups.", epilog=examples("ottla group ls"))(_ls)
     app.command(

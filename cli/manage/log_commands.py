@@ -5,6 +5,7 @@ from typing import Annotated
 
 import typer
 
+from ..help import command_group
 from ..options import OutputOption, examples
 from ..output import Output
 
@@ -12,11 +13,8 @@ from ..output import Output
 def log_app() -> typer.Typer:
     """Build the command group `ottla log`."""
     dump = "ottla log dump ottla-data/logs/greetings-0/00000000000000000000.log"
-    app = typer.Typer(
-        help="Read and check log files, both Ottla's and Kafka's.",
-        epilog=examples(dump, "ottla log verify ottla-data"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
+    app = command_group(
+        "Read and check log files, both Ottla's and Kafka's.", examples(dump, "ottla log verify ottla-data")
     )
     app.command(
         "dump",

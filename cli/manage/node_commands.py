@@ -4,10 +4,21 @@ from typing import Annotated
 
 import typer
 
-from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, Yes, examples, node_number, node_or_machine
+from ..help import command_group
+from ..options import (
+    DEFAULT_SERVERS,
+    DryRun,
+    NodeNumber,
+    OutputOption,
+    Servers,
+    WatchMoves,
+    Yes,
+    examples,
+    node_number,
+    node_or_machine,
+)
 from ..output import Output
 
-Node = Annotated[int, typer.Argument(metavar="NODE", parser=node_number, help="Number of the node: 2 or n2.")]
 Nodes = Annotated[
     str,
     typer.Argument(
@@ -20,12 +31,7 @@ Nodes = Annotated[
 
 def node_app() -> typer.Typer:
     """Build the command group `ottla node`."""
-    app = typer.Typer(
-        help="List nodes, and take them out of service.",
-        epilog=examples("ottla node ls", "ottla node drain 2"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
-    )
+    app = command_group("List nodes, and take them out of service.", examples("ottla node ls", "ottla node drain 2"))
     app.command("ls", help="List all nodes.", epilog=examples("ottla node ls"))(_ls)
     app.command(
         "drain",
@@ -70,7 +76,7 @@ def _undrain(nodes: Nodes, dry_run: DryRun = False, servers: Servers = DEFAULT_S
 
 def _decommission(
     nodes: Nodes,
-    watch: Annotated[bool, typer.Option("-w", "--watch", help="Wait until all replicas are moved.")] = False,
+    watch: WatchMoves = False,
     dry_run: DryRun = False,
     yes: Yes = False,
     servers: Servers = DEFAULT_SERVERS,
@@ -82,9 +88,9 @@ def _decommission(
 
 
 def _replace(
-    node: Node,
+    node: NodeNumber,
     by: Annotated[int, typer.Option(metavar="NODE", parser=node_number, help="The node that takes over.")],
-    watch: Annotated[bool, typer.Option("-w", "--watch", help="Wait until all replicas are moved.")] = False,
+    watch: WatchMoves = False,
     dry_run: DryRun = False,
     yes: Yes = False,
     servers: Servers = DEFAULT_SERVERS,

@@ -6,22 +6,28 @@ import typer
 
 from ottla.common.command_errors import UsageProblem
 
-from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, Topic, Watch, Yes, examples, node_number
+from ..help import command_group
+from ..options import (
+    DEFAULT_SERVERS,
+    DryRun,
+    OutputOption,
+    PartitionNumbers,
+    Servers,
+    Topic,
+    Watch,
+    WatchMoves,
+    Yes,
+    examples,
+    node_number,
+)
 from ..output import Output
-
-Numbers = Annotated[
-    list[int] | None,
-    typer.Option("-p", "--partition", min=0, help="Change only this partition; may be repeated. Default: all"),
-]
 
 
 def partition_app() -> typer.Typer:
     """Build the command group `ottla partition`."""
-    app = typer.Typer(
-        help="Show and move partitions, and elect their leaders.",
-        epilog=examples("ottla partition ls", "ottla partition move orders -p 0 --to 2,3,1"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
+    app = command_group(
+        "Show and move partitions, and elect their leaders.",
+        examples("ottla partition ls", "ottla partition move orders -p 0 --to 2,3,1"),
     )
     app.command(
         "ls",
@@ -76,7 +82,7 @@ def _show(
 
 def _move(
     topic: Topic,
-    partitions: Numbers = None,
+    partitions: PartitionNumbers = None,
     to: Annotated[
         str | None,
         typer.Option(
@@ -132,7 +138,7 @@ def _move(
 
 def _elect(
     topic: Topic,
-    partitions: Numbers = None,
+    partitions: PartitionNumbers = None,
     unclean: Annotated[
         bool,
         typer.Option(
@@ -154,7 +160,7 @@ def _elect(
 
 
 def rebalance_command(
-    watch: Annotated[bool, typer.Option("-w", "--watch", help="Wait until all replicas are moved.")] = False,
+    watch: WatchMoves = False,
     include_pinned: Annotated[
         bool, typer.Option("--include-pinned", help="Also move pinned partitions. They stay pinned.")
     ] = False,

@@ -4,6 +4,7 @@ from typing import Annotated
 
 import typer
 
+from ..help import command_group
 from ..options import DEFAULT_SERVERS, OutputOption, Servers, Topic, Watch, Yes, examples, seconds
 from ..output import Output
 
@@ -12,11 +13,9 @@ Group = Annotated[str, typer.Option("-g", "--group", help="Name of the group tha
 
 def queue_app() -> typer.Typer:
     """Build the command group `ottla queue`."""
-    app = typer.Typer(
-        help="Use topics as work queues. Each record goes to one worker of a group.",
-        epilog=examples("ottla queue work jobs -g workers -- ./resize.sh", "ottla queue show jobs -g workers"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
+    app = command_group(
+        "Use topics as work queues. Each record goes to one worker of a group.",
+        examples("ottla queue work jobs -g workers -- ./resize.sh", "ottla queue show jobs -g workers"),
     )
     app.command(
         "ls", help="List the queues: groups with the topics that they consume.", epilog=examples("ottla queue ls")

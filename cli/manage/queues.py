@@ -4,22 +4,23 @@ import asyncio
 import sys
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
+
+import typer
 
 from ottla.client.errors import OttlaError
 from ottla.client.grants import Need, to_produce
 from ottla.common.command_errors import NotFound, UsageProblem, check_complete, incomplete
 from ottla.common.dead_letters import PER_TOPIC
 from ottla.common.messages import counted, eprint, some_of
-from ottla.common.units import DURATION, amount
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import SHARE, pieces
 
 from ..cluster.status import CLEAR, REDRAW_S
 from ..incomplete import check_partitions, leaderless_partitions
-from ..options import confirm
+from ..options import confirm, seconds
 from ..output import Output, plain, show_document, show_rows, show_table
 from ..sdk import with_client
 
@@ -159,15 +160,10 @@ async def _warn_if_unknown(client: "Client", group: str) -> None:
 
 def _pauses(text: str) -> tuple[float, float]:
     """Parse the initial and maximum retry backoff. Raises UsageProblem."""
-    parts = text.split(",")
-    try:
-        found = [amount(part.strip(), DURATION) for part in parts]
-        pauses = [float(part) if ms is None else ms / 1000 for part, ms in zip(parts, found, strict=True)]
-    except ValueError:
-        pauses = []
-    if len(pauses) not in (1, 2) or not all(0 <= pause < float("inf") for pause in pauses):
-        raise UsageProblem(f"--retry is {text!r}", hint="Give one or two durations, such as 5s or 1s,10m.")
-    return pauses[0], pauses[-1]
+    with suppress(typer.BadParameter):
+        if len(pauses := [seconds(part) for part in text.split(",")]) <= 2:
+            return pauses[0], pauses[-1]
+    raise UsageProblem(f"--retry is {text!r}", hint="Give one or two durations, such as 5s or 1s,10m.")
 
 
 def pause(servers: str, topic: str, group: str, *, paused: bool) -> None:

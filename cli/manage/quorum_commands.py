@@ -5,18 +5,14 @@ from typing import Annotated
 
 import typer
 
+from ..help import command_group
 from ..options import DEFAULT_SERVERS, OutputOption, Servers, examples, node_number
 from ..output import Output
 
 
 def quorum_app() -> typer.Typer:
     """Build the command group `ottla quorum`."""
-    app = typer.Typer(
-        help="Show the metadata quorum, or recover it from a lost majority.",
-        epilog=examples("ottla quorum ls"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
-    )
+    app = command_group("Show the metadata quorum, or recover it from a lost majority.", examples("ottla quorum ls"))
     app.command("ls", help="List the voters, and show how many may fail.", epilog=examples("ottla quorum ls"))(_ls)
     app.command(
         "recover",

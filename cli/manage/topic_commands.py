@@ -6,17 +6,27 @@ import typer
 
 from ottla.common.messages import counted, eprint
 
-from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Partitions, Servers, Topic, Yes, confirm, examples
+from ..help import command_group
+from ..options import (
+    DEFAULT_SERVERS,
+    DryRun,
+    OutputOption,
+    PartitionNumbers,
+    Partitions,
+    Servers,
+    Topic,
+    ValidateOnly,
+    Yes,
+    confirm,
+    examples,
+)
 from ..output import Output
 
 
 def topic_app() -> typer.Typer:
     """Build the command group `ottla topic`."""
-    app = typer.Typer(
-        help="Create, show, change and delete topics.",
-        epilog=examples("ottla topic create orders", "ottla topic show orders"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
+    app = command_group(
+        "Create, show, change and delete topics.", examples("ottla topic create orders", "ottla topic show orders")
     )
     app.command(
         "create",
@@ -100,7 +110,7 @@ def _set(
     pairs: Annotated[
         list[str], typer.Argument(metavar="KEY=VALUE...", help="New values. KEY= returns to the default.")
     ],
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Validate the change, but do not apply it.")] = False,
+    dry_run: ValidateOnly = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from ..cluster.start import parse_pairs
@@ -122,10 +132,7 @@ def _grow(
 def _trim(
     name: Topic,
     to: Annotated[str, typer.Option("--to", metavar="end|OFFSET|@TIME", help="First record to keep.")],
-    partitions: Annotated[
-        list[int] | None,
-        typer.Option("-p", "--partition", min=0, help="Change only this partition; may be repeated. Default: all"),
-    ] = None,
+    partitions: PartitionNumbers = None,
     dry_run: DryRun = False,
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,

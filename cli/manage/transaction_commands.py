@@ -4,18 +4,14 @@ from typing import Annotated
 
 import typer
 
+from ..help import command_group
 from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, Yes, examples
 from ..output import Output
 
 
 def transaction_app() -> typer.Typer:
     """Build the command group `ottla txn`."""
-    app = typer.Typer(
-        help="Show and abort transactions.",
-        epilog=examples("ottla txn ls", "ottla txn show bill-1"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
-    )
+    app = command_group("Show and abort transactions.", examples("ottla txn ls", "ottla txn show bill-1"))
     app.command(
         "ls",
         help="List the transactional ids with their current or last transactions.",
@@ -43,14 +39,12 @@ def _ls(
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
 ) -> None:
+    from .transactions import list_all, list_hanging
+
     if hanging:
-        from .transactions import list_hanging
-
         list_hanging(servers, output)
-        return
-    from .transactions import list_all
-
-    list_all(servers, is_open, output)
+    else:
+        list_all(servers, is_open, output)
 
 
 def _show(
@@ -78,11 +72,9 @@ def _abort(
     yes: Yes = False,
     output: OutputOption = Output.table,
 ) -> None:
-    if producer is not None:
-        from .transactions import abort_hanging
+    from .transactions import abort, abort_hanging
 
+    if producer is None:
+        abort(servers, name, dry_run=dry_run, yes=yes, output=output)
+    else:
         abort_hanging(servers, name, producer, dry_run=dry_run, yes=yes, output=output)
-        return
-    from .transactions import abort
-
-    abort(servers, name, dry_run=dry_run, yes=yes, output=output)

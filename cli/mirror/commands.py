@@ -5,14 +5,12 @@ from typing import Annotated
 
 import typer
 
-from ..options import DEFAULT_SERVERS, OutputOption, SecretFile, Servers, Yes, checked_pattern, examples
+from ..help import command_group
+from ..options import DEFAULT_SERVERS, OutputOption, SecretFile, Servers, TopicPattern, Yes, checked_pattern, examples
 from ..output import Output
 
 File = Annotated[Path | None, typer.Argument(metavar="[FILE]", help="TOML file with the settings.", show_default=False)]
 Name = Annotated[str | None, typer.Option("--name", metavar="NAME", help="Name of the mirror. Default: the only one")]
-Topics = Annotated[
-    str | None, typer.Option("--topic", metavar="RE", help="Only topics whose whole name matches. Default: all")
-]
 SETTINGS = """\b
 Settings in FILE:
   from = "kafka1:9092,kafka2:9092"
@@ -31,11 +29,9 @@ Settings in FILE:
 
 def mirror_app() -> typer.Typer:
     """Build the command group `ottla mirror`."""
-    app = typer.Typer(
-        help="Copy a Kafka or Ottla cluster at equal offsets.",
-        epilog=examples("ottla mirror run --from kafka1:9092", "ottla mirror show"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
+    app = command_group(
+        "Copy a Kafka or Ottla cluster at equal offsets.",
+        examples("ottla mirror run --from kafka1:9092", "ottla mirror show"),
     )
     app.command(
         "run",
@@ -102,7 +98,7 @@ def _show(
 
 
 def _promote(
-    topic: Topics = None,
+    topic: TopicPattern = None,
     force: Annotated[
         bool, typer.Option("--force", help="The source is lost: go back to the last cut, and save the later records.")
     ] = False,
@@ -121,7 +117,7 @@ def _promote(
 
 
 def _resync(
-    topic: Topics = None,
+    topic: TopicPattern = None,
     promoted: Annotated[
         bool, typer.Option("--promoted", help="Also make promoted topics copies of the source again, as after a drill.")
     ] = False,
@@ -144,7 +140,7 @@ def _return(
     to: Annotated[
         str | None, typer.Option("--to", metavar="HOST:PORT,...", help="Brokers of Kafka. Default: the mirror's source")
     ] = None,
-    topic: Topics = None,
+    topic: TopicPattern = None,
     append: Annotated[
         bool, typer.Option("--append", help="Also if Kafka has got other records since the promotion: append to them.")
     ] = False,

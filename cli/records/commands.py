@@ -7,6 +7,7 @@ import typer
 
 from ottla.common.command_errors import UsageProblem
 
+from ..help import command_group
 from ..options import DEFAULT_SERVERS, OutputOption, Servers, Topic, examples, size_in_bytes
 from ..output import Output
 
@@ -190,11 +191,9 @@ def get_command(
 
 def bench_app() -> typer.Typer:
     """Build the command group `ottla bench`."""
-    app = typer.Typer(
-        help="Measure how fast the cluster writes and reads records.",
-        epilog=examples("ottla bench produce -t bench --count 100000", "ottla bench consume -t bench"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
+    app = command_group(
+        "Measure how fast the cluster writes and reads records.",
+        examples("ottla bench produce -t bench --count 100000", "ottla bench consume -t bench"),
     )
     app.command(
         "produce",

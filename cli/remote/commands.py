@@ -4,17 +4,15 @@ from typing import Annotated
 
 import typer
 
+from ..help import command_group
 from ..options import DEFAULT_SERVERS, OutputOption, SecretFile, Servers, Yes, examples
 from ..output import Output
 
 
 def remote_app() -> typer.Typer:
     """Build the command group `ottla remote`."""
-    app = typer.Typer(
-        help="Check the remote store, and bring back or purge deleted parts.",
-        epilog=examples("ottla remote check"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
+    app = command_group(
+        "Check the remote store, and bring back or purge deleted parts.", examples("ottla remote check")
     )
     app.command(
         "check",

@@ -5,6 +5,7 @@ from typing import Annotated
 
 import typer
 
+from ..help import command_group
 from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, Yes, examples
 from ..output import Output
 
@@ -30,11 +31,9 @@ References = Annotated[
 
 def schema_app() -> typer.Typer:
     """Build the command group `ottla schema`."""
-    app = typer.Typer(
-        help="Show, compare and register the schemas of records.",
-        epilog=examples("ottla schema ls", "ottla schema add orders-value order.avsc"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
+    app = command_group(
+        "Show, compare and register the schemas of records.",
+        examples("ottla schema ls", "ottla schema add orders-value order.avsc"),
     )
     app.command("ls", help="List all subjects.", epilog=examples("ottla schema ls"))(_ls)
     app.command(

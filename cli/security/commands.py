@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from ..help import command_group
 from ..options import DEFAULT_SERVERS, OutputOption, Servers, Yes, examples, seconds
 from ..output import Output
 
@@ -34,13 +35,9 @@ Deny = Annotated[bool, typer.Option("--deny", help="Deny it, whatever other entr
 
 def acl_app() -> typer.Typer:
     """Build the command group `ottla acl`."""
-    app = typer.Typer(
-        help="Manage what users may do (access control lists).",
-        epilog=examples(
-            "ottla acl grant billing consume orders -g billing", "ottla acl test billing read topic:orders"
-        ),
-        no_args_is_help=True,
-        rich_markup_mode=None,
+    app = command_group(
+        "Manage what users may do (access control lists).",
+        examples("ottla acl grant billing consume orders -g billing", "ottla acl test billing read topic:orders"),
     )
     app.command(
         "grant",
@@ -169,12 +166,7 @@ Generate = Annotated[bool, typer.Option("--generate", help="Generate a password,
 
 def user_app() -> typer.Typer:
     """Build the command group `ottla user`."""
-    app = typer.Typer(
-        help="Manage the users that can log in.",
-        epilog=examples("ottla user add billing", "ottla user ls"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
-    )
+    app = command_group("Manage the users that can log in.", examples("ottla user add billing", "ottla user ls"))
     app.command(
         "add",
         help="Add a user. The command asks for the password, unless it is in a file or generated.",
@@ -263,11 +255,8 @@ def _remove_user(name: User, yes: Yes = False, servers: Servers = DEFAULT_SERVER
 
 def cert_app() -> typer.Typer:
     """Build the command group `ottla cert`."""
-    app = typer.Typer(
-        help="Show the cluster's CA and the nodes' certificates.",
-        epilog=examples("ottla cert ca", "ottla cert show"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
+    app = command_group(
+        "Show the cluster's CA and the nodes' certificates.", examples("ottla cert ca", "ottla cert show")
     )
     app.command("ca", help="Print the certificate of the cluster's CA.", epilog=examples("ottla cert ca"))(_ca)
     app.command(
@@ -358,11 +347,9 @@ Ip = Annotated[str | None, typer.Option("--ip", metavar="ADDRESS", help="For thi
 
 def quota_app() -> typer.Typer:
     """Build the command group `ottla quota`."""
-    app = typer.Typer(
-        help="Limit what clients may use of each node.",
-        epilog=examples("ottla quota set --user ci produce=10MB consume=50MB requests=50%", "ottla quota ls"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
+    app = command_group(
+        "Limit what clients may use of each node.",
+        examples("ottla quota set --user ci produce=10MB consume=50MB requests=50%", "ottla quota ls"),
     )
     app.command(
         "set",
@@ -499,11 +486,8 @@ def _off(secret_file: SecretFile = None, servers: Servers = DEFAULT_SERVERS) -> 
 
 def token_app() -> typer.Typer:
     """Build the command group `ottla token`."""
-    app = typer.Typer(
-        help="Manage tokens, with which programs log in.",
-        epilog=examples("ottla token add ci --expires 90d", "ottla token ls"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
+    app = command_group(
+        "Manage tokens, with which programs log in.", examples("ottla token add ci --expires 90d", "ottla token ls")
     )
     app.command(
         "add", help="Create a token for a user, and print it.", epilog=examples("ottla token add ci --expires 90d")

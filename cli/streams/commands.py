@@ -4,6 +4,7 @@ from typing import Annotated
 
 import typer
 
+from ..help import command_group
 from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, TlsCert, TlsKey, TlsNames, Watch, Yes, examples
 from ..output import Output
 
@@ -12,11 +13,8 @@ WORKERS_MAX = 256
 
 def streams_app() -> typer.Typer:
     """Build the command group `ottla streams`."""
-    app = typer.Typer(
-        help="Run applications that process topics.",
-        epilog=examples("ottla streams run words.py", "ottla streams show words.py"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
+    app = command_group(
+        "Run applications that process topics.", examples("ottla streams run words.py", "ottla streams show words.py")
     )
     app.command(
         "run",
