@@ -1,5 +1,8 @@
 """Exit codes of the `ottla` command, and its error messages, which all have the form ``CODE: message. hint``."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from ottla.client.errors import OttlaError, TopicNotFound
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.errors import end_sentence
@@ -26,3 +29,14 @@ def exit_code_for(error: OttlaError) -> int:
     if isinstance(error, TopicNotFound | NotFound) or error.code == ErrorCode.BROKER_ID_NOT_REGISTERED.stable_code:
         return EXIT_NOT_FOUND
     return EXIT_USAGE if isinstance(error, UsageProblem) else EXIT_FAILED
+
+
+@contextmanager
+def as_not_found(code: ErrorCode, hint: str) -> Iterator[None]:
+    """Convert an error with this code to NotFound, with the same message and this hint."""
+    try:
+        yield
+    except OttlaError as error:
+        if error.code == code.stable_code:
+            raise NotFound(str(error.args[0]), hint=hint) from error
+        raise

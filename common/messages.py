@@ -32,10 +32,18 @@ def show_bytes(size: float) -> str:
     return f"{size:.1f} TiB"
 
 
-def some_of(names: Sequence[str]) -> str:
-    """Return the first names, and the number of the others."""
-    more = f" and {len(names) - NAMES_MAX:,} more" if len(names) > NAMES_MAX else ""
-    return ", ".join(names[:NAMES_MAX]) + more
+def show_duration(seconds: float, second: str = "s") -> str:
+    """Return a duration in the largest unit that it has at least twice. ``second`` names the smallest unit."""
+    for unit, size in (("days", 86_400), ("hours", 3_600), ("minutes", 60)):
+        if seconds >= 2 * size:
+            return f"{seconds / size:.0f} {unit}"
+    return f"{seconds:.0f} {second}"
+
+
+def some_of(names: Sequence[str], shown: int = NAMES_MAX) -> str:
+    """Return the first names and the number of the others, as in ``a, b, c and 2 more``."""
+    more = f" and {len(names) - shown:,} more" if len(names) > shown else ""
+    return ", ".join(names[:shown]) + more
 
 
 def each_of(names: Sequence[str]) -> str:

@@ -4,7 +4,6 @@
 """
 
 import asyncio
-import ipaddress
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from shlex import quote
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from ottla.client.administration.security_admin import users_with_old_password
 from ottla.client.cluster.reachability import REMEDY
 from ottla.client.errors import NotAuthorized, OttlaError, TopicNotFound
+from ottla.common.addresses import is_loopback
 from ottla.common.compiled import remedy_for
 from ottla.common.dead_letters import PER_TOPIC, configured_topic
 from ottla.common.messages import counted, some_of, visible
@@ -899,16 +899,9 @@ def _kafka_of(endpoint: "BrokerEndpoint", problem: str | None) -> Iterator[Docto
     name, advertised = f"n{endpoint.broker_id}", _advertised_addresses(endpoint)
     if endpoint.kafka_port is None:
         return
-    if _is_loopback(endpoint.kafka_host) and not _is_loopback(endpoint.internal_address[0]):
+    if is_loopback(endpoint.kafka_host) and not is_loopback(endpoint.internal_address[0]):
         what = f"{name} sends Kafka clients to {advertised[0]}, which clients on other machines cannot reach."
         yield DoctorFinding(ERROR, what, "Set advertise or kafka.advertise to a host name that clients can reach.")
     if problem is not None:
         then = "Set advertise or kafka.advertise to an address that clients can reach, or open that port to them."
         yield DoctorFinding(ERROR, f"{name} sends Kafka clients to {' or '.join(advertised)}: {problem}.", then)
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"

@@ -2,8 +2,8 @@
 
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from ottla.client.cluster.reachability import CODE, REMEDY
 from ottla.client.errors import OttlaError
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from ottla.protocol.balance import ReplacedNode
     from ottla.protocol.metadata import PartitionMetadata, TopicMetadata
 
+T = TypeVar("T")
 NODE_COLUMNS: tuple[str, ...] = (
     "node",
     "address",
@@ -43,22 +44,29 @@ REDRAW_S = 1.0
 CLEAR = "\x1b[H\x1b[2J"
 
 
+def updates(fetch: Callable[[], T], watch: bool) -> Iterator[T]:
+    """Yield the result of ``fetch`` once. With ``watch``, yield a new one every second, after clearing a terminal."""
+    while True:
+        result = fetch()
+        if watch and sys.stdout.isatty():
+            sys.stdout.write(CLEAR)
+        yield result
+        if not watch:
+            return
+        sys.stdout.flush()
+        time.sleep(REDRAW_S)
+
+
 def show_status(servers: str, output: Output, watch: bool) -> None:
     """Print the state of the cluster once, or with ``watch`` every second until Ctrl-C.
 
     OttlaError is raised last if a running node cannot be reached, or if the user may not see all topics.
     """
-    while True:
-        document, refusal = with_client(servers, _fetch_status)
-        if watch and sys.stdout.isatty():
-            sys.stdout.write(CLEAR)
+    for document, refusal in updates(lambda: with_client(servers, _fetch_status), watch):
         _show(document, output)
-        sys.stdout.flush()
-        if not watch:
-            break
-        time.sleep(REDRAW_S)
-    if refusal is not None:
-        raise refusal
+        if refusal is not None and not watch:
+            sys.stdout.flush()  # the error follows the status
+            raise refusal
 
 
 def list_nodes(servers: str, output: Output) -> None:

@@ -3,6 +3,8 @@
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Any
 
+from ottla.common.messages import show_duration
+
 from ..output import Output, show_document, show_table
 from ..sdk import describe_cluster, with_client
 
@@ -21,7 +23,9 @@ def show_upgrade(servers: str, output: Output) -> None:
         return
     print(f"level    {document['level']}{' (nodes still seal their directories)' if document['sealing'] else ''}")
     if document["mixed_for_s"] is not None:
-        print(f"mixed    nodes run different releases, for at least {_duration(document['mixed_for_s'])}")
+        print(
+            f"mixed    nodes run different releases, for at least {show_duration(document['mixed_for_s'], 'seconds')}"
+        )
     print()
     show_table(document["nodes"], COLUMNS, ("problem",))
     print()
@@ -111,13 +115,6 @@ def _row(node: "NodeDescription") -> dict[str, Any]:
         "sealed": details and details.sealed,
         "problem": node.problem if details is None else None,
     }
-
-
-def _duration(seconds: float) -> str:
-    for unit, size in (("days", 86_400), ("hours", 3_600), ("minutes", 60)):
-        if seconds >= 2 * size:
-            return f"{seconds / size:.0f} {unit}"
-    return f"{seconds:.0f} seconds"
 
 
 def replaced_installations(cluster: "ClusterDescription") -> tuple[str, str] | None:

@@ -1,10 +1,7 @@
 """`ottla group`: shows consumer groups with their lag, and changes or deletes their committed offsets."""
 
 import re
-import sys
-import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ottla.client.errors import RequestFailed
@@ -13,7 +10,7 @@ from ottla.common.command_errors import NotFound, UsageProblem, check_complete, 
 from ottla.common.messages import counted, eprint, some_of, visible
 from ottla.protocol.message import SHARE
 
-from ..cluster.status import CLEAR, REDRAW_S
+from ..cluster.status import updates
 from ..incomplete import leaderless_partitions
 from ..options import confirm
 from ..output import Output, show_document, show_rows, show_table
@@ -61,17 +58,11 @@ def show(servers: str, name: str, watch: bool, output: Output) -> None:
         topics = dict.fromkeys(each.topic for each in group.partitions)
         return group, {topic: await count_dead_letters(client, topic, name) for topic in topics}
 
-    while True:
-        described, dead_letters = _of_group(servers, name, describe)
-        if watch and sys.stdout.isatty():
-            sys.stdout.write(CLEAR)
+    for described, dead_letters in updates(lambda: _of_group(servers, name, describe), watch):
         show_description(described, output, dead_letters)
-        if not watch:
-            if unknown := [f"{each.topic}-{each.partition}" for each in described.partitions if each.end is None]:
-                raise incomplete(f"the lag lacks that of {some_of(unknown)}, whose end offset is unknown.")
-            return
-        sys.stdout.flush()
-        time.sleep(REDRAW_S)
+        unknown = [f"{each.topic}-{each.partition}" for each in described.partitions if each.end is None]
+        if unknown and not watch:
+            raise incomplete(f"the lag lacks that of {some_of(unknown)}, whose end offset is unknown.")
 
 
 def seek(
@@ -227,15 +218,8 @@ def _of_group(
     servers: str, name: str, work: "Callable[[Client], Awaitable[T]]", *, hint: str = "", needs: Sequence[Need] = ()
 ) -> T:
     """Run ``work`` for a group. Raises NotFound, with ``hint``, if the coordinator does not know the group."""
-    with _with_cli_hints(name, hint):
-        return with_client(servers, work, needs=needs)
-    raise AssertionError("unreachable")
-
-
-@contextmanager
-def _with_cli_hints(name: str, hint: str) -> Iterator[None]:
     try:
-        yield
+        return with_client(servers, work, needs=needs)
     except RequestFailed as error:
         from ottla.protocol.error_codes import ErrorCode
 

@@ -18,7 +18,7 @@ from ottla.client.administration.rebalancing import (
 )
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import NotFound
-from ottla.common.messages import counted, eprint
+from ottla.common.messages import counted, eprint, some_of
 from ottla.protocol.features import RETIRE_NODE_LEVEL
 
 from ..cluster.status import idle_voters, spare_voters, voters_of
@@ -209,9 +209,8 @@ def decommission(
 
 
 def _leaderless_warning(names: list[str]) -> str:
-    more = f" and {len(names) - NAMES_MAX:,} more" if len(names) > NAMES_MAX else ""
     return (
-        f"Warning: {', '.join(names[:NAMES_MAX])}{more} {'has' if len(names) == 1 else 'have'} no leader, so nothing "
+        f"Warning: {some_of(names, NAMES_MAX)} {'has' if len(names) == 1 else 'have'} no leader, so nothing "
         "can be copied and the move waits. Start the nodes of the replicas, or after a recovery wait 30 s.\n"
         "If their disks are lost, give up the records while the move waits: ottla partition elect TOPIC --unclean"
     )

@@ -1,9 +1,7 @@
 """`ottla partition`: lists partitions, moves them to other nodes, and elects their leaders."""
 
 import asyncio
-import sys
-import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -15,7 +13,7 @@ from ottla.common.progress import Bar, progress
 from ottla.log.model import BrokerId, TopicPartitionKey
 from ottla.protocol.balance import REASONS
 
-from ..cluster.status import CLEAR, REDRAW_S
+from ..cluster.status import updates
 from ..options import confirm
 from ..output import Output, show_document, show_rows, show_table
 from ..sdk import advise, require_permission, validating, with_client
@@ -113,10 +111,7 @@ def list_partitions(servers: str, topic: str | None, reassigning: bool, watch: b
         moving = [row for row in rows if row["adding"] or row["removing"] or row["directory_moves"]]
         return moving if reassigning else rows, errors
 
-    while True:
-        rows, errors = with_client(servers, fetch)
-        if watch and sys.stdout.isatty():
-            sys.stdout.write(CLEAR)
+    for rows, errors in updates(lambda: with_client(servers, fetch), watch):
         shown = [{**row, "left": _left(row)} for row in rows] if output is Output.table else rows
         if reassigning and not rows and output is Output.table:
             eprint("No partition is being moved between nodes." if errors else "No partition is being moved.")
@@ -125,9 +120,6 @@ def list_partitions(servers: str, topic: str | None, reassigning: bool, watch: b
             show_rows(shown, COLUMNS + used, output, SPARE_COLUMNS)
         if not watch:
             _check_directories(errors, is_needed=reassigning)
-            return
-        sys.stdout.flush()
-        time.sleep(REDRAW_S)
 
 
 def _check_directories(errors: ErrorsByNode, *, is_needed: bool = False) -> None:
@@ -204,8 +196,7 @@ def move_partitions(
     target = None if to is None else parse_nodes(to)
 
     async def work(client: "Client") -> None:
-        known = await find_topic(client, topic)
-        chosen = [partition_of(known, number) for number in numbers] if numbers else list(known.partitions)
+        chosen = _chosen(await find_topic(client, topic), numbers)
         await check_nodes(client, target or ())
         moves = {(topic, state.partition): target for state in chosen}
         changed = await _validated(client, moves) if dry_run else await client.admin.move_partitions(moves)
@@ -235,8 +226,7 @@ def unpin_partitions(servers: str, topic: str, numbers: Sequence[int], *, dry_ru
     """Let the cluster move partitions of a topic by itself again."""
 
     async def work(client: "Client") -> list[int]:
-        known = await find_topic(client, topic)
-        chosen = [partition_of(known, number) for number in numbers] if numbers else list(known.partitions)
+        chosen = _chosen(await find_topic(client, topic), numbers)
         keys = [(topic, state.partition) for state in chosen]
         with validating() if dry_run else nullcontext():
             report(await client.admin.unpin_partitions(keys, validate_only=dry_run))
@@ -296,8 +286,7 @@ def elect(
     async def choose(client: "Client") -> list["PartitionMetadata"]:
         known = await find_topic(client, topic)
         await check_nodes(client, () if leader is None else (leader,))
-        chosen = [partition_of(known, number) for number in numbers] if numbers else list(known.partitions)
-        return [state for state in chosen if numbers or _needs(state, unclean)]
+        return [state for state in _chosen(known, numbers) if numbers or _needs(state, unclean)]
 
     chosen = with_client(servers, choose)
     if not chosen:
@@ -305,16 +294,13 @@ def elect(
         return
     names = ", ".join(f"{topic}-{state.partition}" for state in chosen)
     topic_partitions = [(topic, state.partition) for state in chosen]
+
+    def request(client: "Client") -> "Awaitable[Changed]":
+        return client.admin.elect_leaders(topic_partitions, unclean=unclean, leader=leader, validate_only=dry_run)
+
     if dry_run:
         with validating():
-            report(
-                with_client(
-                    servers,
-                    lambda client: client.admin.elect_leaders(
-                        topic_partitions, unclean=unclean, leader=leader, validate_only=True
-                    ),
-                )
-            )
+            report(with_client(servers, request))
         eprint(f"Would elect leaders of {names}.")
         return
     if unclean:
@@ -323,9 +309,7 @@ def elect(
             "for ever. If its log was quarantined, it leads with an EMPTY one. Continue?",
             yes,
         )
-    changed = with_client(
-        servers, lambda client: client.admin.elect_leaders(topic_partitions, unclean=unclean, leader=leader)
-    )
+    changed = with_client(servers, request)
     report(changed)
     eprint(f"{counted(changed.changed, 'leader')} elected.")
 
@@ -452,6 +436,10 @@ def partition_of(topic: "TopicMetadata", number: int) -> "PartitionMetadata":
     if not 0 <= number < len(topic.partitions):
         raise NotFound(f"{topic.name} has partitions 0 to {len(topic.partitions) - 1}, not {number}")
     return topic.partitions[number]
+
+
+def _chosen(topic: "TopicMetadata", numbers: Sequence[int]) -> list["PartitionMetadata"]:
+    return [partition_of(topic, number) for number in numbers] or list(topic.partitions)
 
 
 def _added(state: "PartitionMetadata", replicas: Sequence["ReplicaState"]) -> list["ReplicaState"]:

@@ -1,10 +1,9 @@
 """`ottla queue`: shows queues, and changes how their jobs are delivered."""
 
 import asyncio
-import sys
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import typer
@@ -18,10 +17,11 @@ from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import SHARE, pieces
 
-from ..cluster.status import CLEAR, REDRAW_S
+from ..cluster.status import updates
 from ..incomplete import check_partitions, leaderless_partitions
 from ..options import confirm, seconds
 from ..output import Output, plain, show_document, show_rows, show_table
+from ..problems import as_not_found
 from ..sdk import with_client
 
 if TYPE_CHECKING:
@@ -34,6 +34,7 @@ WORKER_COLUMNS = ("worker", "client", "host")
 COLUMNS = ("partition", "waiting", "held", "delayed", "dying", "blocked", "oldest_s", "problem")
 KEY_COLUMNS = ("key", "blocked", "partition", "offset")
 JOB_COLUMNS = ("partition", "offset", "attempt", "lock_s", "worker")
+LIST_HINT = "List all queues: ottla queue ls"
 
 
 def list_all(servers: str, output: Output) -> None:
@@ -70,21 +71,19 @@ def list_all(servers: str, output: Output) -> None:
 
 def show(servers: str, topic: str, group: str, watch: bool, output: Output) -> None:
     """Print the jobs of a queue. With ``watch``, repeat this every second."""
-    while True:
-        with _known_queue():
-            needs = [Need("describe", "topic", topic), Need("describe", "group", group)]
-            document = with_client(servers, lambda client: _describe(client, topic, group), needs=needs)
-        if watch and sys.stdout.isatty():
-            sys.stdout.write(CLEAR)
+
+    def fetch() -> dict[str, Any]:
+        needs = [Need("describe", "topic", topic), Need("describe", "group", group)]
+        with as_not_found(ErrorCode.GROUP_ID_NOT_FOUND, LIST_HINT):
+            return with_client(servers, lambda client: _describe(client, topic, group), needs=needs)
+
+    for document in updates(fetch, watch):
         if output is Output.table:
             _show_table(document)
         else:
             show_document(document, output)
         if not watch:
             check_partitions(topic, [row["partition"] for row in document["partitions"] if row["problem"]], "jobs")
-            return
-        sys.stdout.flush()
-        time.sleep(REDRAW_S)
 
 
 async def _describe(client: "Client", topic: str, group: str) -> dict[str, Any]:
@@ -92,17 +91,6 @@ async def _describe(client: "Client", topic: str, group: str) -> dict[str, Any]:
 
     document = queue_document(await client.admin.describe_queue(topic, group), int(time.time() * 1000))
     return {**document, "dead_letters": await count_dead_letters(client, topic, group)}
-
-
-@contextmanager
-def _known_queue() -> Iterator[None]:
-    """Raise NotFound if the group does not read the topic."""
-    try:
-        yield
-    except OttlaError as error:
-        if error.code == ErrorCode.GROUP_ID_NOT_FOUND.stable_code:
-            raise NotFound(str(error.args[0]), hint="List all queues: ottla queue ls") from error
-        raise
 
 
 def _show_table(document: dict[str, Any]) -> None:
@@ -117,15 +105,10 @@ def _show_table(document: dict[str, Any]) -> None:
         if name not in ("blocked", "problem") or any(row[name] for row in document["partitions"])
     ]
     show_table(document["partitions"], columns)
-    if document["workers"]:
-        print()
-        show_table(document["workers"], WORKER_COLUMNS)
-    if document["jobs"]:
-        print()
-        show_table(document["jobs"], JOB_COLUMNS)
-    if document["keys"]:
-        print()
-        show_table(document["keys"], KEY_COLUMNS)
+    for name, own_columns in (("workers", WORKER_COLUMNS), ("jobs", JOB_COLUMNS), ("keys", KEY_COLUMNS)):
+        if document[name]:
+            print()
+            show_table(document[name], own_columns)
     if stalled := [str(row["partition"]) for row in document["partitions"] if row["stalled"]]:
         eprint(f"So many jobs are blocked that those of other keys wait behind them. Partitions: {some_of(stalled)}")
 
@@ -155,7 +138,7 @@ async def _warn_if_unknown(client: "Client", group: str) -> None:
         eprint(f"Warning: it is unknown whether the group {group} exists: {error}")
         return
     if not listed.unanswered and all(each.group_id != group for each in listed.groups):
-        eprint(f"Warning: found no group {group}. The change applies once it exists. List all queues: ottla queue ls")
+        eprint(f"Warning: found no group {group}. The change applies once it exists. {LIST_HINT}")
 
 
 def _pauses(text: str) -> tuple[float, float]:
@@ -218,7 +201,7 @@ def _read_dead_letters(
         return await jobs.read(bytes_max=bytes_max)
 
     try:
-        with _known_queue():
+        with as_not_found(ErrorCode.GROUP_ID_NOT_FOUND, LIST_HINT):
             return with_client(servers, read)
     except NoDeadLetterTopic as error:
         raise NotFound(str(error.args[0]), hint=error.hint) from error

@@ -14,6 +14,7 @@ from ottla.protocol.transactions import OPEN_STATES
 from ..incomplete import leaderless_partitions
 from ..options import confirm
 from ..output import Output, plain, show_document, show_rows, show_table
+from ..problems import as_not_found
 from ..sdk import require_permission, with_client
 
 if TYPE_CHECKING:
@@ -97,15 +98,11 @@ def abort_hanging(servers: str, target: str, producer: int, *, dry_run: bool, ye
     topic, partition = parsed["topic"], int(parsed["partition"])
     if not dry_run:
         confirm(f"Abort the transaction of producer {producer} in {topic}-{partition}, and discard its records?", yes)
-    try:
+    with as_not_found(ErrorCode.UNKNOWN_PRODUCER_ID, "List all: ottla txn ls --hanging"):
         found = with_client(
             servers,
             lambda client: client.admin.abort_hanging_transaction(topic, partition, producer, validate_only=dry_run),
         )
-    except OttlaError as error:
-        if error.code == ErrorCode.UNKNOWN_PRODUCER_ID.stable_code:
-            raise NotFound(str(error.args[0]), hint="List all: ottla txn ls --hanging") from error
-        raise
     if dry_run:
         show_rows([hanging_document(found)], HANGING_COLUMNS, output)
     else:

@@ -7,7 +7,7 @@ from ottla.client.administration.permissions import check_permission
 from ottla.client.client import Client
 from ottla.client.mirrors import mirror_names
 from ottla.common.command_errors import NotFound, UsageProblem, incomplete
-from ottla.common.messages import counted, each_of, eprint, some_of
+from ottla.common.messages import counted, each_of, eprint, show_duration, some_of
 from ottla.mirror import promotion
 from ottla.mirror.destination import Destination, StateStore
 from ottla.mirror.settings import read_settings
@@ -17,7 +17,7 @@ from ottla.protocol.mirror_state import MirrorState
 from ottla.protocol.topic_patterns import matching
 
 from ..options import confirm
-from .show import START, notices_text, show_age
+from .show import START, notices_text
 
 
 async def _opened(client: Client, name: str | None) -> tuple[Destination, StateStore]:
@@ -65,7 +65,7 @@ def _question(state: MirrorState, topics: tuple[str, ...], now_ms: int, *, is_fo
     notes = [each for each in state.notices if is_forced or not each.blocks]
     question = f"Promote {counted(len(topics), 'topic')} ({some_of(topics)}), and stop copying from {state.source}?"
     if is_forced and state.cut is not None:
-        age = show_age((now_ms - state.cut.time_ms) / 1000)
+        age = show_duration((now_ms - state.cut.time_ms) / 1000)
         question = f"The last cut is {age} old. What the source has got since then will be missing. {question}"
     elif is_forced:
         question = f"There is no cut, so the topics may be incomplete, and no group is copied. {question}"
@@ -85,7 +85,7 @@ def _report(result: promotion.Promoted | None, now_ms: int) -> None:
     eprint(f"Promoted {counted(len(result.topics), 'topic')} with {counted(groups, 'group')}. They take records now.")
     assert state.promotion is not None
     if state.promotion.is_forced and cut is not None:
-        eprint(f"They are as the source had them {show_age((now_ms - cut.time_ms) / 1000)} ago, at the last cut.")
+        eprint(f"They are as the source had them {show_duration((now_ms - cut.time_ms) / 1000)} ago, at the last cut.")
         if not cut.is_exact:
             eprint("A transaction that was being committed at that moment may be here only in part.")
     if result.saved:

@@ -10,7 +10,7 @@ import msgspec
 from ottla.client.client import Client
 from ottla.client.mirrors import MirrorReport, TopicReport, describe_mirrors
 from ottla.common.command_errors import NotFound
-from ottla.common.messages import counted, some_of, visible
+from ottla.common.messages import counted, show_duration, some_of, visible
 from ottla.protocol.mirror_state import Notice
 from ottla.protocol.mirrors import STATE_PREFIX
 
@@ -65,14 +65,6 @@ def _document(report: MirrorReport) -> dict[str, Any]:
     return report._asdict() | {"topics": topics, "notices": msgspec.to_builtins(report.notices)}
 
 
-def show_age(seconds: float) -> str:
-    """Return a time span in its largest unit that gives at least two of it."""
-    for unit, length in (("days", 86_400), ("hours", 3_600), ("minutes", 60)):
-        if seconds >= 2 * length:
-            return f"{seconds / length:.0f} {unit}"
-    return f"{seconds:.0f} s"
-
-
 def _summary(report: MirrorReport) -> str:
     summary = f"The mirror {report.name} of {report.source} is {report.state}."
     if report.state == "running" and report.topics and all(each.problem for each in report.topics):
@@ -81,9 +73,9 @@ def _summary(report: MirrorReport) -> str:
         return summary
     if report.cut_age_s is None:
         return f"{summary} It has no cut yet."
-    summary += f" Its last cut is {show_age(report.cut_age_s)} old, and has {counted(report.groups, 'group')}."
+    summary += f" Its last cut is {show_duration(report.cut_age_s)} old, and has {counted(report.groups, 'group')}."
     return summary + (
-        f" It has been incomplete for {show_age(report.lag_s)}." if report.lag_s > report.cut_age_s else ""
+        f" It has been incomplete for {show_duration(report.lag_s)}." if report.lag_s > report.cut_age_s else ""
     )
 
 

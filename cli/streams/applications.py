@@ -1,7 +1,5 @@
 """The commands that inspect and maintain applications: `ottla streams ls`, `top`, `dead`, `reset` and `plan`."""
 
-import sys
-import time
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -15,7 +13,7 @@ from ottla.streams.tools.checks import REFUSALS, PlannedChange, plan as plan_rel
 from ottla.streams.tools.dead_letters import StepDeadLetter, retry, waiting_dead_letters
 from ottla.streams.tools.reset import reset as reset_application
 
-from ..cluster.status import CLEAR, REDRAW_S
+from ..cluster.status import updates
 from ..incomplete import leaderless_partitions
 from ..options import confirm
 from ..output import Output, show_document, show_rows, show_table
@@ -62,15 +60,8 @@ def top(servers: str, name: str, watch: bool, output: Output) -> None:
                 raise NotFound(str(error.args[0]), hint="List all applications: ottla streams ls") from error
             raise
 
-    while True:
-        found = with_client(servers, describe)
-        if watch and sys.stdout.isatty():
-            sys.stdout.write(CLEAR)
+    for found in updates(lambda: with_client(servers, describe), watch):
         _show(found, output)
-        if not watch:
-            return
-        sys.stdout.flush()
-        time.sleep(REDRAW_S)
 
 
 def _show(found: Application, output: Output) -> None:
