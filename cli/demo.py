@@ -84,15 +84,9 @@ def read_sources(root: Path) -> Iterator[DemoFile]:
 
 
 def _run(cluster: DevNodes) -> None:
-    from ottla.common.clock import SystemClock
-
-    clock = SystemClock()
-    started_s = clock.monotonic()
-    for node in cluster.state.nodes:
-        cluster.start(node.number)
-    cluster.wait_ready()
+    seconds = cluster.start_all()
     addresses = ", ".join(node.address for node in cluster.state.nodes)
-    _report(f"{NODES} nodes are ready after {clock.monotonic() - started_s:.1f} s: {addresses}")
+    _report(f"{NODES} nodes are ready after {seconds:.1f} s: {addresses}")
     sources = list(read_sources(Path(sysconfig.get_path("stdlib"))))
     servers = ",".join(node.address for node in cluster.state.nodes)
     with_client(servers, lambda client: _Demo(client, cluster, sources).run())

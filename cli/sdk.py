@@ -132,15 +132,19 @@ def validating() -> Iterator[None]:
         eprint("Warning: the cluster cannot validate this change before its upgrade is finished. It may refuse it.")
 
 
+def read_secret(secret_file: Path) -> bytes:
+    """Return the cluster's secret from its file, without surrounding white space. Raises OttlaError."""
+    try:
+        return secret_file.read_bytes().strip()
+    except OSError as error:
+        raise OttlaError(f"{secret_file} cannot be read: {error.strerror}.", code="OTTLA-SECRET-UNREADABLE") from error
+
+
 def _owner(secret_file: Path) -> tuple[str, str]:
     """Return the user and the password of whoever knows the cluster's secret. Raises OttlaError."""
     from ottla.protocol.security.scram import SECRET_OWNER, password_of_secret
 
-    try:
-        secret = secret_file.read_bytes()
-    except OSError as error:
-        raise OttlaError(f"{secret_file} cannot be read: {error.strerror}.", code="OTTLA-SECRET-UNREADABLE") from error
-    if not secret.strip():
+    if not (secret := read_secret(secret_file)):
         raise OttlaError(f"{secret_file} is empty.", code="OTTLA-SECRET-TOO-SHORT")
     return SECRET_OWNER, password_of_secret(secret)
 

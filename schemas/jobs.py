@@ -71,21 +71,11 @@ def store(job: Normalize) -> StoredSchema:
     return found
 
 
-def find_breaks(job: Compare) -> list[CompatibilityResult]:
-    """Execute a Compare job. Raises InvalidSchema."""
-    return list(compare(job.level, job.new, job.versions, _breaks, job.lenient))
-
-
 def _breaks(reader: RegisteredSchema, writer: RegisteredSchema, direction: Direction) -> list[Break]:
     check_deadline()
     if reader.kind != writer.kind:
         return [Break("The schema", direction.changed(reader.kind, writer.kind), "Use another subject for it.")]
     return format_of(reader.kind).breaks(reader.text, writer.text, direction)
-
-
-def show(job: Render) -> str:
-    """Execute a Render job. Raises InvalidSchema."""
-    return format_of(job.schema.kind).formatted(job.schema.text, job.form)
 
 
 def find_equivalent(job: FindEquivalent) -> int | None:
@@ -119,9 +109,9 @@ def run_job(job: SchemaJob) -> JobResult:
             case Normalize():
                 return store(job)
             case Compare():
-                return find_breaks(job)
+                return list(compare(job.level, job.new, job.versions, _breaks, job.lenient))
             case Render():
-                return show(job)
+                return format_of(job.schema.kind).formatted(job.schema.text, job.form)
             case FindEquivalent():
                 return find_equivalent(job)
     except RecursionError as error:

@@ -79,7 +79,7 @@ def run_dev(
         write_state(directory, state)
         cluster = DevNodes(directory)
         try:
-            seconds = start_all(cluster)
+            seconds = cluster.start_all()
             if state.is_secure:
                 secure_cluster(directory, state)
             rest = cluster.start_worker() if connect else None
@@ -179,15 +179,6 @@ def _certificates(pem: str) -> set[str]:
     return {"".join(body.split()) for body in re.findall(r"BEGIN CERTIFICATE-+([^-]+)", pem)}
 
 
-def start_all(cluster: DevNodes) -> float:
-    """Start every node, and wait until all are ready. Returns how many seconds this took."""
-    started_s = time.monotonic()
-    for node in cluster.state.nodes:
-        cluster.start(node.number)
-    cluster.wait_ready()
-    return time.monotonic() - started_s
-
-
 def _show_ready(cluster: DevNodes, seconds: float, rest: str | None) -> None:
     state, leader = cluster.state, cluster.quorum_leader()
     for node in state.nodes:
@@ -223,15 +214,11 @@ class _Watch:
             now = node.process if node.alive else None
             if now != self._alive[node.number]:
                 self._alive[node.number] = now
-                eprint(
-                    f"n{node.number} {'ended' if now is None else 'started'}" + self._where(node.number, now is None)
-                )
+                log = self._cluster.log_path(node.number)
+                eprint(f"n{node.number} ended; its log is {log}" if now is None else f"n{node.number} started")
             if self._logs:
                 self._copy(node.number)
         return any(node.alive for node in state.nodes)
-
-    def _where(self, number: int, ended: bool) -> str:
-        return f"; its log is {self._cluster.log_path(number)}" if ended else ""
 
     def _copy(self, number: int) -> None:
         with self._cluster.log_path(number).open("rb") as log:
@@ -339,14 +326,11 @@ def _what_it_waits_for(state: DevState, number: int, directory: Path) -> str:
     if len(stopped) * 2 < len(state.nodes):
         return f"Waiting until n{number} is ready."
     names = ", ".join(f"n{each}" for each in stopped)
+    verb = "does" if len(stopped) == 1 else "do"
     return (
-        f"n{number} waits for a majority of the {len(state.nodes)} nodes, but {names} {_do(stopped)} not run. "
+        f"n{number} waits for a majority of the {len(state.nodes)} nodes, but {names} {verb} not run. "
         f"Start another one: ottla dev restart {stopped[0]} --data {directory}"
     )
-
-
-def _do(nodes: list[int]) -> str:
-    return "does" if len(nodes) == 1 else "do"
 
 
 def _signal(directory: Path, number: int, what: signal.Signals) -> None:

@@ -13,16 +13,17 @@ from collections.abc import Sequence
 from pathlib import Path
 from shlex import quote
 from types import FrameType
+from typing import IO
 
 import msgspec
 
 from ottla.client.errors import OttlaError
 from ottla.common.ports import PortReservation
 from ottla.common.randomness import SystemRandomSource, new_id
+from ottla.common.system import listens, port_owner
 
 from .dev_state import DevNode, DevState, identify, is_alive, read_state, send_signal, write_state
 from .http_probe import describe, is_ready_on_loopback
-from .port_owner import listens, port_owner
 
 # --- Security ---------------------------------------------------------------------------------------------------------
 # `ottla dev --secure`: a development cluster in mode on, with a super user and a CA.
@@ -108,31 +109,25 @@ class DevNodes:
             return
         data = self.directory / f"n{number}"
         data.mkdir(0o700, parents=True, exist_ok=True)
+        command = _command(node, data, state.join, self.directory / SECRET if state.is_secure else None, state.remote)
         with self.log_path(number).open("ab") as log:
-            child = subprocess.Popen(
-                _command(node, data, state.join, self.directory / SECRET if state.is_secure else None, state.remote),
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                env=_clean_environment(),
-                start_new_session=True,
-            )
-        self._children[child.pid] = child
+            child = self._spawn(command, log, _clean_environment())
         write_state(self.directory, self.state.with_process(number, identify(child.pid)))
+
+    def start_all(self) -> float:
+        """Start every node, and wait until all are ready. Returns how many seconds this took."""
+        started_s = time.monotonic()
+        for node in self.state.nodes:
+            self.start(node.number)
+        self.wait_ready()
+        return time.monotonic() - started_s
 
     def start_worker(self) -> str:
         """Start a worker for connectors beside the nodes, and return the address of its REST interface."""
         servers = ",".join(node.address for node in self.state.nodes)
         path = self.directory / "connect.log"
         with path.open("wb") as log:
-            child = subprocess.Popen(
-                [sys.executable, "-m", "ottla.cli.main", "connect", "start", "--servers", servers],
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
-            )
-        self._children[child.pid] = child
+            child = self._spawn(["connect", "start", "--servers", servers], log)
         write_state(self.directory, msgspec.structs.replace(self.state, worker=identify(child.pid)))
         deadline_s = time.monotonic() + READY_TIMEOUT_S
         while (found := re.search(r"REST: (http://\S+)", path.read_text())) is None:
@@ -142,6 +137,15 @@ class DevNodes:
                 )
             time.sleep(POLL_S)
         return found[1]
+
+    def _spawn(self, words: list[str], log: IO[bytes], env: dict[str, str] | None = None) -> subprocess.Popen[bytes]:
+        """Run `ottla` in a session of its own, with all output in ``log``."""
+        command = [sys.executable, "-m", "ottla.cli.main", *words]
+        child = subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=env, start_new_session=True
+        )
+        self._children[child.pid] = child
+        return child
 
     def _stop_worker(self, number: signal.Signals, timeout_s: float) -> None:
         """Send a signal to the worker, and wait until it has ended."""
@@ -262,8 +266,7 @@ def _serves(node: DevNode) -> bool:
 
 
 def _command(node: DevNode, data: Path, join: str | None, secret: Path | None, remote: str | None) -> list[str]:
-    command = [sys.executable, "-m", "ottla.cli.main", "start", "--data", str(data), "--http", node.address]
-    command += ["--kafka", node.kafka_address]
+    command = ["start", "--data", str(data), "--http", node.address, "--kafka", node.kafka_address]
     if secret is not None:
         command += ["--secret-file", str(secret)]
     if remote is not None:
@@ -295,20 +298,14 @@ def free_ports(count: int) -> list[int]:
     return reservation.ports
 
 
-async def _is_free(port: int) -> bool:
-    try:
-        server = await asyncio.start_server(lambda reader, writer: None, "127.0.0.1", port)
-    except OSError:
-        return False
-    server.close()
-    await server.wait_closed()
-    return True
-
-
 async def _first_taken(ports: Sequence[int]) -> int | None:
     for port in ports:
-        if not await _is_free(port):
+        try:
+            server = await asyncio.start_server(lambda reader, writer: None, "127.0.0.1", port)
+        except OSError:
             return port
+        server.close()
+        await server.wait_closed()
     return None
 
 

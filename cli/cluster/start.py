@@ -11,9 +11,9 @@ from ottla.client.errors import ConfigError, OttlaError
 from ottla.client.version import VERSION
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import eprint
+from ottla.common.system import port_owner
 
 from .node_libraries import without_unused_parts
-from .port_owner import port_owner
 
 if TYPE_CHECKING:
     from ottla.broker.node import Node

@@ -143,7 +143,7 @@ def _problems(cluster: "ClusterDescription") -> Iterator[str]:
         yield from (f"{each.text} {each.remedy}" for each in cluster.balance.problems())
     stores = {node.details.node_id: node.details.remote for node in cluster.nodes if node.details}
     yield from (f"{each.text} {each.remedy}" for each in remote_problems(stores))
-    yield from map(describe_stranger, strangers(cluster))
+    yield from (describe_stranger(node) for node in cluster.nodes if node.other_cluster is not None)
     if unprotected := describe_unprotected(node.details for node in cluster.nodes):
         yield f"{unprotected} {SECURE_REMEDY}"
 
@@ -222,11 +222,6 @@ def lost_voters(cluster: "ClusterDescription") -> list[str]:
         f"directory. The quorum has lost one voter of {len(voters)}, until a node that is ready replaces it."
         for voter, number in replaced_voters(cluster).items()
     ]
-
-
-def strangers(cluster: "ClusterDescription") -> "list[NodeDescription]":
-    """Return the nodes at whose address another cluster responds."""
-    return [node for node in cluster.nodes if node.other_cluster is not None]
 
 
 def describe_stranger(node: "NodeDescription") -> str:

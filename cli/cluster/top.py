@@ -482,7 +482,7 @@ async def _groups(admin: "Admin", get: Callable[[str], Awaitable[Any]]) -> tuple
     except OttlaError:
         return {}, 0
 
-    async def sample_topic(group: str) -> int | None:
+    async def lag_of(group: str) -> int | None:
         try:
             return (await admin.describe_group(group)).lag
         except OttlaError:
@@ -491,7 +491,7 @@ async def _groups(admin: "Admin", get: Callable[[str], Awaitable[Any]]) -> tuple
     rows = (await get("/v1/group-lags")).get("groups", ()) if len(listed) > GROUPS_MAX else ()
     known = {row["group"]: row["lag"] for row in rows}
     sampled = sorted(listed, key=lambda group: -known.get(group.group_id, 0))[:GROUPS_MAX]
-    lags = await _few_at_once([group.group_id for group in sampled], sample_topic)
+    lags = await _few_at_once([group.group_id for group in sampled], lag_of)
     metrics = {
         group.group_id: GroupCounters(group.state, group.members, lag) for group, lag in zip(sampled, lags, strict=True)
     }

@@ -69,9 +69,10 @@ def _completion(
     context: typer.Context,
     shell: Annotated[Shell, typer.Argument(metavar="bash|zsh|fish", help="The shell that will read the script.")],
 ) -> None:
-    from .completion import completion_script
+    from .completion import SCRIPTS
+    from .grammar import read_command
 
-    print(completion_script(shell, context.find_root().command), end="")
+    print(SCRIPTS[shell](read_command(context.find_root().command)), end="")
 
 
 def _systemd(

@@ -4,9 +4,8 @@ They contain all words, so that the shell does not start Python for each Tab.
 """
 
 from collections.abc import Iterable, Iterator
-from typing import Any
 
-from .grammar import CliCommand, CliOption, CliValue, read_command
+from .grammar import CliCommand, CliOption, CliValue
 
 # --- bash -------------------------------------------------------------------------------------------------------------
 
@@ -238,11 +237,4 @@ def _zsh_quoted(text: str) -> str:
     return "'" + text.replace("'", "'\\''") + "'"
 
 
-# --- Choosing the shell -----------------------------------------------------------------------------------------------
-
 SCRIPTS = {"bash": bash_script, "zsh": zsh_script, "fish": fish_script}
-
-
-def completion_script(shell: str, root: Any) -> str:
-    """Return the script for ``shell``. ``root`` is typer's command for `ottla`."""
-    return SCRIPTS[shell](read_command(root))

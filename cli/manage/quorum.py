@@ -15,7 +15,7 @@ from ..cluster.status import idle_voters, spare_voters, voters_of
 from ..cluster.upgrade import responses_of
 from ..output import Output, show_rows
 from ..problems import EXIT_FAILED
-from ..sdk import describe_cluster, run_async, with_client
+from ..sdk import describe_cluster, read_secret, run_async, with_client
 
 if TYPE_CHECKING:
     import aiohttp
@@ -67,7 +67,7 @@ Survivors = Mapping[str, "Survivor | str"]
 
 def recover(servers: str, output: Output, chosen: int | None, cluster_id: str | None, secret_file: Path | None) -> None:
     """Show the state of the surviving nodes. With ``chosen``, make that node the only voter of a new quorum."""
-    secret = None if secret_file is None else _read(secret_file)
+    secret = None if secret_file is None else read_secret(secret_file)
     found = run_async(_probe_survivors(servers, secret))
     survivors = newest_generation(found)
     if not survivors:
@@ -175,13 +175,6 @@ def _confirm(node: "Survivor", survivors: "Mapping[str, Survivor]", cluster_id: 
     if cluster_id.strip() != node.cluster_id:
         eprint("Nothing changed, because this is not the cluster's id.")
         raise typer.Exit(EXIT_FAILED)
-
-
-def _read(secret_file: Path) -> bytes:
-    try:
-        return secret_file.read_bytes().strip()
-    except OSError as error:
-        raise OttlaError(f"{secret_file} cannot be read: {error.strerror}.", code="OTTLA-SECRET-UNREADABLE") from error
 
 
 async def _probe_survivors(servers: str, secret: bytes | None) -> Survivors:

@@ -11,7 +11,7 @@ from ottla.client.errors import BufferFull, OttlaError, RequestFailed
 from ottla.client.grants import to_consume, to_produce
 from ottla.common.messages import counted, eprint
 from ottla.common.progress import Bar, progress
-from ottla.common.tasks import cancel_and_wait
+from ottla.common.tasks import cancel_and_wait, retrieve_exception
 
 from ..output import Output, show_document
 from ..sdk import with_client
@@ -110,11 +110,6 @@ def nearest_rank(count: int, percent: float) -> int:
     return min(count - 1, max(0, int(rank) - 1))
 
 
-def _retrieve(future: "RecordFuture") -> None:
-    if not future.cancelled():
-        future.exception()
-
-
 class _Run:
     def __init__(self, producer: "Producer", options: BenchOptions, clock: "Clock", bar: Bar) -> None:
         self._bar = bar
@@ -144,9 +139,9 @@ class _Run:
         """Retrieve the errors of the remaining records, which asyncio would log. Only the first error is reported."""
         for future in self._waiting:
             if future.done():
-                _retrieve(future)
+                retrieve_exception(future)
             else:
-                future.add_done_callback(_retrieve)
+                future.add_done_callback(retrieve_exception)
 
     async def _send(self) -> "RecordFuture":
         while True:

@@ -5,7 +5,7 @@ import contextlib
 import sys
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.client.errors import OttlaError, RequestFailed, TopicNotFound
 from ottla.client.grants import to_consume
@@ -36,27 +36,13 @@ TIMEOUT_S = 5.0
 """A member usually gets its partitions sooner."""
 
 
-class Printer(Protocol):
-    """Prints records. ``full`` is set when no more are wanted."""
-
-    full: asyncio.Event
-
-    def print(self, record: "ConsumerRecord") -> bool:
-        """Add a record to the output. Returns False if it is not wanted any more."""
-        ...
-
-    def flush(self) -> None:
-        """Write the records that were added."""
-        ...
-
-
 async def read_as_member(
     client: "Client",
     group: str,
     wanted: Sequence[str] | str,
     start: str,
     options: Mapping[str, Any],
-    printer: Printer,
+    printer: "_Printer",
     *,
     follow: bool,
 ) -> None:
@@ -73,7 +59,7 @@ async def read_as_member(
         committing: list[asyncio.Task[None]] = []
         reading = asyncio.ensure_future(_read_as_member(consumer, printer, committing))
         advancing = asyncio.ensure_future(_commit_positions(consumer, printer, committing))
-        drained = asyncio.ensure_future(_until_drained(consumer)) if not follow else asyncio.ensure_future(_for_ever())
+        drained = asyncio.ensure_future(asyncio.Event().wait() if follow else _until_drained(consumer))
         explaining = asyncio.ensure_future(_explain_wait(consumer, group))
         try:
             done, _ = await asyncio.wait([reading, advancing, drained], return_when=asyncio.FIRST_COMPLETED)
@@ -101,7 +87,7 @@ async def _explain_wait(consumer: "GroupConsumer", group: str) -> None:
         )
 
 
-async def _read_as_member(consumer: "GroupConsumer", printer: Printer, committing: list[asyncio.Task[None]]) -> None:
+async def _read_as_member(consumer: "GroupConsumer", printer: "_Printer", committing: list[asyncio.Task[None]]) -> None:
     try:
         await _print_and_commit(consumer, printer, committing)
     except OttlaError:  # its reason, such as a deleted topic, may also have made the last commit fail
@@ -114,7 +100,9 @@ async def _read_as_member(consumer: "GroupConsumer", printer: Printer, committin
     await _await_commits(committing)
 
 
-async def _print_and_commit(consumer: "GroupConsumer", printer: Printer, committing: list[asyncio.Task[None]]) -> None:
+async def _print_and_commit(
+    consumer: "GroupConsumer", printer: "_Printer", committing: list[asyncio.Task[None]]
+) -> None:
     async for batch in consumer.batches(BATCH_RECORDS, BATCH_WAIT_S):
         ends = {(record.topic, record.partition): record.offset + 1 for record in batch if printer.print(record)}
         printer.flush()  # before the commit, so that only printed records are committed
@@ -123,7 +111,9 @@ async def _print_and_commit(consumer: "GroupConsumer", printer: Printer, committ
             return
 
 
-async def _commit_positions(consumer: "GroupConsumer", printer: Printer, committing: list[asyncio.Task[None]]) -> None:
+async def _commit_positions(
+    consumer: "GroupConsumer", printer: "_Printer", committing: list[asyncio.Task[None]]
+) -> None:
     """Commit the positions that have moved without a record to print.
 
     Those are past transaction markers, aborted records and compacted ones, or the first position in a partition.
@@ -162,10 +152,6 @@ async def _until_drained(consumer: "GroupConsumer") -> None:
                 (committed[key] or 0) >= (consumer.position(*key) or 0) for key in lag if key in consumer.assignment
             ):
                 return
-
-
-async def _for_ever() -> None:
-    await asyncio.Event().wait()
 
 
 # --- Consume ----------------------------------------------------------------------------------------------------------
@@ -214,7 +200,8 @@ def consume(servers: str, options: ConsumeOptions, show: "Callable[[ConsumerReco
     if end is not None and options.follow:
         raise UsageProblem("--follow reads without end, and --to sets an end", hint="Use only one of them.")
     _check_order(options, start, end)
-    _check_topics(options)
+    if bool(options.topics) == (options.pattern is not None):
+        raise UsageProblem("the command needs either topics or a --pattern", hint="Name topics, or use --pattern RE.")
     if options.group is not None:
         _check_group(options, start)
     elif options.pattern is not None and options.follow:
@@ -259,11 +246,6 @@ def _check_order(options: ConsumeOptions, start: StartPosition, end: str | int |
             f"--to {options.end} is before --from {options.start}, so there is nothing to read",
             hint="--from is the first record, and --to the one after the last.",
         )
-
-
-def _check_topics(options: ConsumeOptions) -> None:
-    if bool(options.topics) == (options.pattern is not None):
-        raise UsageProblem("the command needs either topics or a --pattern", hint="Name topics, or use --pattern RE.")
 
 
 def _check_pattern(options: ConsumeOptions, start: StartPosition) -> None:

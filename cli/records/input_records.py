@@ -402,18 +402,6 @@ CHUNK_BYTES = 1 << 16
 STANDARD_INPUT = 0
 
 
-class ChunkParser(Protocol):
-    """Reads records from chunks of an input."""
-
-    def receive(self, chunk: bytes) -> object:
-        """Parse the next bytes of the input, which may end inside a record."""
-        ...
-
-    def end(self) -> object:
-        """Read what is left at the end."""
-        ...
-
-
 async def read_chunks(descriptor: int) -> AsyncIterator[bytes]:
     """Yield chunks until the end of the input. Files are read at once; for a pipe or terminal the loop waits.
 
@@ -462,7 +450,7 @@ def open_inputs(files: Sequence[str]) -> Iterator[list[int]]:
         yield descriptors
 
 
-def check_file(descriptor: int, reader: ChunkParser) -> None:
+def check_file(descriptor: int, reader: RecordParser) -> None:
     """Read a file to its end and go back, so that nothing of it is sent if a line is wrong. Raises BadRecord.
 
     A pipe or terminal can be read only once, and is left alone.

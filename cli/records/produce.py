@@ -9,12 +9,12 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from ottla.client.errors import BufferFull, OttlaError, RecordTooLarge, RequestFailed
 from ottla.client.grants import Need, to_produce
 from ottla.common.command_errors import UsageProblem
-from ottla.common.messages import eprint
+from ottla.common.messages import counted, eprint
 from ottla.common.progress import Bar, progress
 from ottla.protocol.error_codes import ErrorCode
 
@@ -49,6 +49,7 @@ if TYPE_CHECKING:
 # --- Sending ----------------------------------------------------------------------------------------------------------
 # Sends the records of the input of `ottla produce`, through a producer or in a transaction.
 
+TargetT = TypeVar("TargetT", bound="Producer | Transaction")
 PROGRESS_S = 0.2
 
 
@@ -73,25 +74,25 @@ def _add_location(error: OttlaError, reader: RecordParser, first: int, last: int
         error.args = (f"{location}: {error.args[0]}", *error.args[1:])
 
 
-class _Sender:
+class _Sender(Generic[TargetT]):
     """Reads the input and sends its records, through a producer or in a transaction."""
 
     sends_parts = True  # the records before a bad one count
 
     def __init__(
         self,
-        target: "Producer | Transaction",
+        target: TargetT,
         options: "ProduceOptions",
         fixed: tuple[tuple[str, bytes], ...],
         clock: "Clock",
-        bar: Bar | None = None,
+        bar: Bar,
     ) -> None:
         self._target = target
         self._options = options
         self._fixed = fixed
         self._key = None if options.key is None else typed_bytes(options.key)
         self._clock = clock
-        self._bar = bar or Bar()
+        self._bar = bar
         self._read = 0
         self._started_s = clock.monotonic()
         self._shown_s = self._started_s
@@ -169,33 +170,21 @@ class _Sender:
     def _summary(self) -> str:
         seconds = max(self._clock.monotonic() - self._started_s, 1e-6)
         rate, megabytes = self.stored / seconds, self.stored_bytes / 1e6 / seconds
-        records = "record" if self.stored == 1 else "records"
-        return f"{self.stored:,} {records} in {seconds:.1f} s ({rate:,.0f}/s, {megabytes:.1f} MB/s)"
+        return f"{counted(self.stored, 'record')} in {seconds:.1f} s ({rate:,.0f}/s, {megabytes:.1f} MB/s)"
 
 
-class InputSender(_Sender):
+class InputSender(_Sender["Producer"]):
     """Sends the records of the input, and counts those that are acknowledged."""
-
-    def __init__(
-        self,
-        producer: "Producer",
-        options: "ProduceOptions",
-        fixed: tuple[tuple[str, bytes], ...],
-        clock: "Clock",
-        bar: Bar | None = None,
-    ) -> None:
-        super().__init__(producer, options, fixed, clock, bar)
-        self._producer = producer
 
     async def send_all(self, inputs: Sequence[ProduceInput]) -> None:
         """Send every record of the inputs, and print a summary, also after an error."""
         try:
             for one in inputs:
                 await self._send_input(one.descriptor, one.make_reader())
-            await self._producer.flush()
+            await self._target.flush()
             self._collect_acknowledged()
         finally:
-            await self._producer.close(timeout_s=None if sys.exc_info()[0] is None else 5.0)
+            await self._target.close(timeout_s=None if sys.exc_info()[0] is None else 5.0)
             self._count_stored()
             self._bar.end()
             eprint(self._summary())
@@ -218,7 +207,7 @@ class InputSender(_Sender):
         headers = [self._fixed] * count if self._fixed else None
         while True:
             try:
-                future = self._producer.send_columns_nowait(
+                future = self._target.send_columns_nowait(
                     self._options.topic, part.values, keys, headers, self._options.partition
                 )
                 break
@@ -231,35 +220,24 @@ class InputSender(_Sender):
 
     def _count_stored(self) -> None:
         """At the end, count the stored records among the rest. Only the first error is raised, and that was before."""
-        self.stored = self._producer.metrics().records_acknowledged  # a failed future may have some stored records
+        self.stored = self._target.metrics().records_acknowledged  # a failed future may have some stored records
         for future, *_, size in self._waiting:
             if future.done() and not future.cancelled() and future.exception() is None:
                 self.stored_bytes += size
 
 
-class TransactionalInputSender(_Sender):
+class TransactionalInputSender(_Sender["Transaction"]):
     """Sends the records of the input in one transaction, and counts them once it is committed."""
 
     sends_parts = False
 
-    def __init__(
-        self,
-        transaction: "Transaction",
-        options: "ProduceOptions",
-        fixed: tuple[tuple[str, bytes], ...],
-        clock: "Clock",
-        bar: Bar | None = None,
-    ) -> None:
-        super().__init__(transaction, options, fixed, clock, bar)
-        self._transaction = transaction
-
     async def send_all(self, inputs: Sequence[ProduceInput]) -> None:
         """Send every record and commit, then print a summary. After any error, nothing counts."""
         try:
-            async with self._transaction:
+            async with self._target:
                 for one in inputs:
                     await self._send_input(one.descriptor, one.make_reader())
-                await self._transaction.flush()
+                await self._target.flush()
                 self._collect_acknowledged()
         except BaseException:
             self.stored = self.stored_bytes = 0

@@ -17,7 +17,6 @@ from ottla.client.client import Client
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.messages import eprint
 from ottla.protocol.message import pieces
-from ottla.schemas.jobs import RegisteredSchema
 
 from ..options import confirm
 from ..output import Output, show_document, show_rows
@@ -107,10 +106,7 @@ def show_python(servers: str, subject: str, version: str) -> None:
 
 def add(servers: str, subject: str, file: Path, kind: str, references: Sequence[str], *, dry_run: bool) -> None:
     """Register a schema. Raises UsageProblem if it is none, and OttlaError if it breaks readers."""
-    schema = schema_files.read(file, kind)
-    if not references:
-        schema_files.check(file, schema)
-    body = _body(schema, references)
+    body = _body(file, kind, references)
     if dry_run:
         # The comparison below prints what the schema breaks, line by line.
         with suppress(SchemaIncompatible), validating():
@@ -123,7 +119,10 @@ def add(servers: str, subject: str, file: Path, kind: str, references: Sequence[
     eprint(f"{subject} has this schema as version {found['version']}, with the id {found['id']}.")
 
 
-def _body(schema: RegisteredSchema, references: Sequence[str]) -> dict[str, Any]:
+def _body(file: Path, kind: str, references: Sequence[str]) -> dict[str, Any]:
+    schema = schema_files.read(file, kind)
+    if not references:
+        schema_files.check(file, schema)
     return {
         "schema": schema.text.schema,
         "schemaType": schema.kind,
@@ -145,10 +144,7 @@ def check(servers: str, old: str, file: Path, kind: str, references: Sequence[st
     if Path(old).is_file():
         _report(schema_files.breaks(Path(old), file, kind), old, file)
         return
-    schema = schema_files.read(file, kind)
-    if not references:
-        schema_files.check(file, schema)
-    _compare(servers, old, file, _body(schema, references))
+    _compare(servers, old, file, _body(file, kind, references))
 
 
 def _compare(servers: str, subject: str, file: Path, body: dict[str, Any]) -> None:

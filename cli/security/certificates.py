@@ -13,7 +13,7 @@ from ottla.client.errors import ConnectFailed, OttlaError
 from ottla.common.messages import eprint
 
 from ..output import Output, show_rows
-from ..sdk import describe_cluster, with_client
+from ..sdk import describe_cluster, read_secret, with_client
 
 if TYPE_CHECKING:
     from ottla.broker.tls.authority import Authority
@@ -111,11 +111,9 @@ def _authority(secret_file: Path) -> "Authority":
     from ottla.broker.tls.authority import ShortSecret, authority_of
 
     try:
-        return authority_of(secret_file.read_bytes().strip())
+        return authority_of(read_secret(secret_file))
     except ShortSecret as error:
         raise OttlaError(f"{secret_file}: {error}.", code="OTTLA-SECRET-TOO-SHORT") from error
-    except OSError as error:
-        raise OttlaError(f"{secret_file} cannot be read: {error.strerror}.", code="OTTLA-SECRET-UNREADABLE") from error
 
 
 def show_certificates(servers: str, output: Output) -> None:

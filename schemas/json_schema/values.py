@@ -88,7 +88,7 @@ def _translated(pattern: str) -> str:
 
 
 @cache
-def _ranges(dead_letter: str, name: str) -> str:
+def _ranges(letter: str, name: str) -> str:
     """Return the characters with (``p``) or without (``P``) a Unicode category or script, or "" if it is unknown."""
     import re2
 
@@ -96,7 +96,7 @@ def _ranges(dead_letter: str, name: str) -> str:
     options = re2.Options()
     options.log_errors = False
     try:
-        runs = re2.compile(f"\\{dead_letter}{{{_CATEGORIES.get(name, name)}}}+", options)
+        runs = re2.compile(f"\\{letter}{{{_CATEGORIES.get(name, name)}}}+", options)
     except re2.error:
         return ""
     characters = "".join(map(chr, (*range(0xD800), *range(0xE000, sys.maxunicode + 1))))

@@ -22,9 +22,9 @@ from ottla.cli.cluster.dev_state import (
     send_signal,
     write_state,
 )
-from ottla.cli.cluster.port_owner import port_owner
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import NotFound
+from ottla.common.system import port_owner
 
 
 def test_this_process_is_alive() -> None:
