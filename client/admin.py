@@ -8,7 +8,6 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from ottla.common.durations import Duration
 from ottla.common.randomness import new_id
 from ottla.log.model import BrokerId, Offset, TopicId
 from ottla.protocol.admin import (
@@ -29,24 +28,16 @@ from ottla.protocol.requests import ErrorResponse, Request
 from ottla.protocol.scrub import PartitionScrub
 from ottla.protocol.transactions import HangingTransaction
 
-from .administration.configs import (
-    alter_configs,
-    checked_configs,
-    describe_configs,
-    new_index_warning,
-    refusal,
-    text_of,
-)
+from .administration.configs import alter_configs, checked_configs, describe_configs, new_index_warning, text_of
 from .administration.delete_records import delete_records, start_of
 from .administration.group_admin import GroupAdmin
 from .administration.permissions import check_permission
 from .administration.queues import (
     DeadLetterDescription,
+    QueueAdmin,
     QueueDescription,
     RetriedJobs,
     describe_queue,
-    pause_queue,
-    set_queue,
 )
 from .administration.reassignment import (
     Changed,
@@ -63,6 +54,7 @@ from .administration.reassignment import (
     retire,
     set_level,
 )
+from .administration.requests import CHANGE_TIMEOUT_S, TIMEOUT_S, ask, refusal
 from .administration.scrub import scrub_topic
 from .administration.security_admin import SecurityAdmin
 from .administration.transactions import (
@@ -76,16 +68,13 @@ from .cluster.connection import AddressUnreachable
 from .cluster.metadata import check_topic_name
 from .consume.arguments import check_integer, check_producer
 from .consume.offsets import list_offsets, offsets_for_time
-from .consume.starts import Start
 from .errors import NotAuthorized, OttlaError, TopicExists, TopicNotFound, error_for
 from .produce.transactional_id import abort_abandoned
 
 log = logging.getLogger("ottla.client")
 
-TIMEOUT_S = 30.0
 OFFSETS_TIMEOUT_S = 3.0
 NODE_TIMEOUT_S = 2.0
-CHANGE_TIMEOUT_S = 12.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,7 +150,7 @@ class ClusterDescription:
         return {each.node_id: each.unsettled for each in responses if each.unsettled is not None}
 
 
-class Admin(GroupAdmin, SecurityAdmin):
+class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
     """The admin client, available as ``Client.admin``. Its changes are visible to all later requests of that client."""
 
     # --- topics ------------------------------------------------------------------------------------------------------
@@ -491,45 +480,6 @@ class Admin(GroupAdmin, SecurityAdmin):
         """Return a queue's workers, and how many of its jobs are waiting, held or delayed. Raises TopicNotFound."""
         return await describe_queue(self._cluster, topic, group)
 
-    async def set_queue(
-        self,
-        group: str,
-        *,
-        attempts: int | None = None,
-        lock_s: Duration | None = None,
-        retry_s: tuple[Duration, Duration] | None = None,
-        dead_letters: str | None = None,
-        start: Start | None = None,
-        ordered: bool | None = None,
-        rate: float | None = None,
-    ) -> None:
-        """Change how jobs are delivered to a group's workers. None leaves a setting as it is.
-
-        A job is tried up to ``attempts`` times. A worker has it for ``lock_s``, which the SDK renews. After a failure
-        it pauses: ``retry_s`` has the first and the longest pause. Jobs that are given up go to the topic
-        ``dead_letters``, which needs the permission to write it. With "dlq.*" they go to ``dlq.TOPIC`` for their own
-        topic, and with an empty name they are dropped. In topics that are new for the group it begins at
-        ``start``, as with ``Client.queue``.
-
-        In an ``ordered`` queue, jobs with equal keys run one at a time, in the order in which they were sent. ``rate``
-        limits the jobs per second of all workers together; 0 removes the limit. Raises ConfigError.
-        """
-        await set_queue(
-            self._cluster,
-            group,
-            attempts=attempts,
-            lock_s=lock_s,
-            retry_s=retry_s,
-            dead_letters=dead_letters,
-            start=start,
-            ordered=ordered,
-            rate=rate,
-        )
-
-    async def pause_queue(self, topic: str, group: str, *, paused: bool = True) -> bool:
-        """Pause or resume the delivery of a topic's jobs to a group. Returns False if that changes nothing."""
-        return await pause_queue(self._cluster, topic, group, paused=paused)
-
     async def list_dead_letters(
         self,
         topic: str | None = None,
@@ -618,11 +568,9 @@ class Admin(GroupAdmin, SecurityAdmin):
         for name in topics or ():
             check_topic_name(name)
         request = MetadataRequest(topics, False, self._cluster.metadata_index, current)
-        response = (await self._cluster.ask_any(request, timeout_s=TIMEOUT_S)).response
-        if isinstance(response, MetadataResponse):
-            self._cluster.saw_index(response.metadata_index)
-            return response
-        raise refusal(response)
+        response = await ask(self._cluster, request, MetadataResponse)
+        self._cluster.saw_index(response.metadata_index)
+        return response
 
     def _change_id(self) -> str:
         return new_id(self._cluster.rng)

@@ -15,16 +15,21 @@ from ottla.protocol.admin import (
     DescribeConfigsRequest,
     DescribeConfigsResponse,
 )
-from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.keys import KEY_INDEX
 from ottla.protocol.metadata import MetadataRequest
-from ottla.protocol.requests import ErrorResponse
 
 from ..cluster.metadata import Cluster
-from ..errors import ConfigError, OttlaError, RequestFailed, error_for
+from ..errors import ConfigError, OttlaError
+from .requests import (
+    CHANGE_TIMEOUT_S as CHANGE_TIMEOUT_S,
+    TIMEOUT_S,
+    ask,
+    ask_broker,
+    change,
+    expected,
+    refusal as refusal,
+)
 
-TIMEOUT_S = 30.0
-CHANGE_TIMEOUT_S = 12.0
 DESCRIBE_TIMEOUT_S = 5.0
 APPLY_TIMEOUT_S = 3.0
 
@@ -45,6 +50,13 @@ def checked_configs(configs: Any) -> Mapping[str, object]:
     return configs
 
 
+def _operations(changes: Mapping[str, object]) -> tuple[ConfigOp, ...]:
+    return tuple(
+        ConfigOp(key, "delete") if value is None else ConfigOp(key, "set", text_of(value))
+        for key, value in checked_configs(changes).items()
+    )
+
+
 async def alter_configs(
     cluster: Cluster, *, topic: str | None, broker: BrokerId | None, changes: Mapping[str, object], validate_only: bool
 ) -> None:
@@ -52,17 +64,11 @@ async def alter_configs(
 
     A value of None unsets a config. Raises ConfigError, TopicNotFound, RequestFailed.
     """
-    ops = tuple(
-        ConfigOp(key, "delete") if value is None else ConfigOp(key, "set", text_of(value))
-        for key, value in checked_configs(changes).items()
-    )
+    ops = _operations(changes)
     name = "" if broker is None else str(broker)
     change_id = new_id(cluster.rng)
     request = AlterConfigsRequest(topic, name, ops, validate_only=validate_only, change_id=change_id)
-    response, _ = await cluster.ask_any(request, timeout_s=TIMEOUT_S, attempt_s=CHANGE_TIMEOUT_S)
-    if not isinstance(response, ConfigsAltered):
-        raise refusal(response)
-    cluster.saw_index(response.metadata_index)
+    await change(cluster, request, ConfigsAltered)
     if topic is not None:
         await cluster.refresh((topic,))
         known = cluster.known_topic(topic)
@@ -114,8 +120,7 @@ async def wait_until_applied(cluster: Cluster, brokers: Iterable[BrokerId]) -> N
     async def wait_for(broker: BrokerId) -> None:
         with suppress(OttlaError, TimeoutError):  # the change is committed, so a node that is down gets it later
             async with asyncio.timeout(APPLY_TIMEOUT_S):
-                connection = await cluster.connection(broker, "main")
-                await connection.request(MetadataRequest((), False, cluster.metadata_index), timeout_s=TIMEOUT_S)
+                await ask_broker(cluster, broker, MetadataRequest((), False, cluster.metadata_index), TIMEOUT_S)
 
     if len(cluster.brokers) > 1:  # a single node has applied what it confirms
         await asyncio.gather(*map(wait_for, sorted(brokers)))
@@ -123,15 +128,9 @@ async def wait_until_applied(cluster: Cluster, brokers: Iterable[BrokerId]) -> N
 
 async def alter_group_configs(cluster: Cluster, group: str, changes: Mapping[str, object]) -> None:
     """Change configs of a group, all of them or none. A value of None unsets a config. Raises ConfigError."""
-    ops = tuple(
-        ConfigOp(key, "delete") if value is None else ConfigOp(key, "set", text_of(value))
-        for key, value in checked_configs(changes).items()
-    )
+    ops = _operations(changes)
     request = AlterConfigsRequest(None, "", ops, change_id=new_id(cluster.rng), group=group)
-    response, _ = await cluster.ask_any(request, timeout_s=TIMEOUT_S, attempt_s=CHANGE_TIMEOUT_S)
-    if not isinstance(response, ConfigsAltered):
-        raise refusal(response)
-    cluster.saw_index(response.metadata_index)
+    await change(cluster, request, ConfigsAltered)
 
 
 async def describe_configs(
@@ -143,20 +142,6 @@ async def describe_configs(
     """
     request = DescribeConfigsRequest(topic, "" if broker is None else str(broker), group, cluster.metadata_index)
     if broker is None:
-        response, _ = await cluster.ask_any(request, timeout_s=TIMEOUT_S)
-    else:
-        await cluster.refresh()
-        connection = await cluster.connection(broker, "main")
-        response = (await connection.request(request, timeout_s=DESCRIBE_TIMEOUT_S)).message
-    if isinstance(response, DescribeConfigsResponse):
-        return response.configs
-    raise refusal(response)
-
-
-def refusal(response: object) -> OttlaError:
-    """Build the error for an ErrorResponse or an unexpected response."""
-    if isinstance(response, ErrorResponse):
-        error = error_for(response.error, response.message)
-        error.hint = response.hint
-        return error
-    return RequestFailed(ErrorCode.UNKNOWN_SERVER_ERROR, f"the broker sent an unexpected {type(response).__name__}.")
+        return (await ask(cluster, request, DescribeConfigsResponse)).configs
+    await cluster.refresh()
+    return expected(DescribeConfigsResponse, await ask_broker(cluster, broker, request, DESCRIBE_TIMEOUT_S)).configs

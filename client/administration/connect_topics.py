@@ -1,7 +1,6 @@
 """Uses Connect's shared topics through a node, without a permission on them. See ``protocol.connectors``."""
 
 from collections.abc import AsyncIterator
-from typing import TypeVar
 
 from ottla.protocol.connectors import (
     ConnectAccess,
@@ -14,20 +13,17 @@ from ottla.protocol.connectors import (
     StoreDescriptionRequest,
     StoredPositions,
 )
-from ottla.protocol.requests import Request
 
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError
-from .configs import TIMEOUT_S, refusal
 from .permissions import is_unknown_request
-
-ResponseT = TypeVar("ResponseT")
+from .requests import ask
 
 
 async def connect_access(cluster: Cluster, connector: str = "") -> ConnectAccess | None:
     """Ask a node which of Connect's topics this client should use. Returns None if the node is too old to say."""
     try:
-        return await _ask(cluster, ConnectAccessRequest(connector), ConnectAccess)
+        return await ask(cluster, ConnectAccessRequest(connector), ConnectAccess)
     except OttlaError as error:
         if is_unknown_request(error):
             return None
@@ -38,7 +34,7 @@ async def positions_through_node(cluster: Cluster, connector: str, *, waits: boo
     """Return the keys and values of a connector's positions in ``connect-offsets``. Raises OttlaError."""
     found: dict[bytes, bytes] = {}
     while True:
-        page = await _ask(cluster, ReadPositionsRequest(connector, waits, max(found, default=b"")), StoredPositions)
+        page = await ask(cluster, ReadPositionsRequest(connector, waits, max(found, default=b"")), StoredPositions)
         found.update(page.positions)
         if not page.has_more:
             return found
@@ -53,7 +49,7 @@ async def descriptions_through_node(
     """
     kind = ReadClaimsRequest if as_writer else ReadTablesRequest
     while True:
-        yield (page := await _ask(cluster, kind(topic_id, start), StoredDescriptions))
+        yield (page := await ask(cluster, kind(topic_id, start), StoredDescriptions))
         if not page.has_more:
             return
         topic_id, start = page.topic_id, page.next_offset
@@ -61,11 +57,4 @@ async def descriptions_through_node(
 
 async def store_through_node(cluster: Cluster, topic: str, description: bytes) -> None:
     """Store the description of a table in a topic that this client may write. Raises OttlaError."""
-    await _ask(cluster, StoreDescriptionRequest(topic, description), DescriptionStored)
-
-
-async def _ask(cluster: Cluster, request: Request, kind: type[ResponseT]) -> ResponseT:
-    response, _ = await cluster.ask_any(request, timeout_s=TIMEOUT_S)
-    if not isinstance(response, kind):
-        raise refusal(response)
-    return response
+    await ask(cluster, StoreDescriptionRequest(topic, description), DescriptionStored)

@@ -53,6 +53,7 @@ from .group_descriptions import (
 from .group_requests import check_group, check_response, send_to_coordinator
 from .offset_targets import OffsetTarget, SetTo, changes, check_to, check_topic_partition, partitions_of
 from .repartition_lag import repartition_lags
+from .requests import ask_broker, on_live_brokers
 from .share_groups import describe_share_group, remove_progress, reset_share_offsets, share_progress
 
 LIST_TIMEOUT_S = 15.0
@@ -103,9 +104,7 @@ class GroupAdmin:
 
         If a broker does not respond, it is in ``unanswered`` and its groups are missing. Raises ConnectFailed.
         """
-        await self._cluster.refresh_brokers()
-        brokers = [broker.broker_id for broker in self._cluster.brokers.values() if not broker.fenced]
-        responses = await asyncio.gather(*(self._list(broker) for broker in brokers))
+        responses = (await on_live_brokers(self._cluster, self._list)).values()
         groups = sorted((group for found, _ in responses for group in found), key=lambda group: group.group_id)
         problems = {broker: problem for _, some in responses for broker, problem in some.items()}
         return GroupList(tuple(groups), problems)
@@ -115,8 +114,7 @@ class GroupAdmin:
         attempt, deadline_s = 0, self._cluster.clock.monotonic() + LIST_TIMEOUT_S
         while True:
             try:
-                connection = await self._cluster.connection(broker, "main")
-                response = (await connection.request(ListGroupsRequest(), timeout_s=LIST_ATTEMPT_S)).message
+                response = await ask_broker(self._cluster, broker, ListGroupsRequest(), LIST_ATTEMPT_S)
                 if isinstance(response, ErrorResponse):
                     raise error_for(response.error, response.message)
             except OttlaError as error:

@@ -15,6 +15,7 @@ from ..cluster.connection import ConnectionLost
 from ..cluster.metadata import Cluster
 from ..consume.options import check_name
 from ..errors import ConfigError, OttlaError, error_for
+from .requests import ask_broker
 
 TIMEOUT_S = 15.0
 ATTEMPT_S = 8.0
@@ -74,8 +75,7 @@ async def _send_once(cluster: Cluster, group: str, request: GroupRequest | Mirro
         )
     if coordinator.node_id not in cluster.brokers:
         await cluster.refresh()
-    connection = await cluster.connection(coordinator.node_id, "main")
-    response = (await connection.request(request, timeout_s=ATTEMPT_S)).message
+    response = await ask_broker(cluster, coordinator.node_id, request, ATTEMPT_S)
     if isinstance(response, ErrorResponse):
         raise error_for(response.error, response.message)
     return response  # type: ignore[return-value]

@@ -10,7 +10,7 @@ from ottla.protocol.security.requests import Operation, ResourceType
 from ..cluster.metadata import Cluster
 from ..errors import NotAuthorized, OttlaError
 from ..grants import Need, grants_hint
-from .configs import TIMEOUT_S, refusal
+from .requests import TIMEOUT_S, refusal
 
 __all__ = ["Need", "check_permission", "is_unknown_request", "require_all"]
 

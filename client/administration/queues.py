@@ -32,6 +32,7 @@ from ..errors import ConfigError, OttlaError, RequestFailed, error_for
 from ..records import ConsumerRecord
 from .configs import alter_group_configs, describe_configs
 from .group_descriptions import GroupMember
+from .requests import ask_broker
 from .share_groups import queue_workers
 
 TIMEOUT_S = 10.0
@@ -179,8 +180,7 @@ async def _describe(
     cluster: Cluster, broker: BrokerId, request: DescribeJobsRequest, keys: list[BlockingKey]
 ) -> dict[int, DescribedJobs | OttlaError]:
     try:
-        connection = await cluster.connection(broker, "main")
-        response = (await connection.request(request, timeout_s=TIMEOUT_S)).message
+        response = await ask_broker(cluster, broker, request, TIMEOUT_S)
     except ConnectionLost as lost:
         return dict.fromkeys(request.partitions, lost)
     if isinstance(response, DescribeJobsResponse):
@@ -245,51 +245,67 @@ def _retriable(errors: Sequence[ErrorCode]) -> OttlaError | None:
     return next((error_for(error, "") for error in errors if error.retriable), None)
 
 
-async def set_queue(
-    cluster: Cluster,
-    group: str,
-    *,
-    attempts: int | None,
-    lock_s: Duration | None,
-    retry_s: tuple[Duration, Duration] | None,
-    dead_letters: str | None,
-    start: Start | None,
-    ordered: bool | None = None,
-    rate: float | None = None,
-) -> None:
-    """Change how the jobs of a group are delivered. Raises ConfigError."""
-    changes: dict[str, object] = {}
-    if attempts is not None:
-        changes["share.delivery.count.limit"] = attempts
-    if lock_s is not None:
-        changes["share.record.lock.duration.ms"] = _ms("lock_s", lock_s)
-    if retry_s is not None:
-        if not isinstance(retry_s, tuple | list) or len(retry_s) != 2:
-            raise ConfigError(f"retry_s is {retry_s!r:.100}.", hint="Give the first and the longest pause: (1, 600).")
-        changes["share.retry.delay.ms"] = _ms("retry_s", retry_s[0])
-        changes["share.retry.delay.max.ms"] = _ms("retry_s", retry_s[1])
-    if dead_letters is not None:
-        changes |= {PER_TOPIC_CONFIG: True} if dead_letters == PER_TOPIC else {TOPIC_CONFIG: dead_letters}
-    if start is not None:
-        changes["share.auto.offset.reset"] = share_group_start(start)
-    if ordered is not None:
-        changes[ORDERED] = ordered
-    if rate is not None:
-        changes["share.delivery.rate.limit"] = rate
-    if changes:
-        await alter_group_configs(cluster, group, changes)
+class QueueAdmin:
+    """The part of ``Admin`` that changes how queues deliver their jobs."""
 
+    _cluster: Cluster
 
-async def pause_queue(cluster: Cluster, topic: str, group: str, *, paused: bool) -> bool:
-    """Add a topic to a group's paused topics, or remove it. Returns whether that changes anything."""
-    await cluster.current_topic(topic)
-    configs = {entry.name: entry.value for entry in await describe_configs(cluster, group=group)}
-    before = [name for name in configs[PAUSED].split(",") if name]
-    if (topic in before) == paused:
-        return False
-    after = [*before, topic] if paused else [name for name in before if name != topic]
-    await alter_group_configs(cluster, group, {PAUSED: after})
-    return True
+    async def set_queue(
+        self,
+        group: str,
+        *,
+        attempts: int | None = None,
+        lock_s: Duration | None = None,
+        retry_s: tuple[Duration, Duration] | None = None,
+        dead_letters: str | None = None,
+        start: Start | None = None,
+        ordered: bool | None = None,
+        rate: float | None = None,
+    ) -> None:
+        """Change how jobs are delivered to a group's workers. None leaves a setting as it is.
+
+        A job is tried up to ``attempts`` times. A worker has it for ``lock_s``, which the SDK renews. After a failure
+        it pauses: ``retry_s`` has the first and the longest pause. Jobs that are given up go to the topic
+        ``dead_letters``, which needs the permission to write it. With "dlq.*" they go to ``dlq.TOPIC`` for their own
+        topic, and with an empty name they are dropped. In topics that are new for the group it begins at
+        ``start``, as with ``Client.queue``.
+
+        In an ``ordered`` queue, jobs with equal keys run one at a time, in the order in which they were sent. ``rate``
+        limits the jobs per second of all workers together; 0 removes the limit. Raises ConfigError.
+        """
+        changes: dict[str, object] = {}
+        if attempts is not None:
+            changes["share.delivery.count.limit"] = attempts
+        if lock_s is not None:
+            changes["share.record.lock.duration.ms"] = _ms("lock_s", lock_s)
+        if retry_s is not None:
+            if not isinstance(retry_s, tuple | list) or len(retry_s) != 2:
+                raise ConfigError(
+                    f"retry_s is {retry_s!r:.100}.", hint="Give the first and the longest pause: (1, 600)."
+                )
+            changes["share.retry.delay.ms"] = _ms("retry_s", retry_s[0])
+            changes["share.retry.delay.max.ms"] = _ms("retry_s", retry_s[1])
+        if dead_letters is not None:
+            changes |= {PER_TOPIC_CONFIG: True} if dead_letters == PER_TOPIC else {TOPIC_CONFIG: dead_letters}
+        if start is not None:
+            changes["share.auto.offset.reset"] = share_group_start(start)
+        if ordered is not None:
+            changes[ORDERED] = ordered
+        if rate is not None:
+            changes["share.delivery.rate.limit"] = rate
+        if changes:
+            await alter_group_configs(self._cluster, group, changes)
+
+    async def pause_queue(self, topic: str, group: str, *, paused: bool = True) -> bool:
+        """Pause or resume the delivery of a topic's jobs to a group. Returns False if that changes nothing."""
+        await self._cluster.current_topic(topic)
+        configs = {entry.name: entry.value for entry in await describe_configs(self._cluster, group=group)}
+        before = [name for name in configs[PAUSED].split(",") if name]
+        if (topic in before) == paused:
+            return False
+        after = [*before, topic] if paused else [name for name in before if name != topic]
+        await alter_group_configs(self._cluster, group, {PAUSED: after})
+        return True
 
 
 def _ms(name: str, given: Duration) -> int:

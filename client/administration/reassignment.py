@@ -47,8 +47,8 @@ from ottla.protocol.requests import Request
 
 from ..cluster.metadata import Cluster, check_topic_name
 from ..errors import ConfigError, OttlaError, RequestFailed, TopicNotFound
-from .configs import CHANGE_TIMEOUT_S, TIMEOUT_S, refusal
 from .rebalancing import DoesNotFit, Move, extend, machines_of, racks_of, replicas_of
+from .requests import TIMEOUT_S, ask_broker, change, expected
 
 DESCRIBE_TIMEOUT_S = 5.0
 
@@ -151,10 +151,7 @@ async def elect(
 async def drain(cluster: Cluster, broker: BrokerId, *, drained: bool, validate_only: bool = False) -> None:
     """Set or clear a broker's drained state. A drained broker leads no partitions. Raises RequestFailed."""
     request = (ValidateDrainRequest if validate_only else DrainBrokerRequest)(broker, drained, new_id(cluster.rng))
-    response, _ = await cluster.ask_any(request, timeout_s=TIMEOUT_S, attempt_s=CHANGE_TIMEOUT_S)
-    if not isinstance(response, ConfigsAltered):
-        raise refusal(response)
-    cluster.saw_index(response.metadata_index)
+    await change(cluster, request, ConfigsAltered)
 
 
 async def replica_states(
@@ -206,10 +203,7 @@ async def _change(cluster: Cluster, requests: Sequence[Request]) -> Changed:
     changed = 0
     failed: list[PartitionFailure] = []
     for request in requests:
-        response, _ = await cluster.ask_any(request, timeout_s=TIMEOUT_S, attempt_s=CHANGE_TIMEOUT_S)
-        if not isinstance(response, PartitionsChangedResponse):
-            raise refusal(response)
-        cluster.saw_index(response.metadata_index)
+        response = await change(cluster, request, PartitionsChangedResponse)
         changed += response.changed
         failed += response.failed
     return Changed(changed, tuple(failed))
@@ -270,11 +264,7 @@ async def _send(
         await cluster.refresh()
     if node not in cluster.brokers:
         raise RequestFailed(ErrorCode.BROKER_ID_NOT_REGISTERED, f"there is no node {node}")
-    connection = await cluster.connection(node, "main")
-    response = (await connection.request(request, timeout_s=timeout_s)).message
-    if not isinstance(response, reply):
-        raise refusal(response)
-    return response
+    return expected(reply, await ask_broker(cluster, node, request, timeout_s))
 
 
 # --- upgrade ----------------------------------------------------------------------------------------------------------
@@ -285,25 +275,14 @@ async def set_level(cluster: Cluster, level: int, without: Collection[BrokerId])
     """Save a copy of the metadata on all other nodes, then raise the feature level. Returns the files by node."""
     members = [broker for broker in cluster.brokers if broker not in without]
     copies = await asyncio.gather(*(_save(cluster, broker) for broker in members))
-    await _change_cluster(cluster, SetLevelRequest(level, tuple(without)))
+    await change(cluster, SetLevelRequest(level, tuple(without)), ConfigsAltered)
     return dict(zip(map(int, members), copies, strict=True))
 
 
 async def retire(cluster: Cluster, node: BrokerId) -> None:
     """Remove a stopped node from the cluster."""
-    await _change_cluster(cluster, RetireNodeRequest(node, new_id(cluster.rng)))
+    await change(cluster, RetireNodeRequest(node, new_id(cluster.rng)), ConfigsAltered)
 
 
 async def _save(cluster: Cluster, broker: BrokerId) -> str:
-    connection = await cluster.connection(broker, "main")
-    response = (await connection.request(SaveMetadataRequest(), timeout_s=TIMEOUT_S)).message
-    if not isinstance(response, MetadataSaved):
-        raise refusal(response)
-    return response.path
-
-
-async def _change_cluster(cluster: Cluster, request: Request) -> None:
-    response, _ = await cluster.ask_any(request, timeout_s=TIMEOUT_S, attempt_s=CHANGE_TIMEOUT_S)
-    if not isinstance(response, ConfigsAltered):
-        raise refusal(response)
-    cluster.saw_index(response.metadata_index)
+    return expected(MetadataSaved, await ask_broker(cluster, broker, SaveMetadataRequest(), TIMEOUT_S)).path

@@ -1,6 +1,5 @@
 """Lists the clients that a cluster in mode ``trial`` would refuse in mode ``on``."""
 
-import asyncio
 from typing import NamedTuple
 
 from ottla.log.model import BrokerId
@@ -8,7 +7,7 @@ from ottla.protocol.security.requests import ListRefusalsRequest, ListRefusalsRe
 
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError
-from .configs import refusal
+from .requests import ask_broker, on_live_brokers, refusal
 
 TIMEOUT_S = 10.0
 
@@ -27,13 +26,11 @@ class RefusalList(NamedTuple):
 
 async def list_refusals(cluster: Cluster, *, forget: bool) -> RefusalList:
     """Collect the refusals of all live nodes. Raises ConnectFailed."""
-    await cluster.refresh_brokers()
-    brokers = [broker.broker_id for broker in cluster.brokers.values() if not broker.fenced]
-    responses = await asyncio.gather(*(_list(cluster, broker, forget) for broker in brokers))
+    responses = await on_live_brokers(cluster, lambda broker: _list(cluster, broker, forget))
     merged: dict[tuple[str, ...], Refusal] = {}
     unanswered: dict[BrokerId, str] = {}
     left_out = 0
-    for broker, response in zip(brokers, responses, strict=True):
+    for broker, response in responses.items():
         if isinstance(response, str):
             unanswered[broker] = response
             continue
@@ -49,8 +46,7 @@ async def list_refusals(cluster: Cluster, *, forget: bool) -> RefusalList:
 async def _list(cluster: Cluster, broker: BrokerId, forget: bool) -> ListRefusalsResponse | str:
     """Return a node's response, or the reason for its absence."""
     try:
-        connection = await cluster.connection(broker, "main")
-        response = (await connection.request(ListRefusalsRequest(forget), timeout_s=TIMEOUT_S)).message
+        response = await ask_broker(cluster, broker, ListRefusalsRequest(forget), TIMEOUT_S)
     except OttlaError as error:
         return str(error)
     return response if isinstance(response, ListRefusalsResponse) else str(refusal(response))

@@ -16,7 +16,7 @@ from ottla.protocol.scrub import PartitionScrub, ReplicaScrub, ScrubPartitionReq
 
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError, TopicNotFound
-from .configs import refusal
+from .requests import ask, ask_broker, expected
 
 TIMEOUT_S = 15.0
 ATTEMPTS = 5
@@ -32,9 +32,7 @@ async def scrub_topic(
     topic_id = topic.topic_id
     assert topic_id is not None
     # A node of an older release would end the connection, because it does not know the request.
-    described = (await cluster.ask_any(DescribeNodeRequest(), timeout_s=TIMEOUT_S)).response
-    if not isinstance(described, DescribeNodeResponse):
-        raise refusal(described)
+    described = await ask(cluster, DescribeNodeRequest(), DescribeNodeResponse, TIMEOUT_S)
     if described.cluster_level < REPLICA_COMPARISON_LEVEL:
         problem = f"a scrub needs a cluster of level {REPLICA_COMPARISON_LEVEL}: ottla upgrade finalize"
         return tuple(_unchecked(state, problem) for state in topic.partitions)
@@ -78,16 +76,13 @@ async def _poll(cluster: Cluster, leader: BrokerId, request: ScrubPartitionReque
     """Return the leader's result, or why there is none."""
     while True:
         try:
-            connection = await cluster.connection(leader, "main")
-            response = (await connection.request(request, timeout_s=TIMEOUT_S)).message
+            response = await ask_broker(cluster, leader, request, TIMEOUT_S)
         except OttlaError as error:
             return f"its leader n{leader} does not respond: {error}"
         if isinstance(response, ErrorResponse) and response.error is not ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
             return response.message
-        if not isinstance(response, ScrubPartitionResponse):
-            raise refusal(response)
-        if response.result is not None:
-            return response.result
+        if (result := expected(ScrubPartitionResponse, response).result) is not None:
+            return result
 
 
 def _unchecked(state: PartitionMetadata, problem: str) -> PartitionScrub:

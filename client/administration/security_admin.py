@@ -4,7 +4,7 @@ import hashlib
 import math
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable, Mapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -12,7 +12,6 @@ from ottla.common.durations import Duration, seconds_of
 from ottla.common.randomness import new_id
 from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.requests import Request, Response
 from ottla.protocol.security.hosts import host_error
 from ottla.protocol.security.requests import (
     ANY,
@@ -58,8 +57,8 @@ from ..cluster.metadata import Cluster
 from ..consume.options import check_name
 from ..errors import ConfigError, RequestFailed, error_for
 from .acl_texts import check_topics, entries_for, operation_of, principal_of, resource_of
-from .configs import CHANGE_TIMEOUT_S, TIMEOUT_S, refusal
 from .refusals import RefusalList, list_refusals
+from .requests import ask, change
 
 # --- quotas -----------------------------------------------------------------------------------------------------------
 # Quotas by their short names: ``produce``, ``consume``, ``requests``, ``mutations`` and ``connections``.
@@ -122,7 +121,6 @@ def change_of(
 MODE_S = 60.0
 """Timeout of a change of the mode, for which all nodes may have to get certificates."""
 TOKEN_BYTES = 32
-ResponseT = TypeVar("ResponseT", bound=Response)
 
 
 class AclDecision(NamedTuple):
@@ -142,7 +140,7 @@ def id_of_token(token: str) -> str:
 
 async def users_with_old_password(cluster: Cluster) -> tuple[str, ...]:
     """Return the users whose old password is still valid. Raises RequestFailed."""
-    return (await _request(cluster, ListUsersRequest(), ListUsersResponse)).with_old_password
+    return (await ask(cluster, ListUsersRequest(), ListUsersResponse)).with_old_password
 
 
 class SecurityAdmin:
@@ -152,7 +150,7 @@ class SecurityAdmin:
 
     async def security_mode(self) -> Mode:
         """Return whether the cluster checks permissions. In mode "open" it does not."""
-        return (await _request(self._cluster, ListUsersRequest(()), ListUsersResponse)).mode
+        return (await ask(self._cluster, ListUsersRequest(()), ListUsersResponse)).mode
 
     # --- users -------------------------------------------------------------------------------------------------------
 
@@ -200,7 +198,7 @@ class SecurityAdmin:
         await self._alter_user(UserChange(name, True, old_password="drop"))
 
     async def _salts(self, name: str) -> tuple[tuple[Mechanism, bytes, int], ...]:
-        salts = (await _request(self._cluster, ListUsersRequest((), _user(name)), ListUsersResponse)).salts
+        salts = (await ask(self._cluster, ListUsersRequest((), _user(name)), ListUsersResponse)).salts
         if salts is None:
             reason = "this cluster cannot keep an old password. When all nodes run 0.4.0, type: ottla upgrade finalize"
             raise error_for(ErrorCode.UNSUPPORTED_VERSION, reason)
@@ -213,14 +211,14 @@ class SecurityAdmin:
 
         Raises RequestFailed with RESOURCE_NOT_FOUND if there is no such user.
         """
-        await _change(self._cluster, RemoveUserRequest(_user(name), new_id(self._cluster.rng)), ConfigsAltered)
+        await change(self._cluster, RemoveUserRequest(_user(name), new_id(self._cluster.rng)), ConfigsAltered)
 
     async def list_users(self) -> tuple[UserDescription, ...]:
         """List all users by name. Raises RequestFailed."""
-        return (await _request(self._cluster, ListUsersRequest(), ListUsersResponse)).users
+        return (await ask(self._cluster, ListUsersRequest(), ListUsersResponse)).users
 
-    async def _alter_user(self, change: UserChange) -> None:
-        altered = await _change(self._cluster, AlterUsersRequest((change,), new_id(self._cluster.rng)), UsersAltered)
+    async def _alter_user(self, wanted: UserChange) -> None:
+        altered = await change(self._cluster, AlterUsersRequest((wanted,), new_id(self._cluster.rng)), UsersAltered)
         for failure in altered.failed:
             raise error_for(failure.error, failure.message)
 
@@ -245,7 +243,7 @@ class SecurityAdmin:
         """
         request = SetModeRequest(mode, new_id(self._cluster.rng), plain_text)
         # A second attempt could fail because the first one has succeeded, and the client must log in now.
-        await _change(self._cluster, request, ConfigsAltered, timeout_s=MODE_S, attempt_s=MODE_S)
+        await change(self._cluster, request, ConfigsAltered, timeout_s=MODE_S, attempt_s=MODE_S)
 
     async def list_refusals(self, *, forget: bool = False) -> RefusalList:
         """List what the nodes have served in mode "trial", but would refuse in mode "on".
@@ -263,19 +261,19 @@ class SecurityAdmin:
         raw = rng.token_bytes(TOKEN_BYTES)
         until_ms = now_ms + int(seconds_of("expires_s", expires_s) * 1000)
         request = AddTokenRequest(hashlib.sha256(raw).digest(), _user(user), until_ms, new_id(rng))
-        await _change(self._cluster, request, ConfigsAltered)
+        await change(self._cluster, request, ConfigsAltered)
         return urlsafe_b64encode(raw).decode().rstrip("=")
 
     async def list_tokens(self) -> tuple[TokenDescription, ...]:
         """List all tokens by user. Raises RequestFailed."""
-        return (await _request(self._cluster, ListTokensRequest(), ListTokensResponse)).tokens
+        return (await ask(self._cluster, ListTokensRequest(), ListTokensResponse)).tokens
 
     async def remove_token(self, token_id: str) -> None:
         """Remove the token with this ``token_id``, as ``list_tokens`` has it. Raises RequestFailed."""
         found = tuple(token.digest for token in await self.list_tokens() if token.token_id == token_id)
         if not found:
             raise RequestFailed(ErrorCode.RESOURCE_NOT_FOUND, f"there is no token {token_id}")
-        await _change(self._cluster, RemoveTokensRequest(found, new_id(self._cluster.rng)), ConfigsAltered)
+        await change(self._cluster, RemoveTokensRequest(found, new_id(self._cluster.rng)), ConfigsAltered)
 
     # --- quotas ------------------------------------------------------------------------------------------------------
 
@@ -292,13 +290,13 @@ class SecurityAdmin:
         See ``Quota`` for the names and units of the ``limits``, such as ``{"produce": 10e6}``. Those that are not named
         stay. "*" is for each one that has no quota of its own. Raises ConfigError, RequestFailed.
         """
-        altered = await _change(self._cluster, change_of(self._cluster, limits, user, client, ip), QuotasAltered)
+        altered = await change(self._cluster, change_of(self._cluster, limits, user, client, ip), QuotasAltered)
         for failure in altered.failed:
             raise error_for(failure.error, failure.message)
 
     async def list_quotas(self) -> tuple[Quota, ...]:
         """List all quotas. Raises RequestFailed."""
-        return tuple(map(quota_of, (await _request(self._cluster, ListQuotasRequest(), ListQuotasResponse)).quotas))
+        return tuple(map(quota_of, (await ask(self._cluster, ListQuotasRequest(), ListQuotasResponse)).quotas))
 
     # --- permissions -------------------------------------------------------------------------------------------------
 
@@ -331,7 +329,7 @@ class SecurityAdmin:
             raise ConfigError(f"{reason}.")
         for start in range(0, len(entries), AT_ONCE):
             request = CreateAclsRequest(entries[start : start + AT_ONCE], new_id(self._cluster.rng))
-            await _change(self._cluster, request, ConfigsAltered)
+            await change(self._cluster, request, ConfigsAltered)
         return entries
 
     async def revoke(
@@ -356,13 +354,13 @@ class SecurityAdmin:
         removed: list[AclEntry] = []
         for start in range(0, len(filters), AT_ONCE):
             request = DeleteAclsRequest(tuple(filters[start : start + AT_ONCE]), new_id(self._cluster.rng))
-            removed += (await _change(self._cluster, request, DeleteAclsResponse)).entries
+            removed += (await change(self._cluster, request, DeleteAclsResponse)).entries
         return tuple(removed)
 
     async def list_acls(self, who: str | None = None) -> tuple[AclEntry, ...]:
         """List the ACL entries for a user, or all of them. Raises RequestFailed."""
         selected = AclFilter() if who is None else AclFilter(principal=principal_of(who))
-        return (await _request(self._cluster, ListAclsRequest(selected), ListAclsResponse)).entries
+        return (await ask(self._cluster, ListAclsRequest(selected), ListAclsResponse)).entries
 
     async def test_acl(self, who: str, operation: str, resource: str, *, host: str = "*") -> AclDecision:
         """Return whether the ACLs allow a user one operation, such as "read", on a resource, such as "topic:orders".
@@ -372,30 +370,8 @@ class SecurityAdmin:
         resource_type, name, _ = resource_of(resource)
         wanted = operation_of(operation, resource_type)
         request = CheckAclRequest(principal_of(who), host, wanted, resource_type, name)
-        response = await _request(self._cluster, request, CheckAclResponse)
+        response = await ask(self._cluster, request, CheckAclResponse)
         return AclDecision(response.allowed, response.entry)
-
-
-async def _request(cluster: Cluster, request: Request, reply: type[ResponseT]) -> ResponseT:
-    response = (await cluster.ask_any(request, timeout_s=TIMEOUT_S)).response
-    if not isinstance(response, reply):
-        raise refusal(response)
-    return response
-
-
-async def _change(
-    cluster: Cluster,
-    request: Request,
-    reply: type[ResponseT],
-    timeout_s: float = TIMEOUT_S,
-    attempt_s: float = CHANGE_TIMEOUT_S,
-) -> ResponseT:
-    response, _ = await cluster.ask_any(request, timeout_s=timeout_s, attempt_s=attempt_s)
-    if not isinstance(response, reply):
-        raise refusal(response)
-    assert isinstance(response, ConfigsAltered | UsersAltered | DeleteAclsResponse | QuotasAltered)
-    cluster.saw_index(response.metadata_index)
-    return response
 
 
 def _length(password: str | None, is_checked: bool) -> int | None:

@@ -22,8 +22,8 @@ from ..cluster.backoff import backoff_s
 from ..cluster.metadata import Cluster
 from ..consume.offsets import send_to_leaders
 from ..errors import OttlaError, TopicNotFound
-from .configs import TIMEOUT_S, refusal
 from .group_descriptions import without_coordinator
+from .requests import TIMEOUT_S, ask_broker, on_live_brokers, refusal
 
 
 class TransactionList(NamedTuple):
@@ -35,9 +35,7 @@ class TransactionList(NamedTuple):
 
 async def list_transactions(cluster: Cluster) -> TransactionList:
     """Collect the transactions of all live brokers. Raises ConnectFailed."""
-    await cluster.refresh_brokers()
-    brokers = [broker.broker_id for broker in cluster.brokers.values() if not broker.fenced]
-    responses = await asyncio.gather(*(_list(cluster, broker) for broker in brokers))
+    responses = (await on_live_brokers(cluster, lambda broker: _list(cluster, broker))).values()
     found = sorted((each for some, _ in responses for each in some), key=lambda each: each.transactional_id)
     problems = {broker: problem for _, some in responses for broker, problem in some.items()}
     return TransactionList(tuple(found), problems)
@@ -46,8 +44,7 @@ async def list_transactions(cluster: Cluster) -> TransactionList:
 async def _list(cluster: Cluster, broker: BrokerId) -> tuple[tuple[ListedTransaction, ...], dict[BrokerId, str]]:
     """Return a broker's transactions, and by broker the reasons why some are missing."""
     try:
-        connection = await cluster.connection(broker, "main")
-        response = (await connection.request(ListTransactionsRequest(), timeout_s=TIMEOUT_S)).message
+        response = await ask_broker(cluster, broker, ListTransactionsRequest(), TIMEOUT_S)
     except OttlaError as error:
         return (), {broker: str(error)}
     if not isinstance(response, ListTransactionsResponse):
@@ -78,14 +75,12 @@ class HangingTransactionList(NamedTuple):
 
 async def list_hanging(cluster: Cluster) -> HangingTransactionList:
     """Collect the hanging transactions of all live brokers. Raises ConnectFailed."""
-    await cluster.refresh_brokers()
-    brokers = [broker.broker_id for broker in cluster.brokers.values() if not broker.fenced]
-    responses = await asyncio.gather(*(_list_hanging(cluster, broker) for broker in brokers))
+    responses = await on_live_brokers(cluster, lambda broker: _list_hanging(cluster, broker))
     found = sorted(
-        (each for some, _ in responses for each in some),
+        (each for some, _ in responses.values() for each in some),
         key=lambda each: (each.topic, each.partition, each.first_offset),
     )
-    problems = {broker: problem for broker, (_, problem) in zip(brokers, responses, strict=True) if problem}
+    problems = {broker: problem for broker, (_, problem) in responses.items() if problem}
     return HangingTransactionList(tuple(found), problems)
 
 
@@ -94,8 +89,7 @@ async def _list_hanging(cluster: Cluster, broker: BrokerId) -> tuple[tuple[Hangi
     attempt, deadline_s = 0, cluster.clock.monotonic() + LIST_TIMEOUT_S
     while True:
         try:
-            connection = await cluster.connection(broker, "main")
-            response = (await connection.request(ListHangingRequest(), timeout_s=ATTEMPT_S)).message
+            response = await ask_broker(cluster, broker, ListHangingRequest(), ATTEMPT_S)
         except OttlaError as error:
             return (), str(error)
         if isinstance(response, ListHangingResponse):
@@ -119,8 +113,7 @@ async def abort_hanging(
 
     async def send(broker: BrokerId, numbers: list[int]) -> dict[int, HangingTransaction | OttlaError]:
         try:
-            connection = await cluster.connection(broker, "main")
-            response = (await connection.request(request, timeout_s=ATTEMPT_S)).message
+            response = await ask_broker(cluster, broker, request, ATTEMPT_S)
         except OttlaError as lost:
             return {partition: lost}
         return {partition: response.aborted if isinstance(response, AbortHangingResponse) else refusal(response)}

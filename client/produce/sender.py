@@ -76,7 +76,6 @@ _NEVER_STORED = frozenset(
 )
 """Retriable errors from before the append. After any other failure the batch may or may not be stored."""
 _GAP = frozenset({ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode.UNKNOWN_PRODUCER_ID})
-_TOPIC_GONE = frozenset({ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID})
 
 
 @dataclass(eq=False, slots=True)

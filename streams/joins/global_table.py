@@ -1,6 +1,6 @@
 """Global tables, as Kafka Streams' GlobalKTable: each worker reads all partitions, so any key can be looked up."""
 
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import Iterable
 from itertools import takewhile
 from typing import Any, NamedTuple
 
@@ -22,7 +22,6 @@ class GlobalTableSpec(NamedTuple):
     value: Codec[Any] | None
 
 
-Follow = Callable[[str], AsyncIterator[Sequence[InputBatch]]]
 """Yields the existing records of a topic, then one empty result, and then new records for ever."""
 
 

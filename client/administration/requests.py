@@ -1,0 +1,60 @@
+"""Sends the admin client's requests to any node, to one broker, or to all live brokers."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from ottla.log.model import BrokerId
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.requests import ErrorResponse, Request, Response
+
+from ..cluster.metadata import Cluster
+from ..errors import OttlaError, RequestFailed, error_for
+
+TIMEOUT_S = 30.0
+CHANGE_TIMEOUT_S = 12.0
+
+T = TypeVar("T")
+
+
+async def ask(cluster: Cluster, request: Request, kind: type[T], timeout_s: float = TIMEOUT_S) -> T:
+    """Send a request to any node, and return its response of this kind. Raises OttlaError."""
+    return expected(kind, (await cluster.ask_any(request, timeout_s=timeout_s)).response)
+
+
+async def change(
+    cluster: Cluster, request: Request, kind: type[T], timeout_s: float = TIMEOUT_S, attempt_s: float = CHANGE_TIMEOUT_S
+) -> T:
+    """Change the metadata, and return the response. This client's later requests see the change. Raises OttlaError."""
+    response = expected(kind, (await cluster.ask_any(request, timeout_s=timeout_s, attempt_s=attempt_s)).response)
+    cluster.saw_index(response.metadata_index)  # type: ignore[attr-defined]  # every response to a change has it
+    return response
+
+
+async def ask_broker(cluster: Cluster, broker: BrokerId, request: Request, timeout_s: float) -> Response:
+    """Send a request to one broker, and return its response, which may be an ErrorResponse. Raises ConnectionLost."""
+    connection = await cluster.connection(broker, "main")
+    return (await connection.request(request, timeout_s=timeout_s)).message
+
+
+async def on_live_brokers(cluster: Cluster, call: Callable[[BrokerId], Awaitable[T]]) -> dict[BrokerId, T]:
+    """Return the result of ``call`` for each broker that is not fenced. The calls run concurrently."""
+    await cluster.refresh_brokers()
+    brokers = [broker.broker_id for broker in cluster.brokers.values() if not broker.fenced]
+    return dict(zip(brokers, await asyncio.gather(*map(call, brokers)), strict=True))
+
+
+def expected(kind: type[T], response: object) -> T:
+    """Return a response of this kind. For any other, raise its ``refusal``."""
+    if not isinstance(response, kind):
+        raise refusal(response)
+    return response
+
+
+def refusal(response: object) -> OttlaError:
+    """Build the error for an ErrorResponse or an unexpected response."""
+    if isinstance(response, ErrorResponse):
+        error = error_for(response.error, response.message)
+        error.hint = response.hint
+        return error
+    return RequestFailed(ErrorCode.UNKNOWN_SERVER_ERROR, f"the broker sent an unexpected {type(response).__name__}.")
