@@ -1,7 +1,8 @@
-"""The ownership of asyncio tasks: keeping them while they run, and ending them."""
+"""Helpers for asyncio tasks: keeping them while they run, cancelling them, and waiting with a timeout."""
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Coroutine
+from contextlib import suppress
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -17,6 +18,13 @@ async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
         task.cancel()
     if started:
         await asyncio.gather(*started, return_exceptions=True)
+
+
+async def wait_at_most(timeout_s: float | None, work: Awaitable[object]) -> None:
+    """Await ``work`` in this task, and cancel it after ``timeout_s``. A timeout is no error."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await work
 
 
 def retrieve_exception(future: asyncio.Future[Any]) -> None:

@@ -26,6 +26,7 @@ from ottla.client.errors import OttlaError
 from ottla.client.handlers import completed, describe, end_if_forked, needs_await, with_hook
 from ottla.client.queue.job import JobFields, Reject, Retry
 from ottla.common.system import signal_at_parent_exit, watch_parent
+from ottla.common.tasks import wait_at_most
 
 TARGET = re.compile(r"[^:\s][^:]*:[^\W\d][\w.]*")
 """``module:function`` or ``file.py:function``."""
@@ -158,9 +159,7 @@ class _Child:
     async def close(self) -> None:
         """End an idle process."""
         self._writer.close()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(EXIT_S):
-                await self.process.wait()
+        await wait_at_most(EXIT_S, self.process.wait())
         await self.kill()
 
 

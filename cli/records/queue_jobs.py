@@ -16,6 +16,7 @@ from typing import IO, TYPE_CHECKING, Any, NamedTuple
 from ottla.client.grants import to_consume
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import counted, eprint
+from ottla.common.tasks import wait_at_most
 from ottla.protocol.jobs import DELIVER_AT
 
 from ..sdk import with_client
@@ -219,9 +220,7 @@ async def _end(process: asyncio.subprocess.Process) -> None:
 
     signal_group(process, signal.SIGTERM)
     try:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(END_S):
-                await process.wait()
+        await wait_at_most(END_S, process.wait())
     finally:
         signal_group(process, signal.SIGKILL)
     await process.wait()

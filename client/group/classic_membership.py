@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
-from ottla.common.tasks import cancel_and_wait
+from ottla.common.tasks import cancel_and_wait, wait_at_most
 from ottla.protocol.classic_groups import (
     HeartbeatRequest,
     HeartbeatResponse,
@@ -255,9 +255,9 @@ class ClassicMembership:
         while True:
             self._wakeup.clear()
             is_expectant = self._cluster.clock.monotonic() < self._expects_until_s
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(min(default_s, EXPECTANT_HEARTBEAT_S) if is_expectant else default_s):
-                    await self._wakeup.wait()
+            await wait_at_most(
+                min(default_s, EXPECTANT_HEARTBEAT_S) if is_expectant else default_s, self._wakeup.wait()
+            )
             response = await self._beat()
             if response.error is ErrorCode.REBALANCE_IN_PROGRESS and through_rebalances:
                 continue

@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from ottla.common.randomness import new_id
-from ottla.common.tasks import cancel_and_wait
+from ottla.common.tasks import cancel_and_wait, wait_at_most
 from ottla.log.model import TopicId, TopicIdPartition, TopicPartition
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatResponse
 from ottla.protocol.error_codes import ErrorCode
@@ -133,9 +133,7 @@ class ConsumerMembership:
     async def _wait(self, until_s: float | None) -> None:
         self._wakeup.clear()
         timeout_s = None if until_s is None else max(0.0, until_s - self._cluster.clock.monotonic())
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await self._wakeup.wait()
+        await wait_at_most(timeout_s, self._wakeup.wait())
 
     # --- partitions --------------------------------------------------------------------------------------------------
 

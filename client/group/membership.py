@@ -1,11 +1,10 @@
 """The interfaces between a group consumer and its membership, for all group protocols."""
 
 import asyncio
-import contextlib
 from collections.abc import Collection
 from typing import Protocol
 
-from ottla.common.tasks import cancel_and_wait
+from ottla.common.tasks import cancel_and_wait, wait_at_most
 from ottla.log.model import TopicPartition
 
 from ..cluster.backoff import backoff_s
@@ -136,9 +135,7 @@ class StandaloneMembership:
             attempt = 0
             await self._take(self._wanted())
             self._wakeup.clear()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(METADATA_AGE_S):
-                    await self._wakeup.wait()
+            await wait_at_most(METADATA_AGE_S, self._wakeup.wait())
 
     def _wanted(self) -> PartitionNames:
         known = ((name, self._cluster.known_topic(name)) for name in self._subscribed.topics)

@@ -4,9 +4,9 @@ import asyncio
 import inspect
 import logging
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from contextvars import ContextVar
 
+from ottla.common.tasks import wait_at_most
 from ottla.log.model import Offset, TopicPartition
 from ottla.protocol.committed_offsets import FetchedOffset, TransactionOf
 from ottla.protocol.message import PIECE, pieces
@@ -120,9 +120,7 @@ class Consumed:
 
     async def until_over(self, timeout_s: float) -> None:
         """Wait for the transaction to end before a revocation. After ``timeout_s``, make it abort-only."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await self._over.wait()
+        await wait_at_most(timeout_s, self._over.wait())
         if not self._over.is_set():
             self.fail(CommitFailed("the group took partitions back before the transaction ended."))
 

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+from ottla.common.tasks import wait_at_most
 from ottla.log.model import TopicId
 from ottla.protocol.jobs import RENEW, OpenQueueRequest, OpenQueueResponse
 
@@ -74,9 +75,7 @@ class LeaseManager:
         heartbeats = asyncio.create_task(membership.keep(), name="ottla-queue-heartbeats")
         try:
             fetcher.wake()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(max(wait_s, WAIT_S_MIN)):
-                    await changed.wait()
+            await wait_at_most(max(wait_s, WAIT_S_MIN), changed.wait())
             await fetcher.finish()
         finally:
             heartbeats.cancel()

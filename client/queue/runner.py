@@ -11,13 +11,13 @@ import logging
 import os
 import signal
 from collections.abc import Awaitable, Callable, Sized
-from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
 from time import monotonic
 from typing import Any, NamedTuple
 
 from ottla.common.durations import Duration, seconds_from_zero, seconds_of
+from ottla.common.tasks import wait_at_most
 
 from ..cluster.tasks import despite_cancellation
 from ..errors import ConfigError, LockLost, OttlaError
@@ -233,9 +233,7 @@ class Runner:
         assert self._options.rate is not None
         async with self._turn:
             if (wait_s := self._next_start_s - self._loop.time()) > 0:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(wait_s):
-                        await self._stopped.wait()
+                await wait_at_most(wait_s, self._stopped.wait())
             job = await self._source.next_job()
             # Timers are a little late. The rate limit compensates for that, but not for idle time.
             self._next_start_s = max(self._next_start_s, self._loop.time() - 0.005) + 1 / self._options.rate

@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from ottla.common.randomness import new_id
+from ottla.common.tasks import wait_at_most
 from ottla.log.model import BrokerId
 from ottla.protocol.jobs import GIVE_BACK, RENEW, SettleJobsRequest, StopWaitingRequest
 
@@ -141,9 +142,8 @@ async def _renew(cluster: Cluster, held: HeldLocks) -> None:
         for broker, request in held.renewals:
             connection = await cluster.connection(broker, "main")
             await connection.request(request, timeout_s=REQUEST_S)
-    with suppress(TimeoutError):
-        async with asyncio.timeout(min(BLOCKED_S, held.lock_s / 3)):  # the locks must not wait for the coordinator
-            await held.membership.heartbeat(cluster)
+    # The locks must not wait for the coordinator.
+    await wait_at_most(min(BLOCKED_S, held.lock_s / 3), held.membership.heartbeat(cluster))
 
 
 # --- shared fetcher ---------------------------------------------------------------------------------------------------
@@ -205,9 +205,8 @@ class SharedFetcher:
         is_last = not self._workers
         if is_last:
             self._ended()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s or CLOSE_S):
-                await (self.job_fetcher.finish() if is_last else self.job_fetcher.flush_acknowledgements())
+        work = self.job_fetcher.finish() if is_last else self.job_fetcher.flush_acknowledgements()
+        await wait_at_most(timeout_s or CLOSE_S, work)
         if is_last:
             await self.job_fetcher.close()
             await self.membership.leave()
@@ -217,11 +216,8 @@ class SharedFetcher:
 
         With a single worker, also end the long polls, so that no job stays locked by a response that nobody wants.
         """
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await (
-                    self.job_fetcher.recall() if len(self._workers) == 1 else self.job_fetcher.flush_acknowledgements()
-                )
+        work = self.job_fetcher.recall() if len(self._workers) == 1 else self.job_fetcher.flush_acknowledgements()
+        await wait_at_most(timeout_s, work)
 
     def held(self) -> Iterator[HeldLocks]:
         """Yield the locks to renew for each topic. The LockRenewalThread calls this from its own thread."""

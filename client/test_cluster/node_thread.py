@@ -94,12 +94,12 @@ class NodeThread:
         ending = asyncio.create_task(self._end.wait())
         failed: asyncio.Future[Any] = node.failed
         try:
-            await _first_of(starting, ending, failed)
+            await asyncio.wait((starting, ending, failed), return_when=asyncio.FIRST_COMPLETED)
             if starting.done():
                 await starting
                 if not self._ready.done():
                     self._ready.set_result(None)
-                await _first_of(ending, failed)
+                await asyncio.wait((ending, failed), return_when=asyncio.FIRST_COMPLETED)
             elif node.failed.done():
                 raise node.failed.result()
         except BaseException as error:
@@ -169,10 +169,6 @@ class NodeThread:
         """Wait until the thread has ended, if a stop was requested. The wait of ``request_stop`` may time out."""
         if self._is_ending and self._thread is not None:
             self._thread.join()
-
-
-async def _first_of(*futures: "asyncio.Future[Any]") -> None:
-    await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
 
 
 def hush_logs() -> None:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 
 from ottla.client import Client, GroupConsumer, OttlaError, Producer, TopicExists
+from ottla.common.tasks import wait_at_most
 
 from ..dsl.topology import Topology
 from ..runtime.engine import Engine
@@ -100,9 +101,7 @@ class Announcer:
                     raise
                 log.info("The roster %s is not up to date: %s", topic, error)
             is_loading = any(task.state == LOADING for task in entry.tasks)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(LOADING_S if is_loading else LAG_S):
-                    await self.changed.wait()
+            await wait_at_most(LOADING_S if is_loading else LAG_S, self.changed.wait())
             self.changed.clear()
 
     def _is_due(self, entry: WorkerEntry, now_s: float) -> bool:

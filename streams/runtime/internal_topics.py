@@ -6,13 +6,13 @@ input that feeds a store directly may not: its keys would move to partitions who
 """
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
 from ottla.client import Client, ConfigError, OttlaError, TopicExists
 from ottla.client.spi.records import TopicPartitionKey
+from ottla.common.tasks import wait_at_most
 
 from ..dsl.topology import Topology
 from ..errors import START_OVER
@@ -131,9 +131,7 @@ class PartitionWatch:
     async def run(self) -> None:
         """Poll until cancelled. Raises ConfigError if the stores no longer fit their topics."""
         while True:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(WATCH_S):
-                    await self._is_due.wait()
+            await wait_at_most(WATCH_S, self._is_due.wait())
             self._is_due.clear()
             await self._refresh(self._graph.topics)
 
