@@ -84,7 +84,7 @@ class Announcer:
                 finally:
                     await _remove_entry(producer, topic, entry.worker)
         except OttlaError as error:
-            log.warning("This worker stops updating the roster %s: %s", topic, error)
+            log.warning("This worker stops updating the worker registry %s: %s", topic, error)
 
     async def _write_forever(self, topic: str, producer: Producer[bytes, bytes]) -> None:
         loop = asyncio.get_running_loop()
@@ -99,7 +99,7 @@ class Announcer:
             except OttlaError as error:
                 if not error.retriable:
                     raise
-                log.info("The roster %s is not up to date: %s", topic, error)
+                log.info("The worker registry %s is not up to date: %s", topic, error)
             is_loading = any(task.state == LOADING for task in entry.tasks)
             await wait_at_most(LOADING_S if is_loading else LAG_S, self.changed.wait())
             self.changed.clear()

@@ -52,7 +52,9 @@ class FormatRecorder:
                     async with asyncio.timeout(WRITE_S):
                         agreed = await self._agreed(chosen)
                 except (OttlaError, TimeoutError) as error:
-                    text = "The roster of %s lacks the format of the %s, so other workers may write another: %r"
+                    text = (
+                        "The worker registry of %s lacks the format of the %s, so other workers may write another: %r"
+                    )
                     log.warning(text, self._app, " and ".join(chosen), error)
                     agreed = chosen
                 for name, format_name in agreed.items():

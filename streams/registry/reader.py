@@ -94,7 +94,7 @@ class WorkerRegistry:
                     async for record in consumer:
                         self.take(record)
             except OttlaError as error:  # for example because no worker has created the topic yet
-                log.debug("The roster of %s cannot be read: %s", app, error)
+                log.debug("The worker registry of %s cannot be read: %s", app, error)
             await asyncio.sleep(PAUSE_S)
 
 

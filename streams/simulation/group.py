@@ -20,6 +20,7 @@ from ..dsl.topology import Resource
 from ..queries.in_process import Queries
 from ..queries.service import QueryResult, QueryService, StoreQuery
 from ..runtime.app_definition import AppDefinition
+from ..runtime.assignor import TaskKey
 from ..runtime.engine import Engine
 from ..runtime.internal_topics import internal_configs
 from ..runtime.schedules import run_together
@@ -38,14 +39,14 @@ CRASH_STEPS_MAX = 20
 
 
 class SimulatedWorker:
-    """One worker of a test. ``subtopologies`` has its tasks, as pairs of subtopology and partition number."""
+    """One worker of a test. ``tasks`` has the keys of its tasks, which are pairs of subtopology and partition number."""
 
     def __init__(self, app: AppDefinition, topics: MemoryTopics, storages: Storages, progress: InputProgress) -> None:
         self._app = app
         self._topics = topics
         self._outputs = MemoryOutputs(topics)
         self._resources = AsyncExitStack()
-        self.subtopologies: set[TopicPartitionKey] = set()
+        self.tasks: set[TaskKey] = set()
         self.committed_drops: Counter[tuple[str, str]] = Counter()
         self.committed_unmatched: Counter[str] = Counter()
         self.running: asyncio.Task[None] | None = None
@@ -70,7 +71,7 @@ class SimulatedWorker:
             self._resources.callback(_forget, resource, opened)
 
         def is_chosen() -> bool:
-            return not app.graph.topics or (app.graph.subtopology_of(app.graph.topics[0]), 0) in self.subtopologies
+            return not app.graph.topics or (app.graph.subtopology_of(app.graph.topics[0]), 0) in self.tasks
 
         regular = [schedule.run(self._topics.now_ms, is_chosen) for schedule in app.schedules]
         self.running = asyncio.create_task(run_together(self.engine.run(), regular))
@@ -88,25 +89,25 @@ class SimulatedWorker:
         self.engine.lose(list(self.engine.tasks))
         await self.stop()
 
-    def _partitions_of(self, subtopologies: Iterable[TopicPartitionKey]) -> list[TopicPartitionKey]:
+    def _partitions_of(self, tasks: Iterable[TaskKey]) -> list[TopicPartitionKey]:
         topics = self._app.graph.subtopologies
-        return [(topic, number) for subtopology, number in sorted(subtopologies) for topic in topics[subtopology]]
+        return [(topic, number) for subtopology, number in sorted(tasks) for topic in topics[subtopology]]
 
-    def assign(self, subtopologies: set[TopicPartitionKey]) -> None:
+    def assign(self, tasks: set[TaskKey]) -> None:
         """Begin these tasks."""
-        self.subtopologies |= subtopologies
-        self.inputs.assign(self._partitions_of(subtopologies))
+        self.tasks |= tasks
+        self.inputs.assign(self._partitions_of(tasks))
         if isinstance(self.engine, TransactionalEngine):
-            self.engine.assign(self._partitions_of(subtopologies))
+            self.engine.assign(self._partitions_of(tasks))
 
-    async def revoke(self, subtopologies: set[TopicPartitionKey]) -> None:
+    async def revoke(self, tasks: set[TaskKey]) -> None:
         """Commit and end these tasks."""
-        topic_partitions = self._partitions_of(subtopologies)
+        topic_partitions = self._partitions_of(tasks)
         if isinstance(self.engine, Engine):  # it would begin a task again for a record that it reads meanwhile
             self.inputs.revoke(topic_partitions)
         await self.engine.revoke(topic_partitions)
         self.inputs.revoke(topic_partitions)
-        self.subtopologies -= subtopologies
+        self.tasks -= tasks
 
     @property
     def drops(self) -> Counter[tuple[str, str]]:
@@ -152,19 +153,19 @@ class SimulatedGroup:
         while len(self.members) < self._size:
             self.members.append(SimulatedWorker(app, self._topics, self._storages, self._progress))
             await self.members[-1].start()
-        subtopologies = [
+        tasks = [
             (subtopology, number)
             for subtopology in app.graph.subtopologies
             for number in range(self._topics.partitions)
         ]
         if self._size > 1:
-            self._topics.rng.shuffle(subtopologies)
-        shares = [(member, set(subtopologies[index :: self._size])) for index, member in enumerate(self.members)]
+            self._topics.rng.shuffle(tasks)
+        shares = [(member, set(tasks[index :: self._size])) for index, member in enumerate(self.members)]
         for member, share in shares:
-            if moving := member.subtopologies - share:
+            if moving := member.tasks - share:
                 await member.revoke(moving)
         for member, share in shares:
-            member.assign(share - member.subtopologies)
+            member.assign(share - member.tasks)
 
     def _create_topics(self, app: AppDefinition) -> None:
         """Give the topics the settings with which a worker creates them, and those of the test."""

@@ -269,7 +269,7 @@ def copy_route(file_of: Callable[[str, int], TaskFile | None]) -> web.RouteDef:
     """Return the route that sends the file of a task, which ``file_of`` returns if this worker has it."""
 
     async def send(request: web.Request) -> web.StreamResponse:
-        subtopology, number = request.match_info["unit"], request.match_info["number"]
+        subtopology, number = request.match_info["subtopology"], request.match_info["number"]
         file = file_of(subtopology, int(number))
         if file is not None:
             await file.catch_up()
@@ -287,7 +287,7 @@ def copy_route(file_of: Callable[[str, int], TaskFile | None]) -> web.RouteDef:
                 await write_while_read(request, response, chunk, STALL_S)
         return response
 
-    return web.get(PATH + "{unit}/{number:[0-9]+}", send)
+    return web.get(PATH + "{subtopology}/{number:[0-9]+}", send)
 
 
 async def fetch_copy(

@@ -72,7 +72,7 @@ async def record_formats(client: Client, graph: Topology, registry: WorkerRegist
                 for name, present in updates.items():
                     await producer.send(topic, msgspec.json.encode(present), key=STORE + name.encode())
     except (OttlaError, TimeoutError) as error:
-        log.warning("The roster %s lacks the types of the stores, so a change of them is not noticed: %r", topic, error)
+        log.warning("The worker registry %s lacks the stores' types, so a change is not noticed: %r", topic, error)
 
 
 # --- checks -----------------------------------------------------------------------------------------------------------

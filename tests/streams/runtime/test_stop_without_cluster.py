@@ -32,7 +32,7 @@ async def test_the_roster_does_not_delay_the_stop(
             task.cancel()
             await asyncio.wait([task])
     assert task.cancelled()
-    assert "The roster" not in caplog.text
+    assert "The worker registry" not in caplog.text
 
 
 @limited
