@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import eprint
 from ottla.common.units import DURATION, SIZE, amount
 
@@ -116,7 +117,6 @@ def examples(*commands: str) -> str:
 
 def checked_pattern(pattern: str | None) -> str | None:
     """Return the pattern. Raises UsageProblem if it is invalid."""
-    from ottla.common.command_errors import UsageProblem
     from ottla.protocol.topic_patterns import BadPattern, check_pattern
 
     try:

@@ -23,6 +23,7 @@ from ottla.client.errors import (
 from ottla.client.grants import Need, grants_hint, refused_need
 from ottla.common.command_errors import SUPER_USER_HINT
 from ottla.common.messages import eprint
+from ottla.protocol.error_codes import ErrorCode
 
 from . import end_at_once
 from .signals import clean_up_on_ctrl_c
@@ -88,8 +89,6 @@ def with_client(
 
 async def describe_cluster(client: "Client") -> "ClusterDescription":
     """Describe all nodes. Raises NotAuthorized without the permission, since the nodes would look unreachable."""
-    from ottla.protocol.error_codes import ErrorCode
-
     cluster = await client.admin.describe_cluster()
     for node in cluster.nodes:
         if node.refused:

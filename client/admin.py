@@ -21,7 +21,7 @@ from ottla.protocol.balance import BalanceDescription
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import BrokerEndpoint, MetadataRequest, MetadataResponse, PartitionMetadata, TopicMetadata
 from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse, Unsettled
-from ottla.protocol.offsets import EARLIEST, LATEST, DeleteRecordsResult, OffsetResult
+from ottla.protocol.offsets import EARLIEST, LATEST, OffsetResult
 from ottla.protocol.remote_storage import RemoteExtent
 from ottla.protocol.replicas import LogDirectory, ReplicaDirectoryResult
 from ottla.protocol.requests import ErrorResponse, Request
@@ -29,7 +29,7 @@ from ottla.protocol.scrub import PartitionScrub
 from ottla.protocol.transactions import HangingTransaction
 
 from .administration.configs import alter_configs, checked_configs, describe_configs, new_index_warning, text_of
-from .administration.delete_records import delete_records, start_of
+from .administration.delete_records import delete_records
 from .administration.group_admin import GroupAdmin
 from .administration.permissions import check_permission
 from .administration.queues import (
@@ -301,14 +301,13 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
         responses = await delete_records(
             self._cluster, found.topic_id, offsets, timeout_s=TIMEOUT_S, validate_only=validate_only
         )
-        for response in responses.values():
+        starts: dict[int, int] = {}
+        for number, response in responses.items():
             if isinstance(response, OttlaError):
                 raise response
-        return {
-            number: start_of(response)
-            for number, response in responses.items()
-            if isinstance(response, DeleteRecordsResult)
-        }
+            assert response.low_watermark is not None
+            starts[number] = response.low_watermark
+        return starts
 
     async def scrub_topic(
         self, name: str, *, on_partition: Callable[[PartitionScrub], None] | None = None

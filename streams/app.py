@@ -1,5 +1,6 @@
 """App: the topology and settings of an application, like Kafka Streams' StreamsBuilder. Defining it starts nothing."""
 
+import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextvars import ContextVar
@@ -245,8 +246,6 @@ class App(Queries):
 
     def run(self, servers: str = "127.0.0.1:7080") -> None:
         """Run one worker in this process until Ctrl-C. `ottla streams run` starts several."""
-        import asyncio
-
         with contextlib.suppress(KeyboardInterrupt):
             asyncio.run(self.serve(servers))
 

@@ -295,16 +295,6 @@ def kill(directory: Path, number: int) -> None:
         raise _not_running(number)
 
 
-def pause(directory: Path, number: int) -> None:
-    """Freeze a node's process. To the other nodes it seems to hang."""
-    _signal(directory, number, signal.SIGSTOP)
-
-
-def resume(directory: Path, number: int) -> None:
-    """Resume a paused node."""
-    _signal(directory, number, signal.SIGCONT)
-
-
 def restart(directory: Path, number: int) -> None:
     """Restart a node. If it runs, it is stopped gracefully first."""
     cluster = _open(directory)
@@ -333,7 +323,8 @@ def _what_it_waits_for(state: DevState, number: int, directory: Path) -> str:
     )
 
 
-def _signal(directory: Path, number: int, what: signal.Signals) -> None:
+def signal_node(directory: Path, number: int, what: signal.Signals) -> None:
+    """Send a signal to a node's process. Raises OttlaError if it does not run."""
     node = require_state(directory).node(number)
     if not send_signal(node.process, what):
         raise _not_running(number)

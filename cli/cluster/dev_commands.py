@@ -1,5 +1,6 @@
 """The options of `ottla dev`."""
 
+import signal
 from pathlib import Path
 from typing import Annotated
 
@@ -111,16 +112,16 @@ def _kill(context: typer.Context, number: NodeNumber, data: DevDirectory = None)
 
 
 def _pause(context: typer.Context, number: NodeNumber, data: DevDirectory = None) -> None:
-    from .dev import pause
+    from .dev import signal_node
 
-    pause(_chosen(context, data), number)
+    signal_node(_chosen(context, data), number, signal.SIGSTOP)
     eprint(f"n{number} paused.")
 
 
 def _resume(context: typer.Context, number: NodeNumber, data: DevDirectory = None) -> None:
-    from .dev import resume
+    from .dev import signal_node
 
-    resume(_chosen(context, data), number)
+    signal_node(_chosen(context, data), number, signal.SIGCONT)
     eprint(f"n{number} resumed.")
 
 

@@ -9,6 +9,7 @@ from dataclasses import replace
 from shlex import quote
 from typing import TYPE_CHECKING, NamedTuple
 
+from ottla.client.administration.acl_texts import resource_text
 from ottla.client.administration.security_admin import users_with_old_password
 from ottla.client.cluster.reachability import REMEDY
 from ottla.client.errors import NotAuthorized, OttlaError, TopicNotFound
@@ -282,8 +283,6 @@ async def _examine_reachable(client: "Client", cluster: "ClusterDescription") ->
 
 def unmatchable_acls(entries: "Iterable[AclEntry]") -> list[DoctorFinding]:
     """Name the entries whose host matches no client. Earlier releases stored any text."""
-    from ottla.client.administration.acl_texts import resource_text
-
     findings = []
     for entry in entries:
         if (reason := host_error(entry.host)) is not None:

@@ -11,6 +11,7 @@ from ottla.common.messages import eprint
 
 from ..output import Output, show_document, show_table
 from ..problems import EXIT_DONE, EXIT_FAILED
+from ..sdk import advise
 from .doctor import FREE_BYTES_FULL
 from .http_probe import describe, is_ready, why_unsettled
 
@@ -53,8 +54,6 @@ def _observe_with_hints(servers: str, seeds: list[HostAndPort], tls_deadline_s: 
         try:
             return observe(seeds)
         except NotAuthorized as error:
-            from ..sdk import advise
-
             error.hint = advise(error, servers) or error.hint
             raise
         except ConnectFailed as error:

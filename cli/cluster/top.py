@@ -9,8 +9,10 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
+from ottla.client.errors import OttlaError
 from ottla.common.messages import show_bytes
 from ottla.common.streams_topics import application_of
+from ottla.protocol.addresses import Address
 
 from ..output import Output, fitting, plain, show_document, show_table
 from ..sdk import describe_cluster, missing_permission, require_permission, with_client
@@ -421,7 +423,6 @@ async def _busiest(get: Callable[[str], Awaitable[Any]], topics: "list[TopicMeta
 async def _node_urls(client: "Client", cluster: "ClusterDescription") -> tuple[dict[int, str], dict[str, str]]:
     """Return the URL of each node that responds, and the headers of a request."""
     from ottla.client.cluster.tls import scheme_of
-    from ottla.protocol.addresses import Address
 
     scheme = scheme_of(client.cluster.tls)
     endpoints = [node.endpoint for node in cluster.nodes if node.details is not None]
@@ -475,8 +476,6 @@ async def _ends(client: "Client", topics: "list[TopicMetadata]") -> dict[str, To
 
 async def _groups(admin: "Admin", get: Callable[[str], Awaitable[Any]]) -> tuple[dict[str, GroupCounters], int]:
     """Return the metrics of groups by name, and how many were not sampled. Errors of coordinators are ignored."""
-    from ottla.client.errors import OttlaError
-
     try:
         listed = (await admin.list_groups()).groups
     except OttlaError:

@@ -4,6 +4,7 @@ The check runs with the new release, against nodes that still run the old one.
 """
 
 import asyncio
+import os
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, eprint
+from ottla.log.model import BrokerId
 from ottla.protocol.balance import TURN_ON
 from ottla.protocol.features import AUTO_BALANCE_LEVEL
 
@@ -58,8 +60,6 @@ def show_check(servers: str, config: Path | None, output: Output) -> int:
 async def _fetch_state(
     client: "Client",
 ) -> "tuple[ClusterDescription, tuple[TopicMetadata, ...], dict[int, tuple[ConfigEntry, ...]]]":
-    from ottla.log.model import BrokerId
-
     cluster = await describe_cluster(client)
     await require_permission(client, "describe", "topic")
     settings = {number: await client.admin.broker_config(BrokerId(number)) for number, _ in responses_of(cluster)}
@@ -105,8 +105,6 @@ def _quorum(voters: int, responding: int) -> UpgradeCheck:
 
 def _names_in(file: bytes | None) -> set[str]:
     """Return the names of the settings in a file and the environment. Raises ConfigError for unknown ones."""
-    import os
-
     from ottla.broker.config import origins_of
     from ottla.broker.settings import setting_name
 

@@ -6,6 +6,8 @@ from typing import Annotated
 
 import typer
 
+from ottla.common.command_errors import UsageProblem
+
 from ..help import command_group
 from ..options import examples
 
@@ -137,8 +139,6 @@ def _prometheus(
         str | None, typer.Option(metavar="FILE", help="For a secured cluster: the token that Prometheus sends.")
     ] = None,
 ) -> None:
-    from ottla.common.command_errors import UsageProblem
-
     from .monitoring import ScrapeLogin, print_files, write_files
     from .nodes import node_names
 

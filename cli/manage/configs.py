@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.messages import eprint
 from ottla.common.units import plain_setting
+from ottla.log.model import BrokerId
 
 from ..cluster.start import CONFIG_FILE, read_config
 from ..output import Output, show_rows
@@ -25,8 +26,6 @@ COLUMNS = ("name", "value", "source")
 
 def list_configs(servers: str, node: int | None, everything: bool, output: Output) -> None:
     """Print a row for each setting that was changed, or with ``everything`` for all settings."""
-    from ottla.log.model import BrokerId
-
     broker = None if node is None else BrokerId(node)
 
     async def fetch(client: "Client") -> "tuple[ConfigEntry, ...]":
@@ -44,8 +43,6 @@ def list_configs(servers: str, node: int | None, everything: bool, output: Outpu
 
 def change_broker_configs(servers: str, node: int | None, changes: Mapping[str, str | None], dry_run: bool) -> None:
     """Change settings of the whole cluster, or of one node. None returns a setting to its default."""
-    from ottla.log.model import BrokerId
-
     changes = without_units(changes)
     broker = None if node is None else BrokerId(node)
 

@@ -8,6 +8,7 @@ from ottla.client.errors import RequestFailed
 from ottla.client.grants import Need, to_consume
 from ottla.common.command_errors import NotFound, UsageProblem, check_complete, incomplete
 from ottla.common.messages import counted, eprint, some_of, visible
+from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import SHARE
 
 from ..cluster.status import updates
@@ -221,8 +222,6 @@ def _of_group(
     try:
         return with_client(servers, work, needs=needs)
     except RequestFailed as error:
-        from ottla.protocol.error_codes import ErrorCode
-
         if error.error is ErrorCode.GROUP_ID_NOT_FOUND:
             raise NotFound(str(error.args[0]), hint=hint or "List all groups: ottla group ls") from error
         if error.error in (ErrorCode.NON_EMPTY_GROUP, ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC):

@@ -19,6 +19,7 @@ from ottla.client.administration.rebalancing import (
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, eprint, some_of
+from ottla.log.model import BrokerId, TopicPartitionKey
 from ottla.protocol.features import RETIRE_NODE_LEVEL
 
 from ..cluster.status import idle_voters, spare_voters, voters_of
@@ -32,7 +33,6 @@ from .rebalance import COLUMNS, row_of
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription, NodeDescription
     from ottla.client.client import Client
-    from ottla.log.model import BrokerId, TopicPartitionKey
     from ottla.protocol.metadata import TopicMetadata
 
 
@@ -254,8 +254,6 @@ async def _until_vote_is_replaced(client: "Client", node: int) -> None:
 
 
 async def _plan(client: "Client", where: str, by: int | None) -> DecommissionPlan:
-    from ottla.log.model import BrokerId
-
     chosen = await _choose(client, where)
     name, nodes, cluster = chosen
     endpoints = [known.endpoint for known in cluster.nodes]

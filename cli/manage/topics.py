@@ -7,6 +7,7 @@ from ottla.client.errors import NotAuthorized
 from ottla.client.grants import Need
 from ottla.common.messages import counted, eprint, show_bytes
 from ottla.common.streams_topics import application_of
+from ottla.protocol.message import INTERNAL_TOPICS
 
 from ..cluster.start import parse_pairs
 from ..cluster.status import summarize
@@ -75,8 +76,6 @@ def preview_removal(servers: str, name: str, output: Output) -> None:
 
 def list_all(servers: str, output: Output, everything: bool = False) -> None:
     """Print a row for each topic. With ``everything``, also for those that the cluster keeps for itself."""
-    from ottla.protocol.message import INTERNAL_TOPICS
-
     topics = with_client(servers, lambda client: client.admin.list_topics())
     names = {topic.name for topic in topics}
     shown = [topic for topic in topics if everything or topic.name not in INTERNAL_TOPICS]

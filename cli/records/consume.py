@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ottla.client.errors import OttlaError, RequestFailed, TopicNotFound
+from ottla.client.errors import ConfigError, OttlaError, RequestFailed, TopicNotFound
 from ottla.client.grants import to_consume
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import eprint
@@ -257,7 +257,6 @@ def _check_pattern(options: ConsumeOptions, start: StartPosition) -> None:
 
 
 async def _matching(client: "Client", pattern: str) -> tuple[str, ...]:
-    from ottla.client.errors import ConfigError, TopicNotFound
     from ottla.protocol.topic_patterns import BadPattern
 
     try:
@@ -300,8 +299,6 @@ def _readers(
         unread = iter(options.topics)
 
         async def read_next_topics() -> None:
-            from ottla.client.errors import TopicNotFound
-
             deleted: list[str] = []
             for topic in unread:
                 try:

@@ -4,8 +4,10 @@ from typing import Annotated
 
 import typer
 
+from ottla.common.messages import some_of
+
 from ..help import command_group
-from ..options import DEFAULT_SERVERS, OutputOption, SecretFile, Servers, Yes, examples
+from ..options import DEFAULT_SERVERS, OutputOption, SecretFile, Servers, Yes, confirm, examples
 from ..output import Output
 
 
@@ -69,9 +71,7 @@ def _take_over(
 ) -> None:
     from ottla.backup.nodes import Nodes
     from ottla.backup.restored_parts import restored_names, take_over
-    from ottla.common.messages import some_of
 
-    from ..options import confirm
     from ..sdk import with_client
 
     names = with_client(servers, lambda client: restored_names(Nodes(client), topics or []), secret_file=secret_file)
@@ -110,7 +110,6 @@ def _purge(
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,
 ) -> None:
-    from ..options import confirm
     from ..sdk import with_client
     from .deleted import chosen, pending_deletions, purge, purge_question
 
@@ -126,9 +125,6 @@ def _resume(
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,
 ) -> None:
-    from ottla.common.messages import some_of
-
-    from ..options import confirm
     from ..sdk import with_client
     from .deleted import resume
 

@@ -6,6 +6,8 @@ from typing import Annotated
 
 import typer
 
+from ottla.common.command_errors import UsageProblem
+
 from ..help import command_group
 from ..options import DEFAULT_SERVERS, OutputOption, Servers, Yes, examples, seconds
 from ..output import Output
@@ -212,8 +214,6 @@ def _passwd(
     ] = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
-    from ottla.common.command_errors import UsageProblem
-
     from .users import change_password, drop_old_password
 
     if drop_old:

@@ -1,7 +1,10 @@
 """`ottla login` and `logout`: keep or remove a login for all commands and programs of this user of the machine."""
 
+import sys
 from pathlib import Path
 from shlex import quote
+
+import typer
 
 from ottla.client.cluster.connect_options import parse_servers
 from ottla.client.cluster.login import SavedLogin, logins_file, read_logins, remove_logins, save_login
@@ -96,10 +99,6 @@ def _trusted(shown: dict[str, str], expected: str | None, *, yes: bool) -> str:
 
 
 def _prompt(question: str, *, hidden: bool = False) -> str:
-    import sys
-
-    import typer
-
     if not sys.stdin.isatty():
         hint = "Use --user and --password-file."
         raise OttlaError("there is no terminal to ask for the login.", code="OTTLA-USAGE", hint=hint)

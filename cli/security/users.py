@@ -6,6 +6,8 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Any
 
+import typer
+
 from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.messages import counted, eprint
@@ -81,8 +83,6 @@ def change_password(
         if not sys.stdin.isatty():
             error.hint = "To change your own password, give the old one: --old-password-file FILE"
             raise
-        import typer
-
         change(typer.prompt(f"Old password of {name}", hide_input=True, err=True))
 
 
@@ -134,8 +134,6 @@ def read_password(file: Path) -> str:
 
 
 def _prompt_password(name: str) -> str:
-    import typer
-
     if not sys.stdin.isatty():
         raise UsageProblem("there is no terminal to ask for the password", hint="Use --password-file or --generate.")
     response: str = typer.prompt(f"Password for {name}", hide_input=True, confirmation_prompt=True, err=True)

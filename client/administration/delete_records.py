@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from ottla.log.model import BrokerId, Offset, TopicId
+from ottla.log.model import BrokerId, TopicId
 from ottla.protocol.dry_runs import ValidateDeleteRecordsRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.offsets import (
@@ -66,9 +66,3 @@ def _checked(result: DeleteRecordsResult) -> DeleteRecordsResult | OttlaError:
     # After a timeout the broker has already waited for its followers for the full time, so a retry is pointless.
     error.retriable = result.error.retriable and result.error is not ErrorCode.REQUEST_TIMED_OUT
     return error
-
-
-def start_of(response: DeleteRecordsResult) -> Offset:
-    """Return the first offset that is still available."""
-    assert response.low_watermark is not None
-    return response.low_watermark

@@ -42,15 +42,12 @@ class TaskSupervisor:
         """Start ``work`` as a task, whatever else is running. With ``wakes=False`` it calls ``wake`` itself."""
         task = asyncio.create_task(work, name=f"ottla-{name}")
         self._tasks.add(task)
-        task.add_done_callback(self._ended if wakes else self._ended_awake)
+        task.add_done_callback(self._ended if wakes else self._failed)
         return task
 
     def _ended(self, task: "asyncio.Task[None]") -> None:
         if not self._failed(task):
             asyncio.get_running_loop().call_soon(self._wake)
-
-    def _ended_awake(self, task: "asyncio.Task[None]") -> None:
-        self._failed(task)
 
     def _failed(self, task: "asyncio.Task[None]") -> bool:
         self._tasks.discard(task)
