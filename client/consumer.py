@@ -97,7 +97,6 @@ class Consumer(BaseConsumer[K, V]):
         return topic_id
 
     def _check_open(self) -> None:
-        """Raise an error if the consumer is closed."""
         if self._fetcher.closed:
             raise consumer_closed()
 

@@ -176,7 +176,6 @@ class GroupConsumer(BaseConsumer[K, V]):
             self._fetcher.partitions.clear()
 
     def _check_open(self) -> None:
-        """Raise an error if the consumer is closed."""
         if self._gone:
             raise consumer_closed()
 

@@ -97,7 +97,6 @@ class ProducerCounters:
         self._latencies_s.append(latency_s)
 
     def snapshot(self, now_s: float, buffered_bytes: int) -> ProducerMetrics:
-        """Return the current metrics."""
         return ProducerMetrics(
             records_sent=self.sent,
             records_acknowledged=self.acknowledged,

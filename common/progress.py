@@ -26,7 +26,6 @@ class Bar:
 
     @property
     def drawn(self) -> bool:
-        """Whether a bar is drawn."""
         return self._progress is not None
 
     def advance(self, by: float = 1.0) -> None:

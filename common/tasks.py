@@ -47,7 +47,6 @@ class TaskSet:
         return task
 
     def cancel(self) -> None:
-        """Cancel all running tasks."""
         for task in self._tasks:
             task.cancel()
 

@@ -98,7 +98,6 @@ class InputBatch(NamedTuple):
         return first, self.part(count)
 
     def record(self, index: int) -> InputRecordOrigin:
-        """Return one record."""
         return ConsumerRecord._make((self.topic, self.partition, *(column[index] for column in self[2:])))
 
 
@@ -147,7 +146,6 @@ class Rows(NamedTuple):
         return Rows._make((*(list(compress(column, kept)) for column in self[:5]), self.batch))
 
     def first(self, count: int) -> "Rows":
-        """Return the first ``count`` rows."""
         return Rows._make((*(column[:count] for column in self[:5]), self.batch))
 
     def part(self, begin: int, end: int) -> "Rows":

@@ -69,7 +69,6 @@ class DevNode(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def alive(self) -> bool:
-        """Whether the node's process runs."""
         return is_alive(self.process)
 
     @property

@@ -261,7 +261,6 @@ class LineReader(ABC):
         """Count the lines, and return their records."""
 
     def location(self, line: int) -> str:
-        """Return the file's name and the line."""
         return f"{self._name}line {line}"
 
 
@@ -386,12 +385,10 @@ class FileReader:
         return []
 
     def end(self) -> list[InputRecord]:
-        """Return the record."""
         value = b"".join(self._parts)
         return [InputRecord(TextRecord(value), 1, len(value))]
 
     def location(self, line: int) -> str:
-        """Return the file's name."""
         return self._name.removesuffix(", ") or "standard input"
 
 

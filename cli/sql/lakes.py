@@ -37,7 +37,6 @@ class LakeTable(ds.Dataset):  # type: ignore[misc]
 
     @property
     def schema(self) -> pa.Schema:
-        """The columns of the table."""
         return self._snapshot.schema
 
     def scanner(self, columns: Sequence[str] | None = None, filter: ds.Expression | None = None, **_: Any) -> Any:

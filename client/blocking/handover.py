@@ -248,7 +248,6 @@ class SendFuture(Future[T], LazyWaiter):
         self._handover = handover
 
     def settle(self, outcome: object) -> None:
-        """Take the result or the exception."""
         self._outcome = outcome
         if self._receipt is None:
             self._handover.resolved += self.record_count

@@ -81,7 +81,6 @@ class TopicCache:
 
     @property
     def names(self) -> frozenset[str]:
-        """The names of all cached topics."""
         return frozenset(self._topics)
 
     @property

@@ -57,12 +57,10 @@ class BatchIterator:
 
     @property
     def taken(self) -> int:
-        """The number of records that were returned."""
         return len(self._offsets) - length_hint(self._left)
 
     @property
     def position(self) -> Offset:
-        """The offset from which reading continues."""
         taken = self.taken
         if taken == len(self._offsets):
             return self._next_offset
@@ -98,7 +96,6 @@ class BatchIterator:
         return True
 
     def stop(self) -> None:
-        """Return no more records."""
         del self._offsets[self.taken :]
 
 

@@ -314,7 +314,6 @@ class UnfinishedRecords:
         return [*self._concurrent] if self._delivery is None else [self._delivery, *self._concurrent]
 
     def pending(self) -> list[Record]:
-        """Return the pending records."""
         return [record for delivery in self._deliveries() for record in delivery.between(delivery.delivered)]
 
     def _in_flight(self) -> list[Record]:

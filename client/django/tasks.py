@@ -62,7 +62,6 @@ class OttlaBackend(BaseTaskBackend):
         return f"{self._prefix}workers"
 
     def topic_of(self, queue_name: str) -> str:
-        """Return the topic of a queue."""
         return self._prefix + queue_name
 
     def enqueue(self, task: Any, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:

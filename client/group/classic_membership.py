@@ -119,11 +119,9 @@ class ClassicMembership:
 
     @property
     def owned(self) -> PartitionNames:
-        """The partitions that this member owns."""
         return self._owned
 
     def identity(self) -> MemberIdentity:
-        """Return the member id and generation for offset commits."""
         return MemberIdentity(
             self._member_id,
             self._generation,
@@ -133,11 +131,9 @@ class ClassicMembership:
         )
 
     def start(self) -> None:
-        """Start to join the group."""
         self._task = asyncio.create_task(self._guarded(), name="ottla-group-classic")
 
     def heartbeat_soon(self) -> None:
-        """Send the next heartbeat at once."""
         self._wakeup.set()
 
     async def stop(self) -> None:

@@ -283,7 +283,6 @@ class NoCommits(Commits):
         pass
 
     async def fetch(self, keys: Iterable[TopicPartition]) -> dict[TopicPartition, FetchedOffset]:
-        """Return no offsets."""
         return {}
 
 

@@ -51,20 +51,16 @@ class ConsumerMembership:
 
     @property
     def owned(self) -> PartitionNames:
-        """The partitions that this member owns."""
         return self._keys(self._member.owned)
 
     def identity(self) -> MemberIdentity:
-        """Return the member id and epoch for offset commits."""
         return MemberIdentity(self._member.member_id, self._member.epoch, self._subscription.instance_id)
 
     def start(self) -> None:
-        """Start to join the group."""
         for work, name in ((self._beat, "heartbeats"), (self._reconcile, "partitions")):
             self._tasks.append(asyncio.create_task(self._guarded(work), name=f"ottla-group-{name}"))
 
     def heartbeat_soon(self) -> None:
-        """Send the next heartbeat at once."""
         self._member.heartbeat_soon(self._cluster.clock.monotonic())
         self._wakeup.set()
 

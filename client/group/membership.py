@@ -92,7 +92,6 @@ class StandaloneMembership:
 
     @property
     def owned(self) -> PartitionNames:
-        """All partitions that are being read."""
         return self._owned
 
     def identity(self) -> MemberIdentity:
@@ -100,7 +99,6 @@ class StandaloneMembership:
         return MemberIdentity("", None)
 
     def start(self) -> None:
-        """Start to follow the topics."""
         self._task = asyncio.create_task(self._guarded(), name="ottla-topics")
 
     def heartbeat_soon(self) -> None:
@@ -108,7 +106,6 @@ class StandaloneMembership:
         self._wakeup.set()
 
     async def stop(self) -> None:
-        """Stop following the topics."""
         task, self._task = self._task, None
         await cancel_and_wait(task)
 

@@ -333,14 +333,12 @@ class GroupPartitions:
         return committed
 
     async def revoke(self, keys: PartitionNames) -> None:
-        """Release these partitions, after the handler has finished their records."""
         await self._finish(keys)
         await self.run_callback(self._options.on_revoked, keys)  # may commit, so unfinished records still count
         self.unfinished.lose(keys)
         self._let_go(keys)
 
     async def give_up(self) -> None:
-        """Release all partitions after the handler has finished its records. No callback is called."""
         keys = frozenset(self.fetcher.partitions)
         await self._finish(keys)
         self.unfinished.lose(keys)
@@ -362,7 +360,6 @@ class GroupPartitions:
         await self.try_commit(offsets, options.commit_timeout_s)
 
     async def lose(self, keys: PartitionNames) -> None:
-        """Drop these partitions at once, because others own them already."""
         if self.consumed is not None and keys:
             self.consumed.fail(CommitFailed("the group has given partitions to others before the transaction ended."))
         self.unfinished.lose(keys)
@@ -370,7 +367,6 @@ class GroupPartitions:
         await self.run_callback(self._options.on_lost, keys)
 
     def outlived(self, keys: PartitionNames) -> PartitionNames:
-        """Return those partitions whose topic was deleted and created again with another id."""
 
         def is_recreated(key: TopicPartition) -> bool:
             topic = self._cluster.known_topic(key.topic)
@@ -385,7 +381,6 @@ class GroupPartitions:
         self.commits.let_go(keys)
 
     def end(self, error: OttlaError) -> None:
-        """End reading with this error."""
         self.failure = error if isinstance(error, CallbackFailed) else None
         self.fetcher.end(error)
 

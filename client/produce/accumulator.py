@@ -580,11 +580,9 @@ class DeliveryProgress:
         self.held_back = 0  # the calls that wait for space in the buffer
 
     def note(self) -> None:
-        """Note that a batch is resolved."""
         self._changed.set()
 
     async def wait(self) -> None:
-        """Wait until a batch is resolved."""
         self._changed.clear()
         await self._changed.wait()
 

@@ -227,7 +227,6 @@ class SchemaKind(NeedsCluster[T]):
         return self._form.plain
 
     def bound(self, cluster: Cluster, what: str) -> ClusterCodec[T]:
-        """Return the codec of one producer or consumer. ``what`` is "key" or "value"."""
         return BoundCodec(
             SchemaCache(cluster), self._form, partial_subject(self._subject, self._form, what), self._register
         )
@@ -259,7 +258,6 @@ class BoundCodec(ClusterCodec[T]):
         self._topics: dict[str, SchemaTopicCodec[T]] = {}
 
     def for_topic(self, topic: str) -> "SchemaTopicCodec[T]":
-        """Return the codec of one topic's records."""
         found = self._topics.get(topic)
         if found is None:
             found = self._topics[topic] = SchemaTopicCodec(

@@ -35,7 +35,6 @@ class Horizon:
 
     @property
     def time_ms(self) -> int:
-        """The current horizon."""
         return min((step.time_ms - delay_ms for step, delay_ms in self.delays), default=-1)
 
 

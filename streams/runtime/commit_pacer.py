@@ -35,7 +35,6 @@ class CommitPacer:
         return self._credits > 0
 
     def begin(self, now_s: float) -> None:
-        """Note that a transaction begins."""
         self._earn(int(min(CREDITS_MAX, (now_s - self._ended_s) / self._linger_s)))
 
     def skipped(self) -> None:
@@ -52,7 +51,6 @@ class CommitPacer:
             self._reward = min(CREDITS_MAX, 2 * self._reward or 1)
 
     def end(self, now_s: float) -> None:
-        """Note that the transaction has ended."""
         self._ended_s = now_s
 
     def _earn(self, credits: int) -> None:

@@ -46,7 +46,6 @@ class WatermarkRecord(NamedTuple):
 
     @property
     def headers(self) -> Headers:
-        """The headers of the watermark record."""
         return ((MARK, f"{self.channel} {self.time_ms}".encode()), (STATE, MARK_STATE.pack(*self[2:])))
 
 

@@ -195,7 +195,6 @@ class BatchSizer:
         self._began_s = 0.0
 
     def begin(self) -> None:
-        """Begin a turn."""
         self._began_s = self._clock()
 
     def end(self, records: int) -> None:

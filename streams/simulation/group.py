@@ -176,7 +176,6 @@ class SimulatedGroup:
         app.limits = TopicLimits(topics.limits, topics.now_ms, self._formats)
 
     async def stop(self) -> None:
-        """Stop all workers."""
         if self._app is not None:
             self._app.limits = TopicLimits()
         self._serve_queries(None)

@@ -297,7 +297,6 @@ class Store(MutableMapping[K, V]):
     # --- entries -----------------------------------------------------------------------------------------------------
 
     def _encode_key(self, key: Any) -> bytes:
-        """Return the encoded key."""
         try:
             raw_key = self._key.encode(key)
         except Exception as error:  # the codec may be the program's and raise anything

@@ -148,7 +148,6 @@ class TopicLimits:
         self._warned: set[str] = set()
 
     def of(self, topic: str) -> RecordLimits:
-        """Return the limits of a topic."""
         return self.known.get(topic) or RecordLimits()
 
     def warn_of_retention(self, topic: str, times: Sequence[int]) -> None:

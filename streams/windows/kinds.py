@@ -35,7 +35,6 @@ class FixedKind(NamedTuple):
         return range(first_ms - first_ms % self.every_ms, time_ms + 1, self.every_ms)
 
     def end_of(self, start_ms: int) -> int:
-        """Return the end of a window."""
         return start_ms + self.size_ms
 
 
