@@ -170,7 +170,7 @@ def advise(error: OttlaError, servers: str, is_removal: bool = False) -> str | N
     if isinstance(error, AuthenticationFailed):
         return (
             "Log in with --user NAME --password-file FILE, with --token-file FILE, "
-            f"or once with: ottla login {_first(servers)}"
+            f"or once with: ottla login {servers.partition(',')[0].strip()}"
         )
     if isinstance(error, NotAuthorized) and error.hint:
         return error.hint
@@ -219,10 +219,6 @@ def _saved_login_hint(error: ConnectFailed) -> str | None:
             remedy = f"remove it: ottla logout {address}" if is_plain else f"replace it: ottla login {address}"
             return f"Your saved login for {address} in {path} {cause}. If this is a new cluster, {remedy}"
     return None
-
-
-def _first(servers: str) -> str:
-    return servers.partition(",")[0].strip()
 
 
 def run_async(main: Coroutine[Any, Any, T]) -> T:

@@ -54,7 +54,7 @@ from .administration.reassignment import (
     retire,
     set_level,
 )
-from .administration.requests import CHANGE_TIMEOUT_S, TIMEOUT_S, ask, refusal
+from .administration.requests import CHANGE_TIMEOUT_S, TIMEOUT_S, ask, refusal, topic_id_with
 from .administration.scrub import scrub_topic
 from .administration.security_admin import SecurityAdmin
 from .administration.transactions import (
@@ -293,13 +293,9 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
         Raises TopicNotFound, and RequestFailed with OFFSET_OUT_OF_RANGE for offsets above the end, or POLICY_VIOLATION
         for a topic that is only compacted. Records of the other partitions are deleted nevertheless.
         """
-        found = await self._cluster.current_topic(topic)
-        assert found.topic_id is not None
-        for number in offsets:
-            if not 0 <= number < len(found.partitions):
-                raise TopicNotFound(f"{topic} has partitions 0 to {len(found.partitions) - 1}, not {number}.")
+        topic_id = await topic_id_with(self._cluster, topic, offsets)
         responses = await delete_records(
-            self._cluster, found.topic_id, offsets, timeout_s=TIMEOUT_S, validate_only=validate_only
+            self._cluster, topic_id, offsets, timeout_s=TIMEOUT_S, validate_only=validate_only
         )
         starts: dict[int, int] = {}
         for number, response in responses.items():

@@ -1,5 +1,6 @@
 """`ottla backup ls`, `verify` and `rm`."""
 
+import re
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -32,6 +33,7 @@ from ..problems import EXIT_DONE, EXIT_FAILED
 
 COLUMNS = ("name", "made", "topics", "size", "cluster", "problem")
 CHECKS_AT_ONCE = 4
+_SHA256 = re.compile("[0-9a-f]{64}")
 
 
 async def list_backups(location: BackupLocation, output: Output, clusters: Collection[BackupLocation] = ()) -> None:
@@ -125,12 +127,8 @@ async def _strange(location: BackupLocation) -> list[str]:
     """Return a sentence for each file that does not belong to a backup."""
     manifests, data = await location.sizes(BACKUPS), await location.sizes(DATA)
     strange = [file for file, size in manifests.items() if size is None or name_in(file) is None]
-    strange += [file for file, size in data.items() if size is None or not _is_sha256(file.removeprefix(DATA))]
+    strange += [file for file, size in data.items() if size is None or not _SHA256.fullmatch(file.removeprefix(DATA))]
     return [f"{location}/{file} is not a file of a backup." for file in strange]
-
-
-def _is_sha256(name: str) -> bool:
-    return len(name) == 64 and not set(name) - set("0123456789abcdef")
 
 
 async def _damaged(location: BackupLocation, files: dict[str, StoredFile]) -> dict[str, str]:

@@ -263,7 +263,7 @@ def _is_stopped(cluster: DevNodes) -> bool:
 
 def stop(directory: Path) -> None:
     """Stop every node gracefully."""
-    cluster = _open(directory)
+    cluster = DevNodes(directory)
     cluster.stop()
     state = cluster.state
     for node in state.nodes:
@@ -273,7 +273,7 @@ def stop(directory: Path) -> None:
 
 def wipe(directory: Path) -> None:
     """Stop the cluster and delete its data, but no files that `ottla dev` did not create."""
-    cluster = _open(directory)
+    cluster = DevNodes(directory)
     cluster.kill_all()
     for node in cluster.state.nodes:
         try:
@@ -291,13 +291,13 @@ def wipe(directory: Path) -> None:
 
 def kill(directory: Path, number: int) -> None:
     """Kill a node at once, as `kill -9` does."""
-    if not _open(directory).kill(number):
+    if not DevNodes(directory).kill(number):
         raise _not_running(number)
 
 
 def restart(directory: Path, number: int) -> None:
     """Restart a node. If it runs, it is stopped gracefully first."""
-    cluster = _open(directory)
+    cluster = DevNodes(directory)
     node = cluster.state.node(number)
     send_signal(node.process, signal.SIGCONT)
     if send_signal(node.process, signal.SIGTERM):
@@ -334,8 +334,3 @@ def _not_running(number: int) -> OttlaError:
     return OttlaError(
         f"n{number} is not running.", code="OTTLA-DEV-NOT-RUNNING", hint=f"Start it: ottla dev restart {number}"
     )
-
-
-def _open(directory: Path) -> DevNodes:
-    require_state(directory)
-    return DevNodes(directory)

@@ -22,7 +22,7 @@ from ottla.common.ports import PortReservation
 from ottla.common.randomness import SystemRandomSource, new_id
 from ottla.common.system import listens, port_owner
 
-from .dev_state import DevNode, DevState, identify, is_alive, read_state, send_signal, write_state
+from .dev_state import DevNode, DevState, identify, is_alive, require_state, send_signal, write_state
 from .http_probe import describe, is_ready_on_loopback
 
 # --- Security ---------------------------------------------------------------------------------------------------------
@@ -91,11 +91,9 @@ class DevNodes:
 
     @property
     def state(self) -> DevState:
-        """The cluster as the state file has it now. Another command may have changed it."""
+        """The cluster as the state file has it now, perhaps changed by another command. Raises NotFound."""
         self._reap()
-        state = read_state(self.directory)
-        assert state is not None
-        return state
+        return require_state(self.directory)
 
     def log_path(self, number: int) -> Path:
         """Return the file that a node logs to."""

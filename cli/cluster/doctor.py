@@ -17,6 +17,7 @@ from ottla.common.addresses import is_loopback
 from ottla.common.compiled import remedy_for
 from ottla.common.dead_letters import PER_TOPIC, configured_topic
 from ottla.common.messages import counted, some_of, visible
+from ottla.protocol.addresses import Address
 from ottla.protocol.features import RETIRE_NODE_LEVEL
 from ottla.protocol.jobs import BLOCKED_MAX
 from ottla.protocol.keys import is_indexed
@@ -878,8 +879,7 @@ def _kafka(cluster: "ClusterDescription", kafka: Mapping[int, str | None]) -> It
 
 
 def _advertised_addresses(endpoint: "BrokerEndpoint") -> list[str]:
-    addresses = kafka_addresses(endpoint)
-    return [f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in addresses]
+    return [str(Address(*address)) for address in kafka_addresses(endpoint)]
 
 
 def _shared_addresses(endpoints: "list[BrokerEndpoint]") -> Iterator[DoctorFinding]:

@@ -1,7 +1,7 @@
 """The scrape configuration and alerts for Prometheus (docs/guides/alerts.md), and a Grafana dashboard."""
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -301,20 +301,16 @@ def _panels() -> Iterator[dict[str, Any]]:
     for title, panels in ROWS.items():
         number += 1
         yield {"id": number, "type": "row", "title": title, "gridPos": {"x": 0, "y": y, "w": COLUMNS, "h": 1}}
-        for panel, position in zip(panels, _grid_positions(len(panels), y + 1), strict=True):
+        width = COLUMNS // len(panels)
+        for column, panel in enumerate(panels):
             number += 1
             yield {
                 "id": number,
                 "type": "timeseries",
                 "title": panel.title,
                 "datasource": SOURCE,
-                "gridPos": position,
+                "gridPos": {"x": column * width, "y": y + 1, "w": width, "h": HEIGHT},
                 "fieldConfig": {"defaults": {"unit": panel.unit, "min": 0}, "overrides": []},
                 "targets": [{"refId": "A", "expr": panel.query, "legendFormat": panel.legend, "datasource": SOURCE}],
             }
         y += 1 + HEIGHT
-
-
-def _grid_positions(count: int, y: int) -> Iterable[dict[str, int]]:
-    width = COLUMNS // count
-    return ({"x": column * width, "y": y, "w": width, "h": HEIGHT} for column in range(count))

@@ -1,6 +1,7 @@
 """`ottla topic trim`: deletes a topic's records before an offset or a time, as Kafka's DeleteRecords does."""
 
 from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.client.grants import Need
@@ -74,8 +75,6 @@ def trim(servers: str, plan: TrimPlan, *, dry_run: bool = False) -> None:
     targets: dict[int, int | None] = {
         number: after for number, (before, after) in plan.starts.items() if after > before
     }
-    if targets and dry_run:
-        with validating():
-            with_client(servers, lambda client: client.admin.delete_records(plan.topic, targets, validate_only=True))
-    elif targets:
-        with_client(servers, lambda client: client.admin.delete_records(plan.topic, targets))
+    if targets:
+        with validating() if dry_run else nullcontext():
+            with_client(servers, lambda client: client.admin.delete_records(plan.topic, targets, validate_only=dry_run))

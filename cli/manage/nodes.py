@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -157,14 +158,12 @@ def undrain(servers: str, where: str, dry_run: bool) -> None:
 
     async def work(client: "Client") -> None:
         name, nodes, _ = await _choose(client, where)
+        with validating() if dry_run else nullcontext():
+            for node in nodes:
+                await client.admin.undrain_node(node, validate_only=dry_run)
         if dry_run:
-            with validating():
-                for node in nodes:
-                    await client.admin.undrain_node(node, validate_only=True)
             eprint(f"Would undrain {name}.")
             return
-        for node in nodes:
-            await client.admin.undrain_node(node)
         await _until_all_nodes_know(client)
         eprint(f"{name} may lead again. In ten seconds it leads the partitions of which it is the preferred leader.")
 

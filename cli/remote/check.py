@@ -16,13 +16,14 @@ import re
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from ottla.backup.contents import BACKUPS, DAMAGED, DATA
 from ottla.backup.nodes import Nodes, ResponseT, bounded_gather
 from ottla.backup.remote_parts import READ_BYTES, PartitionParts, UnusablePart
+from ottla.client.client import Client
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import NotFound, incomplete
 from ottla.common.messages import counted, eprint, show_bytes, some_of
@@ -40,9 +41,6 @@ from ottla.raft.metadata.image import MetadataImage
 
 from ..output import Output, show_document, show_table
 from ..problems import EXIT_DONE, EXIT_FAILED
-
-if TYPE_CHECKING:
-    from ottla.client.client import Client
 
 MISSING, IS_DAMAGED, UNUSED = "missing", "damaged", "unused"
 COLUMNS = ("kind", "topic", "partition", "offsets", "object", "problem")
@@ -76,7 +74,7 @@ class StoreReport:
     names: dict[TopicId, str] = field(default_factory=dict)
 
 
-async def check_store(client: "Client", is_deep: bool) -> StoreReport:
+async def check_store(client: Client, is_deep: bool) -> StoreReport:
     """Check all objects of the cluster. Raises OttlaError if it has no store, or if that cannot be read."""
     nodes = Nodes(client)
     _, before = await nodes.read_metadata()

@@ -6,7 +6,6 @@ from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
-from typing import TYPE_CHECKING
 
 from ottla.backup.nodes import PAUSE_S, Nodes, ResponseT, bounded_gather
 from ottla.backup.remote_parts import PartitionParts
@@ -14,6 +13,7 @@ from ottla.backup.restored_origins import new_origin, store_origins
 from ottla.backup.restored_parts import CONCURRENCY, latest_parts
 from ottla.backup.restored_settings import BY_AGE, BY_SIZE, POLICY
 from ottla.backup.restored_topics import NOT_RESTORED, RESTORED, RESTORING, count_machines, finish_topics
+from ottla.client.client import Client
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.common.command_errors import NotFound, UsageProblem, incomplete
 from ottla.common.messages import counted, eprint, show_bytes, some_of
@@ -44,9 +44,6 @@ from ottla.raft.metadata.image import MetadataImage
 from ..output import Output, show_document, show_table
 from .check import StoreThroughNodes
 
-if TYPE_CHECKING:
-    from ottla.client.client import Client
-
 COLUMNS = ("topic", "id", "reason", "parts", "size", "since", "until", "state")
 _FOLDER = re.compile(r"[\w-]+/[\w-]+/?", re.ASCII)
 STORE_S = 3600.0
@@ -55,7 +52,7 @@ MARK = "dead-"
 """It stands for a backup's name in ``restore.backup``, which takes only hexadecimal digits and hyphens."""
 
 
-async def _ask(client: "Client", request: BackupRequest, kind: type[ResponseT]) -> ResponseT:
+async def _ask(client: Client, request: BackupRequest, kind: type[ResponseT]) -> ResponseT:
     """Return the response of the first node that can use the store. A large topic may take long."""
     nodes = Nodes(client)
     await client.cluster.refresh()
@@ -71,7 +68,7 @@ async def _ask(client: "Client", request: BackupRequest, kind: type[ResponseT]) 
     return (await nodes.ask(last, request, kind, throttle_s=STORE_S))[0]
 
 
-async def pending_deletions(client: "Client") -> list[PendingDeletion]:
+async def pending_deletions(client: Client) -> list[PendingDeletion]:
     """Return all parts that wait for their deletion, the oldest notes first. Raises OttlaError."""
     listed = await _ask(client, ListDeletionsRequest(), DeletionsListed)
     return sorted(listed.deletions, key=lambda each: each.note.noted_ms)
@@ -160,7 +157,7 @@ def purge_question(deletions: Sequence[PendingDeletion]) -> str:
     )
 
 
-async def purge(client: "Client", deletions: Sequence[PendingDeletion], *, is_forced: bool) -> None:
+async def purge(client: Client, deletions: Sequence[PendingDeletion], *, is_forced: bool) -> None:
     """Delete the parts of these notes. Raises OttlaError, before anything is deleted if one of them is held."""
     for each in deletions:
         if each.user or (each.doubt and not is_forced):
@@ -172,7 +169,7 @@ async def purge(client: "Client", deletions: Sequence[PendingDeletion], *, is_fo
     eprint("Deleted the parts. Backups keep their copies of the records that were not uploaded at their time.")
 
 
-async def resume(client: "Client", topics: Collection[str]) -> None:
+async def resume(client: Client, topics: Collection[str]) -> None:
     """Let these topics go on with the records in their logs. Raises OttlaError."""
     nodes = Nodes(client)
     _, image = await nodes.read_metadata()
@@ -203,7 +200,7 @@ def _mark_of(note: DeletionNote) -> str:
     return MARK + _id_of(note).encode().hex()
 
 
-async def undelete(client: "Client", topic: str, new_name: str | None = None) -> None:
+async def undelete(client: Client, topic: str, new_name: str | None = None) -> None:
     """Create a topic with the uploaded records of one that was deleted, or has given them up. Raises OttlaError.
 
     If an attempt before was interrupted, this resumes it.
@@ -258,7 +255,7 @@ def _origin(image: MetadataImage, note: DeletionNote, count: int, pointers: Mapp
     return new_origin(image, note.folder.partition("/")[0], _id_of(note), ends, ends, note.noted_ms)
 
 
-async def _finish_interrupted(client: "Client", image: MetadataImage, topic: str, name: str) -> bool:
+async def _finish_interrupted(client: Client, image: MetadataImage, topic: str, name: str) -> bool:
     """Finish an attempt that has taken the parts over, so that they are no longer listed."""
     mark = image.topics[name].configs.get(RESTORE_BACKUP, "") if name in image.topics else ""
     mark = mark.removeprefix(RESTORING).removeprefix(RESTORED)

@@ -1,15 +1,13 @@
 """`ottla token`: adds, lists and removes tokens."""
 
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ottla.common.messages import eprint
+from ottla.protocol.security.requests import TokenDescription
 
 from ..output import Output, show_rows
 from .admin import with_admin
-
-if TYPE_CHECKING:
-    from ottla.protocol.security.requests import TokenDescription
 
 COLUMNS = ("token", "user", "expires")
 
@@ -33,7 +31,7 @@ def list_tokens(servers: str, output: Output) -> None:
     )
 
 
-def _row(token: "TokenDescription") -> dict[str, Any]:
+def _row(token: TokenDescription) -> dict[str, Any]:
     expires = datetime.fromtimestamp(token.expires_at_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     return {"token": token.token_id, "user": token.user, "expires": expires}
 

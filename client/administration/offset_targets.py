@@ -14,8 +14,9 @@ from ottla.protocol.offsets import EARLIEST, LATEST, OffsetResult
 from ..cluster.metadata import Cluster
 from ..consume.offsets import list_offsets, offsets_for_time
 from ..consume.times import parse_time
-from ..errors import ConfigError, OttlaError, RequestFailed, TopicNotFound
+from ..errors import ConfigError, OttlaError, RequestFailed
 from .group_descriptions import OffsetChange
+from .requests import topic_id_with
 
 SetTo = str | datetime | timedelta | Mapping[TopicPartitionKey, int | str]
 """The target of an offset reset: ``earliest``, ``latest``, a time, or a mapping from partitions to targets.
@@ -115,7 +116,7 @@ async def changes(
     await cluster.refresh(by_topic)
 
     async def resolve(topic: str) -> list[tuple[OffsetChange, TopicId]]:
-        topic_id = await _require(cluster, topic, by_topic[topic])
+        topic_id = await topic_id_with(cluster, topic, by_topic[topic])
         resolved = await _resolve_offsets(cluster, topic, topic_id, by_topic[topic])
         return [
             (OffsetChange(topic, number, committed.get((topic, number)), after, start, end), topic_id)
@@ -147,15 +148,6 @@ async def _resolve_offsets(
         after = _offset(target, start, end, by_timestamp.get(number))
         found[number] = start, max(end, after), after
     return found
-
-
-async def _require(cluster: Cluster, topic: str, numbers: Iterable[int]) -> TopicId:
-    known = await cluster.current_topic(topic)
-    assert known.topic_id is not None
-    for number in numbers:
-        if number >= len(known.partitions):
-            raise TopicNotFound(f"{topic} has partitions 0 to {len(known.partitions) - 1}, not {number}.")
-    return known.topic_id
 
 
 async def _offsets(

@@ -32,7 +32,7 @@ from ..errors import ConfigError, OttlaError, RequestFailed, error_for
 from ..records import ConsumerRecord
 from .configs import alter_group_configs, describe_configs
 from .group_descriptions import GroupMember
-from .requests import ask_broker
+from .requests import ask_broker, topic_id_with
 from .share_groups import queue_workers
 
 TIMEOUT_S = 10.0
@@ -207,9 +207,7 @@ async def revive_jobs(
 
     Returns the result for each partition and offset; see ReviveJobsResponse. Raises OttlaError.
     """
-    known = await cluster.current_topic(topic)
-    assert known.topic_id is not None
-    topic_id = known.topic_id
+    topic_id = await topic_id_with(cluster, topic, ())
     by_partition: dict[int, list[DeadJob]] = {}
     for job in jobs:
         by_partition.setdefault(job.partition, []).append(job)

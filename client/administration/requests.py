@@ -1,15 +1,15 @@
 """Sends the admin client's requests to any node, to one broker, or to all live brokers."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
-from ottla.log.model import BrokerId
+from ottla.log.model import BrokerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.requests import ErrorResponse, Request, Response
 
 from ..cluster.metadata import Cluster
-from ..errors import OttlaError, RequestFailed, error_for
+from ..errors import OttlaError, RequestFailed, TopicNotFound, error_for
 
 TIMEOUT_S = 30.0
 CHANGE_TIMEOUT_S = 12.0
@@ -42,6 +42,16 @@ async def on_live_brokers(cluster: Cluster, call: Callable[[BrokerId], Awaitable
     await cluster.refresh_brokers()
     brokers = [broker.broker_id for broker in cluster.brokers.values() if not broker.fenced]
     return dict(zip(brokers, await asyncio.gather(*map(call, brokers)), strict=True))
+
+
+async def topic_id_with(cluster: Cluster, topic: str, partitions: Iterable[int]) -> TopicId:
+    """Return the current id of a topic. Raises TopicNotFound, also if it lacks one of these partitions."""
+    known = await cluster.current_topic(topic)
+    assert known.topic_id is not None
+    for number in partitions:
+        if not 0 <= number < len(known.partitions):
+            raise TopicNotFound(f"{topic} has partitions 0 to {len(known.partitions) - 1}, not {number}.")
+    return known.topic_id
 
 
 def expected(kind: type[T], response: object) -> T:

@@ -21,9 +21,9 @@ from ottla.protocol.transactions import (
 from ..cluster.backoff import backoff_s
 from ..cluster.metadata import Cluster
 from ..consume.offsets import send_to_leaders
-from ..errors import OttlaError, TopicNotFound
+from ..errors import OttlaError
 from .group_descriptions import without_coordinator
-from .requests import TIMEOUT_S, ask_broker, on_live_brokers, refusal
+from .requests import TIMEOUT_S, ask_broker, on_live_brokers, refusal, topic_id_with
 
 
 class TransactionList(NamedTuple):
@@ -105,10 +105,7 @@ async def abort_hanging(
     cluster: Cluster, topic: str, partition: int, producer_id: int, *, validate_only: bool
 ) -> HangingTransaction:
     """Have the partition's leader abort a producer's transaction. Raises TopicNotFound, OttlaError."""
-    found = await cluster.current_topic(topic)
-    assert found.topic_id is not None
-    if not 0 <= partition < len(found.partitions):
-        raise TopicNotFound(f"{topic} has partitions 0 to {len(found.partitions) - 1}, not {partition}.")
+    topic_id = await topic_id_with(cluster, topic, [partition])
     request = AbortHangingRequest(topic, partition, producer_id, validate_only=validate_only)
 
     async def send(broker: BrokerId, numbers: list[int]) -> dict[int, HangingTransaction | OttlaError]:
@@ -118,7 +115,7 @@ async def abort_hanging(
             return {partition: lost}
         return {partition: response.aborted if isinstance(response, AbortHangingResponse) else refusal(response)}
 
-    responses = await send_to_leaders(cluster, found.topic_id, [partition], send, timeout_s=ABORT_TIMEOUT_S)
+    responses = await send_to_leaders(cluster, topic_id, [partition], send, timeout_s=ABORT_TIMEOUT_S)
     reply = responses[partition]
     if isinstance(reply, OttlaError):
         raise reply

@@ -39,7 +39,7 @@ CRASH_STEPS_MAX = 20
 
 
 class SimulatedWorker:
-    """One worker of a test. ``tasks`` has the keys of its tasks, which are pairs of subtopology and partition number."""
+    """One worker of a test. ``tasks`` has the keys of its tasks: pairs of subtopology and partition number."""
 
     def __init__(self, app: AppDefinition, topics: MemoryTopics, storages: Storages, progress: InputProgress) -> None:
         self._app = app
