@@ -19,8 +19,12 @@ KAFKA_TESTS = ("connection", "data_path", "fast_commit", "fetch_sessions", "fram
 DATA_PATH_TESTS = {
     "log": ["log/batch", "log/partition", "log/segment", "protocol", "wire"],
     "broker": ["broker/api", "broker/replication", *(f"broker/kafka/test_{name}.py" for name in KAFKA_TESTS)],
+    "client": [
+        *(f"client/produce/test_{name}.py" for name in ("appender", "partitioner", "send_columns", "waiters")),
+        "client/consume/test_columns.py",
+    ],
 }
-"""The tests that CI runs in both forms."""
+"""The tests that CI runs in both forms. The SDK's cover its appender, and how it hashes, encodes and decodes."""
 PACKAGES = ("log", "protocol", "wire", "broker")
 
 
