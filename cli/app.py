@@ -76,7 +76,7 @@ def make_app(arguments: Sequence[str] = ()) -> typer.Typer:
 
 
 def _keep_only(app: typer.Typer, words: Sequence[str]) -> None:
-    """Remove all other commands if the first word names one. Otherwise the help or a suggestion needs them."""
+    """If ``words`` begin with a command, remove all others. Otherwise keep them for the help or a suggestion."""
     commands = [command for command in app.registered_commands if command.name in words[:1]]
     groups = [group for group in app.registered_groups if group.name in words[:1]]
     if commands or groups:
@@ -123,7 +123,7 @@ def _add_nodes(app: typer.Typer) -> None:
 
 
 def _add_topics(app: typer.Typer) -> None:
-    """Add the commands for topics, and for those who use them."""
+    """Add the commands for topics, groups, queues, transactions, schemas and settings."""
     app.add_typer(topic_app(), name="topic")
     app.add_typer(group_app(), name="group")
     app.add_typer(queue_app(), name="queue")

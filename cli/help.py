@@ -32,7 +32,7 @@ def command_group(summary: str, epilog: str) -> typer.Typer:
 
 
 def use_help_layout(app: typer.Typer) -> None:
-    """Give the layout to ``app`` and to all commands below it."""
+    """Make ``app`` and all commands below it print their help in this module's layout."""
     app.info.cls = _Group
     for command in app.registered_commands:
         command.cls = _Command

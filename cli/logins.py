@@ -67,7 +67,7 @@ def add_login_options(app: typer.Typer) -> None:
 
 
 def _with_login(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Return the command with these options."""
+    """Wrap a command so that it accepts the login options, and has them in the environment while it runs."""
     signature = inspect.signature(command)
     own = {text for parameter in signature.parameters.values() for text in _options_of(parameter.annotation)}
     added = {name: variable for name, (variable, _) in OPTIONS.items()}
@@ -102,7 +102,7 @@ def _with_login(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _name_options(error: ConfigError, variables: Iterable[str]) -> None:
-    """Let an error of the SDK name the options instead of these variables, which the user has not set."""
+    """Replace these environment variables in an error's texts by the options of the same meaning, such as --ca."""
     for variable in sorted(variables, key=len, reverse=True):  # OTTLA_CERT_KEY before OTTLA_CERT
         option = "--" + variable.removeprefix("OTTLA_").lower().replace("_", "-")
         error.args = tuple(str(each).replace(variable, option) for each in error.args)
@@ -110,14 +110,14 @@ def _name_options(error: ConfigError, variables: Iterable[str]) -> None:
 
 
 def _options_of(annotation: Any) -> Iterator[str]:
-    """Yield the options of a parameter. Typer has the first one as the default until it builds the command."""
+    """Yield the flags, such as ``--user``, in a parameter's annotation. Typer stores the first one as ``default``."""
     for part in get_args(annotation)[1:]:
         yield from (str(getattr(part, "default", "")), *(getattr(part, "param_decls", None) or ()))
 
 
 @contextmanager
 def _in_environment(chosen: Mapping[str, object]) -> Iterator[None]:
-    """Set the variables that were chosen. A user replaces a token, and a token replaces a user."""
+    """Set these environment variables, except those that are None, during the block. A token unsets OTTLA_USER."""
     before = {variable: os.environ.get(variable) for variable, _ in OPTIONS.values()}
     if chosen.get(TOKEN_FILE) is not None and chosen.get(USER) is None:
         os.environ.pop(USER, None)

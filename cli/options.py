@@ -25,7 +25,7 @@ def node_number(text: str | int) -> int:
 
 
 def node_or_machine(text: str) -> str:
-    """Read the number of a node, or the name of a machine, which never looks like one. Returns a number without n."""
+    """Parse a node's number, such as ``2`` or ``n2``, to its digits. Any other text is returned as a machine's name."""
     name = str(text).strip()
     return str(node_number(name)) if not name or name.removeprefix("n").isdigit() else name
 

@@ -140,7 +140,7 @@ def read_secret(secret_file: Path) -> bytes:
 
 
 def _owner(secret_file: Path) -> tuple[str, str]:
-    """Return the user and the password of whoever knows the cluster's secret. Raises OttlaError."""
+    """Return the user name and the password with which the cluster's secret logs in. Raises OttlaError."""
     from ottla.protocol.security.scram import SECRET_OWNER, password_of_secret
 
     if not (secret := read_secret(secret_file)):

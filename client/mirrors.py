@@ -87,12 +87,12 @@ class MirrorReport(NamedTuple):
 
     @property
     def is_lagging(self) -> bool:
-        """Whether the lag needs attention."""
+        """Whether ``lag_s`` exceeds LAG_S_MAX."""
         return self.lag_s is not None and self.lag_s > LAG_S_MAX
 
 
 def report_of(state: MirrorState, now_ms: int) -> MirrorReport:
-    """Return the report for a state."""
+    """Summarize a mirror's stored state as of ``now_ms``."""
     is_silent = now_ms - state.seen_ms > SILENT_S * 1000
     word = "promoting" if state.promotion else "promoted" if state.ended_ms else "stopped" if is_silent else "running"
     problems = _topic_problems(state)

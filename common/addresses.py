@@ -19,7 +19,7 @@ def split_address(text: str) -> tuple[str, int]:
 
 
 def has_port(text: str) -> bool:
-    """Return whether something follows the host. In ``::1`` it does not: an IPv6 host needs brackets before a port."""
+    """Return whether an address has a ``:PORT`` part. ``::1`` has none: an IPv6 host needs brackets before a port."""
     host, colon, _ = text.rpartition(":")
     return bool(colon) and (":" not in host or host.endswith("]"))
 

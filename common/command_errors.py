@@ -23,7 +23,7 @@ class UsageProblem(OttlaError):
 
 
 def incomplete(message: str, hint: str = "Find out why: ottla doctor") -> OttlaError:
-    """Return the error to raise after a partial result, which is flushed so that it precedes the message."""
+    """Return the error to raise after printing a partial result. Flushes standard output, so the error comes last."""
     sys.stdout.flush()
     return OttlaError(message, code="OTTLA-INCOMPLETE", hint=hint)
 

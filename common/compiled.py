@@ -42,7 +42,7 @@ def checksum_of(path: str | os.PathLike[str]) -> str:
 
 
 def init_name(module: str) -> str:
-    """Return what follows ``PyInit_`` in the C function that creates a module. Its last name alone is not unique."""
+    """Return the suffix of the C function ``PyInit_...`` of a module: its full name, since base names repeat."""
     return module.replace(".", "_")
 
 
@@ -60,7 +60,7 @@ class _Loader(ExtensionFileLoader):
 
 
 class _ExtensionFinder:
-    """The import hook. ``files`` are those of the manifest."""
+    """The import hook that loads the compiled modules. ``files`` are the paths listed in the manifest."""
 
     def __init__(self, files: list[str]) -> None:
         declared = (name.removesuffix(".pxd") for name in files if name.endswith(".pxd"))
@@ -83,7 +83,7 @@ class _ExtensionFinder:
 
 
 def is_set(variable: str) -> bool:
-    """Return whether an environment variable switches something on."""
+    """Return whether an environment variable is set to something other than "" or "0"."""
     return os.environ.get(variable, "") not in ("", "0")
 
 

@@ -37,7 +37,7 @@ def connector_topic(name: str) -> str:
 
 
 def retry_group(owner: str) -> str:
-    """Return the group before whose offsets the dead letters of ``owner`` have been retried."""
+    """Return the group whose committed offsets mark how far the dead letters of ``owner`` have been retried."""
     return owner + _SUFFIX
 
 
@@ -47,5 +47,5 @@ def queue_retry_group(topic: str, group: str) -> str:
 
 
 def records_retries(group: str, topic: str) -> bool:
-    """Whether a committed offset records retries. If it expired, the same dead letters would be retried again."""
+    """Whether a group's offsets in a topic record retries. These must not expire, or the retries would repeat."""
     return group.endswith(_SUFFIX) and topic.startswith("dlq.")

@@ -11,22 +11,22 @@ _ZERO_TEXTS = {f"0{unit}" for unit in DURATION.units}
 
 def seconds_of(name: str, given: Duration) -> float:
     """Return a duration in seconds. Raises ConfigError, which names the option ``name``, unless it is above 0."""
-    found: float | None = None
+    seconds: float | None = None
     if isinstance(given, timedelta):
-        found = given.total_seconds()
+        seconds = given.total_seconds()
     elif isinstance(given, int | float) and not isinstance(given, bool):
-        found = float(given)
+        seconds = float(given)
     elif isinstance(given, str):
         try:
             in_ms = amount(given, DURATION)
         except ValueError as error:
             raise ConfigError(f"{name}: {error}.") from None
-        found = None if in_ms is None else in_ms / 1000
-    if found is None or not 0 < found < float("inf"):
+        seconds = None if in_ms is None else in_ms / 1000
+    if seconds is None or not 0 < seconds < float("inf"):
         raise ConfigError(
             f"{name} is {given!r:.100}.", hint='Give seconds, a timedelta, or text such as "90s" or "10m".'
         )
-    return found
+    return seconds
 
 
 def seconds_from_zero(name: str, given: Duration) -> float:
@@ -36,7 +36,7 @@ def seconds_from_zero(name: str, given: Duration) -> float:
 
 
 def convert_durations(options: object, *names: str) -> None:
-    """Turn the text or timedelta in these fields of a frozen dataclass into a number of the unit in their names."""
+    """Replace a text or timedelta in these fields of a frozen dataclass by seconds, or by ms if named ``*_ms``."""
     for name in names:
         if isinstance(given := getattr(options, name), str | timedelta):
             seconds = seconds_from_zero(name, given)

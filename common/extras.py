@@ -12,7 +12,7 @@ _REQUIREMENT = re.compile(r"(.+?)\s*(?:;|\sand)\s*extra == [\"']([\w-]+)[\"']")
 
 
 def _requirements() -> list[str]:
-    """Return those of the distribution in use, which is the full one if both are installed."""
+    """Return the requirements of the installed distribution: of ``ottla``, or else of ``ottla-client``."""
     from importlib import metadata
 
     for distribution in ("ottla", "ottla-client"):

@@ -47,5 +47,5 @@ def some_of(names: Sequence[str], shown: int = NAMES_MAX) -> str:
 
 
 def each_of(names: Sequence[str]) -> str:
-    """Return names as the subject of a sentence in the singular."""
+    """Return ``a`` for one name and ``each of a, b`` for several, so that a singular verb can follow."""
     return some_of(names) if len(names) == 1 else f"each of {some_of(names)}"

@@ -35,7 +35,7 @@ class Bar:
             self.to(self.done)
 
     def expect(self, more: float) -> None:
-        """Add ``more`` steps to the total."""
+        """Raise the expected total by ``more`` steps."""
         self._total += more
         self.to(self.done, self._total)
 

@@ -51,7 +51,7 @@ QUIET_TURNS = 3
 
 
 async def in_turns(items: Iterable[T], at_once: int = AT_ONCE) -> AsyncIterator[Sequence[T]]:
-    """Yield the current items in groups, and let other tasks run between two groups."""
+    """Yield a snapshot of ``items`` in lists of ``at_once``, and let other tasks run between two lists."""
     present = list(items)
     for start in range(0, len(present), at_once):
         if start:
@@ -60,7 +60,7 @@ async def in_turns(items: Iterable[T], at_once: int = AT_ONCE) -> AsyncIterator[
 
 
 async def map_in_turns(convert: Callable[[T], R], items: Iterable[T], at_once: int = AT_ONCE) -> list[R]:
-    """Return the results for the current items, and let other tasks run after every ``at_once``."""
+    """Return ``convert`` of each item. Other tasks run after every ``at_once`` items."""
     return [convert(item) async for some in in_turns(items, at_once) for item in some]
 
 
@@ -93,7 +93,7 @@ class TurnLimit:
         await turn
 
     def count(self, work: int) -> None:
-        """Count work, at least 1, that is done in this turn."""
+        """Add ``work``, at least 1, to the amount begun in this turn of the event loop, without waiting."""
         if not self._begun:
             asyncio.get_running_loop().call_soon(self._next_turn)
         self._begun += work
@@ -110,7 +110,7 @@ class TurnLimit:
 
 
 async def in_slices(steps: Iterable[T]) -> AsyncIterator[list[T]]:
-    """Take ``steps``, each of which is short, and yield their results every SLICE_S. Other tasks have precedence."""
+    """Iterate over ``steps`` for SLICE_S at a time, yield the items so far, and wait until the event loop is idle."""
     taken: list[T] = []
     until_s = time.perf_counter() + SLICE_S
     for step in steps:

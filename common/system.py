@@ -97,7 +97,7 @@ def stop_read_ahead(descriptor: int) -> None:
 
 
 def load_without_copy(descriptor: int, position: int, end: int) -> int:
-    """Read bytes into the page cache as far as that works without a copy, and return the position reached. Blocks."""
+    """Load a file's range into the page cache without copying it to user space. Returns the position reached."""
     if IS_LINUX:
         with suppress(OSError), open(os.devnull, "wb", buffering=0) as sink:
             for start in range(position, end, ADVICE_BYTES):
@@ -234,7 +234,7 @@ def boot_id(proc: Path = PROC) -> str | None:
 
 
 def loopback_id() -> str:
-    """Return a name for the loopback addresses here. Containers of one machine have different ones."""
+    """Return an id that is equal for processes that share a loopback interface. Each container has its own."""
     machine = boot_id() or socket.gethostname()
     return f"{machine}-{os.stat('/proc/self/ns/net').st_ino}" if IS_LINUX else machine
 
@@ -325,7 +325,7 @@ _prctl = _c_function("prctl") if IS_LINUX else None
 
 
 def process_start(pid: int, proc: Path = PROC) -> str | None:
-    """Return when a running process has started, as a text to compare, or None. A zombie does not count as running."""
+    """Return the start time of a process as an opaque text, or None if it has ended or is a zombie."""
     if not IS_LINUX:
         state, _, started = _output("ps", "-o", "stat=", "-o", "lstart=", "-p", str(pid)).strip().partition(" ")
         return None if not state or state[0] in "ZX" else started.strip()
@@ -370,7 +370,7 @@ def watch_parent(parent: int, number: int) -> None:
 
 
 def schedule_as_batch() -> None:
-    """Keep this thread from preempting the event loop that wakes it. Its share of the CPU stays the same."""
+    """Give this thread Linux's policy SCHED_BATCH, so that it does not preempt the event loop that wakes it."""
     if IS_LINUX:
         with suppress(OSError):
             os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
@@ -395,13 +395,13 @@ _TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3  # of malloc.h
 
 
 def keep_free_memory(size: int) -> bool:
-    """Let the allocator keep so many free bytes. Returns False if the C library has no such setting."""
+    """Let malloc keep up to ``size`` free bytes for reuse. Returns False if the C library has no such setting."""
     mallopt = _c_function("mallopt") if IS_LINUX else None
     return mallopt is not None and bool(mallopt(_MMAP_THRESHOLD, size) and mallopt(_TRIM_THRESHOLD, size))
 
 
 def memory_trimmer() -> Callable[[int], object] | None:
-    """Return the function that gives free memory back to the system, except so many bytes. Only glibc has it."""
+    """Return glibc's ``malloc_trim``, which gives free memory back to the system, or None without glibc."""
     return _c_function("malloc_trim") if IS_LINUX else None
 
 

@@ -37,7 +37,7 @@ _MAGIC_NUMBERS = TABLE_FORMATS | {
 
 
 def binary_format(head: bytes) -> str | None:
-    """Return the name of the format of a file that begins with these bytes, if it is known to have no lines."""
+    """Return the name of the binary format, such as gzip, of a file that begins with ``head``, or None."""
     return next((name for name, magic in _MAGIC_NUMBERS.items() if re.match(magic, head)), None)
 
 
@@ -66,7 +66,7 @@ class MarkedText:
         self._name = ""
 
     def receive(self, chunk: bytes, *, is_last: bool = False) -> bytes:
-        """Return what ``chunk`` adds to the text. Raises NotText."""
+        """Return the next chunk of input as UTF-8. Incomplete characters wait for the next call. Raises NotText."""
         if not self._is_open:
             chunk = self._begun + chunk
             if not is_last and any(mark != chunk and mark.startswith(chunk) for mark, _ in MARKS):

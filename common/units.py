@@ -11,7 +11,7 @@ _HOUR_MS = 60 * _MINUTE_MS
 
 
 class Measure(NamedTuple):
-    """A kind of amount. ``units`` has the size of each unit, as its lower-case name."""
+    """Durations or sizes. ``units`` maps lower-case names to milliseconds or bytes; ``shown`` lists them for errors."""
 
     name: str
     units: Mapping[str, int]
@@ -33,7 +33,7 @@ SIZE = Measure(
 
 
 def amount(text: str, measure: Measure, per: int = 1) -> int | None:
-    """Return ``text`` as a number of ``per`` milliseconds or bytes, or None if it is no number with a unit.
+    """Return a text such as ``7d`` or ``1GiB`` in milliseconds or bytes, divided by ``per``. None: it has no unit.
 
     Raises ValueError, whose message names the units.
     """

@@ -34,7 +34,7 @@ def compare(
     breaks: Callable[[SchemaT, SchemaT, Direction], list[Break]],
     lenient: bool = False,
 ) -> Iterable[CompatibilityResult]:
-    """Yield what breaks at this level. ``versions`` has the versions that exist, the newest last.
+    """Yield the conflicts of ``new`` with the versions that ``level`` covers. ``versions`` has the newest last.
 
     ``breaks`` compares a reader's schema with a writer's. Direction describes ``lenient``.
     """

@@ -24,11 +24,11 @@ class Format(Protocol):
         """Return all differences because of which ``reader`` could not read what ``writer`` wrote."""
 
     def formatted(self, text: SchemaText, form: str) -> str:
-        """Return another text for the same schema, such as ``resolved`` for Avro. Without such a form: its own text."""
+        """Return the schema in another ``form``, such as ``resolved`` for Avro. An unknown form gives its own text."""
 
 
 def format_of(kind: str) -> Format:
-    """Return the functions of a kind. Raises InvalidSchema."""
+    """Return the module that implements "AVRO", "JSON" or "PROTOBUF". Raises InvalidSchema for other kinds."""
     if kind not in _MODULES:
         raise InvalidSchema(f"there are no schemas of the type {kind[:20]!r}, only {', '.join(KINDS)}")
     return cast(Format, import_module(f"{__package__}.{_MODULES[kind]}.schema"))

@@ -11,14 +11,14 @@ from .model import Break, Direction, InvalidSchema, SchemaText, StoredSchema, ch
 
 
 class RegisteredSchema(NamedTuple):
-    """A schema of a registry."""
+    """A schema's text with its kind: "AVRO", "JSON" or "PROTOBUF"."""
 
     kind: str
     text: SchemaText
 
 
 class Normalize(msgspec.Struct, tag=True, frozen=True):
-    """Return the stored form of a schema. See formats.Format.
+    """A job that validates a schema, and returns its stored form. See ``formats.Format.stored``.
 
     With ``level_2``, return the form that a cluster at feature level 2 stores, and refuse what its nodes cannot read.
     """
@@ -30,7 +30,7 @@ class Normalize(msgspec.Struct, tag=True, frozen=True):
 
 
 class Compare(msgspec.Struct, tag=True, frozen=True):
-    """Return what breaks between a schema and numbered versions, the newest last. See compatibility.compare."""
+    """A job that returns the conflicts of ``new`` with numbered versions, the newest last. See ``compare``."""
 
     level: str
     lenient: bool
@@ -39,14 +39,14 @@ class Compare(msgspec.Struct, tag=True, frozen=True):
 
 
 class Render(msgspec.Struct, tag=True, frozen=True):
-    """Return another text for a schema. See formats.Format."""
+    """A job that returns a schema's text in another form. See ``formats.Format.formatted``."""
 
     schema: RegisteredSchema
     form: str
 
 
 class FindEquivalent(msgspec.Struct, tag=True, frozen=True):
-    """Return the newest version that is equivalent but has another text, or None.
+    """A job that returns the number of the newest version that is equivalent but has another text, or None.
 
     An Avro schema may have its references inlined, and with ``normalize`` the order of parts does not matter.
     """

@@ -14,7 +14,7 @@ DEADLINE: ContextVar[Callable[[], None] | None] = ContextVar("deadline", default
 
 
 def check_deadline() -> None:
-    """Raise InvalidSchema if the job is out of time. Every step whose count can outgrow the schema calls this."""
+    """Raise InvalidSchema if the job is out of time. Every loop that may take more than linear time calls this."""
     if (check := DEADLINE.get()) is not None:
         check()
 
@@ -27,14 +27,14 @@ class ReferencedSchema(NamedTuple):
 
 
 class SchemaText(NamedTuple):
-    """A schema with those that it refers to, each after those that it uses itself."""
+    """A schema's text, with the schemas that it refers to in ``others``. Each of these follows its own references."""
 
     schema: str
     others: tuple[ReferencedSchema, ...] = ()
 
 
 class StoredSchema(NamedTuple):
-    """The part of a schema that a registry keeps. Schemas with the same ``identity`` are one schema with one id."""
+    """The text that a registry stores. Schemas with the same ``identity`` are one schema with one id."""
 
     schema: str
     identity: str

@@ -29,7 +29,7 @@ class _Response(msgspec.Struct):
 
 
 def run_here_or_in_subprocess(job: SchemaJob, response: Any) -> Any:
-    """Run a job, and wait for it. ``response`` is the type of what it returns. Raises InvalidSchema."""
+    """Run a job, in a subprocess if it is large, and return its result of type ``response``. Raises InvalidSchema."""
     return _do_here(job) if _size(job) < LARGE else _run_in_subprocess(job, response)
 
 

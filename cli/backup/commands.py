@@ -98,7 +98,7 @@ def _location(where: str, endpoint: str, region: str, key_file: Path | None) -> 
 async def _resolved(
     location: "BackupLocation", cluster: str | None, name: str | None, client: "Client | None" = None
 ) -> "BackupLocation":
-    """Return the location itself, or that of one cluster if it is a remote store. Raises OttlaError."""
+    """Return where the backups are: ``location``, or a cluster's folder if it is a remote store. Raises OttlaError."""
     from ottla.backup.in_store import choose_location, store_at
 
     if (store := await store_at(location, cluster)) is None:

@@ -155,7 +155,7 @@ REMOVALS_AT_ONCE = 8
 
 
 async def chosen(location: BackupLocation, names: Sequence[str], keep: int | None) -> list[str]:
-    """Return the backups to remove: these, or all but the newest ``keep``.
+    """Return the backups to remove: ``names``, or all but the newest ``keep``.
 
     Unless ``keep`` is 0, the newest full backup and the newest with records stay. Raises NotFound and UsageProblem.
     """
@@ -175,7 +175,7 @@ async def chosen(location: BackupLocation, names: Sequence[str], keep: int | Non
 
 
 async def needed_files(location: BackupLocation, names: Sequence[str]) -> set[str]:
-    """Return the files of all backups but these. Raises BackupDamaged if one cannot be read."""
+    """Return the files that the backups other than ``names`` use. Raises BackupDamaged if one cannot be read."""
     needed: set[str] = set()
     for name in await existing_names(location):
         if name not in names:
@@ -184,7 +184,7 @@ async def needed_files(location: BackupLocation, names: Sequence[str]) -> set[st
 
 
 async def loss_of(location: BackupLocation, names: Sequence[str]) -> str:
-    """Return the sentences that say what ``remove`` would delete. Raises BackupDamaged as it does."""
+    """Return the sentences that say what ``remove`` would delete. Raises BackupDamaged if another backup is damaged."""
     needed = await needed_files(location, names)
     size = sum(size or 0 for file, size in (await location.sizes(DATA)).items() if file not in needed)
     loss = f"This deletes {show_bytes(size)} of records, offsets and settings that no other backup has, for good."
@@ -198,7 +198,7 @@ async def loss_of(location: BackupLocation, names: Sequence[str]) -> str:
 
 
 async def remove(location: BackupLocation, names: Sequence[str]) -> None:
-    """Remove these backups. Raises BackupDamaged if another one cannot be read, because it needs files, too."""
+    """Remove these backups, and the files that only they use. Raises BackupDamaged if another one cannot be read."""
     needed = await needed_files(location, names)
     for name in names:  # first, so that no backup is ever without its files
         await location.remove(f"{BACKUPS}{name}{SUFFIX}")

@@ -126,7 +126,7 @@ def make_directory(directory: Path) -> None:
 
 
 def prepare(directory: Path, nodes: int | None, base_http: int | None, base_kafka: int | None = None) -> DevState:
-    """Choose the nodes' ports, or check that the stored cluster has the wanted nodes. Raises OttlaError."""
+    """Return the stored cluster, which must be stopped and fit the options, or else a new one. Raises OttlaError."""
     known = read_state(directory)
     if known is None:
         count = DEFAULT_NODES if nodes is None else nodes
@@ -235,7 +235,7 @@ def _size(path: Path) -> int:
 
 
 def _stay(cluster: DevNodes, logs: bool) -> None:
-    """Wait for `ottla dev stop` in another terminal. Ctrl-C, SIGTERM and SIGHUP raise KeyboardInterrupt."""
+    """Report on the nodes until `ottla dev stop` stops them. Ctrl-C, SIGTERM and SIGHUP raise KeyboardInterrupt."""
     watch = _Watch(cluster, logs)
     while watch.poll() or not _is_stopped(cluster):
         time.sleep(FOLLOW_S)

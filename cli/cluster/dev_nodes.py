@@ -56,7 +56,7 @@ def secure_cluster(directory: Path, state: DevState) -> None:
 
 
 def _set_up(directory: Path, state: DevState, password: str) -> None:
-    """Log in with the cluster's secret, which is possible in every mode."""
+    """Create or update the user admin, and set mode on. It logs in with the cluster's secret, valid in every mode."""
     from ottla.client import sync
     from ottla.protocol.security.scram import SECRET_OWNER, password_of_secret
 
@@ -259,7 +259,7 @@ def _end_on_first_hangup(number: int, frame: FrameType | None) -> None:
 
 
 def _serves(node: DevNode) -> bool:
-    """Return whether this node serves clients, and not another process at its port."""
+    """Return whether a node is ready, and the process that listens on its port is its own."""
     return is_ready_on_loopback(node.port) and node.process is not None and listens(node.process.pid, node.port)
 
 

@@ -19,7 +19,7 @@ from ottla.common.system import PROC, process_start
 
 
 class ProcessIdentity(msgspec.Struct, frozen=True):
-    """A process id together with the start time, which no other process ever has too.
+    """A pid together with the start time of its process. Unlike a pid, the pair is never reused.
 
     On Linux, ``started`` is the boot id of the kernel, and the start time in clock ticks since that boot.
     """
@@ -35,12 +35,12 @@ def identify(pid: int, proc: Path = PROC) -> ProcessIdentity | None:
 
 
 def is_alive(identity: ProcessIdentity | None) -> bool:
-    """Return whether exactly this process still runs."""
+    """Return whether the process still runs. Another one that has reused its pid does not count."""
     return identity is not None and identify(identity.pid) == identity
 
 
 def send_signal(identity: ProcessIdentity | None, number: signal.Signals) -> bool:
-    """Send a signal to this process and never to another one. Returns False if it has ended."""
+    """Send a signal to the process, unless its pid was reused. Returns False if it has ended."""
     if identity is None or not is_alive(identity):
         return False
     try:

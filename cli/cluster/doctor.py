@@ -65,7 +65,7 @@ SOON_DAYS = 21
 
 
 class CertificateProblem(NamedTuple):
-    """A fault, and the remedy. ``is_error`` is whether clients are affected now."""
+    """A problem with TLS: ``what`` is wrong, and ``then`` the remedy. ``is_error``: clients are affected now."""
 
     is_error: bool
     what: str
@@ -73,7 +73,7 @@ class CertificateProblem(NamedTuple):
 
 
 def certificate_problems(cluster: "ClusterDescription", now_ms: int) -> Iterator[CertificateProblem]:
-    """Yield the problems of all nodes that respond."""
+    """Yield the problems with certificates and secret files of all nodes that respond."""
     for node in cluster.nodes:
         tls = None if node.details is None else node.details.tls
         if tls is None:
@@ -113,7 +113,7 @@ QueueProblem = tuple[bool, str, str]
 
 
 async def queue_problems(client: "Client", mirrored: Collection[str] = ()) -> list[QueueProblem]:
-    """Return the problems of all queues whose nodes respond. Those of ``mirrored`` topics need a worker here."""
+    """Return the problems of all queues whose nodes respond. One of a ``mirrored`` topic counts only with a worker."""
     try:
         listed = await client.admin.list_groups()
         groups = [group.group_id for group in listed.groups if group.group_type == SHARE]
@@ -123,13 +123,13 @@ async def queue_problems(client: "Client", mirrored: Collection[str] = ()) -> li
     except OttlaError:
         return []  # the findings about nodes have the reason
     now_ms = client.cluster.clock.now_ms()
-    found: list[QueueProblem] = []
+    problems: list[QueueProblem] = []
     if len(groups) > GROUPS_MAX:
         what = f"Only the queues of {GROUPS_MAX} of {len(groups):,} groups were examined."
-        found.append((False, what, "List all: ottla queue ls"))
+        problems.append((False, what, "List all: ottla queue ls"))
     for group in described:
         topics = list(dict.fromkeys(partition.topic for partition in group.partitions))
-        found += await _mixed_dead_letters(client, group.group_id, topics)
+        problems += await _mixed_dead_letters(client, group.group_id, topics)
         for topic in topics:
             if topic in mirrored and not group.members:
                 continue  # its workers run in the source
@@ -137,12 +137,12 @@ async def queue_problems(client: "Client", mirrored: Collection[str] = ()) -> li
                 queue = await client.admin.describe_queue(topic, group.group_id)
                 configs = {entry.name: entry.value for entry in await client.admin.topic_config(topic)}
             except NotAuthorized as error:
-                found.append(_not_examined(f"{visible(topic)} for {visible(group.group_id)} was", error))
+                problems.append(_not_examined(f"{visible(topic)} for {visible(group.group_id)} was", error))
                 continue
             except OttlaError:
                 continue
-            found += _problems(queue, configs, now_ms)
-    return found
+            problems += _problems(queue, configs, now_ms)
+    return problems
 
 
 async def _mixed_dead_letters(client: "Client", group: str, topics: Sequence[str]) -> list[QueueProblem]:
@@ -283,7 +283,7 @@ async def _examine_reachable(client: "Client", cluster: "ClusterDescription") ->
 
 
 def unmatchable_acls(entries: "Iterable[AclEntry]") -> list[DoctorFinding]:
-    """Name the entries whose host matches no client. Earlier releases stored any text."""
+    """Return a finding for each ACL entry whose host can match no client. Earlier releases stored any text."""
     findings = []
     for entry in entries:
         if (reason := host_error(entry.host)) is not None:
@@ -296,7 +296,7 @@ def unmatchable_acls(entries: "Iterable[AclEntry]") -> list[DoctorFinding]:
 
 
 async def _applications(client: "Client", topics: "tuple[TopicMetadata, ...]") -> list[DoctorFinding]:
-    """Examine queues, connectors and captured tables. Those in mirrored topics belong to the source."""
+    """Return the findings about queues, connectors, captured tables and key indexes, apart from mirrored ones."""
     mirrored = {topic.name for topic in topics if mirror_in(topic.configs)}
     own = tuple(topic for topic in topics if topic.name not in mirrored)
     queues = await queue_problems(client, mirrored)
@@ -425,13 +425,13 @@ def _hanging(transactions: "Iterable[HangingTransaction]") -> Iterator[DoctorFin
 
 
 def _is_removed_soon(node: "NodeDescription", cluster: "ClusterDescription") -> bool:
-    """Return whether another node has taken over all replicas of this one, which the controller will remove."""
+    """Return whether a node was replaced automatically and has no replicas left, so the controller will remove it."""
     replaced = automatic_replacement(cluster, node.endpoint.broker_id)
     return replaced is not None and not replaced.replicas
 
 
 def _has_left(node: "NodeDescription", cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> bool:
-    """Return whether this node was decommissioned or replaced, and only a command removes it."""
+    """Return whether a drained or replaced node is stopped, has no replicas, and needs a command to be removed."""
     number = node.endpoint.broker_id
     is_replaced = cluster.balance is not None and cluster.balance.replacement_of(number) is not None
     if node.details is not None or not (node.endpoint.drained or is_replaced) or automatic_replacement(cluster, number):
@@ -620,7 +620,7 @@ def _is_repair_held_back(cluster: "ClusterDescription", ignored: Collection[str]
 
 
 def _describe_repair(node: int, cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> str:
-    """Return what the cluster does by itself about the replicas of an absent node."""
+    """Return a sentence that says whether and when the replicas of an absent node are rebuilt elsewhere."""
     held = [partition for topic in topics for partition in topic.partitions if node in partition.replicas]
     if not held:
         return "It has no replicas"
@@ -780,7 +780,7 @@ def _leader_imbalance(cluster: "ClusterDescription", topics: "tuple[TopicMetadat
 
 
 def _remedy_for_missing(cluster: "ClusterDescription", partitions: "list[PartitionMetadata]") -> str:
-    """Return what brings back the replicas of these partitions that are not in sync."""
+    """Return the advice for these partitions' replicas that are out of sync."""
     missing = {replica for p in partitions for replica in p.replicas if replica not in (*p.isr, *p.adding)}
     rebuilt = {replica for p in partitions if p.move == "repair" for replica in p.removing}
     is_automatic = all(replica in rebuilt or automatic_replacement(cluster, replica) for replica in missing)
@@ -794,7 +794,7 @@ def _remedy_for_missing(cluster: "ClusterDescription", partitions: "list[Partiti
 
 
 def _factor(partition: "PartitionMetadata") -> int:
-    """Return the number of replicas that sets the minimum: during a move, the smaller of those before and after it."""
+    """Return the replication factor that caps min.insync.replicas. During a move, the smaller of old and new."""
     return len(partition.replicas) - max(len(partition.adding), len(partition.removing))
 
 

@@ -48,7 +48,7 @@ def check(servers: str, *, watch: bool, exit_when_healthy: bool, timeout_s: floa
 
 
 def _observe_with_hints(servers: str, seeds: list[HostAndPort], tls_deadline_s: float) -> dict[str, Any]:
-    """Wait until the deadline for nodes without TLS: one that starts, or has not joined, may have no certificate."""
+    """Return ``observe(seeds)``. If a node offers no TLS, retry until the deadline: it may still be starting."""
     is_explained = False
     while True:
         try:
@@ -77,7 +77,7 @@ def observe(
     ready: Callable[[str, int], bool] = is_ready,
     unsettled: Callable[[str, int], str | None] = why_unsettled,
 ) -> dict[str, Any]:
-    """Query the voters, and all nodes that run or have replicas. Before a cluster is bootstrapped, query ``seeds``.
+    """Return the health document of a cluster. It queries the voters and members, or ``seeds`` if none is known.
 
     If the nodes belong to several clusters, this is not healthy, and ``clusters`` has the addresses of each.
     """
@@ -105,7 +105,7 @@ def observe(
 
 
 def _best_account(accounts: list[dict[str, Any]]) -> dict[str, Any]:
-    """Return the newest view of the first cluster. An isolated node knows neither the leader nor the latest members."""
+    """Return the most current of the nodes' reports in the first cluster. An isolated node's report is outdated."""
     informed = [account for account in accounts if account.get("voters")]
     same = [each for each in informed if each.get("cluster_id") == informed[0].get("cluster_id")]
     newest = max(same, key=lambda each: (bool(each.get("quorum_leader")), each.get("applied_index", 0)), default=None)

@@ -57,7 +57,7 @@ def _tls_context(host: str, port: int) -> "ssl.SSLContext | None":
 
 
 def _explain(host: str, port: int, error: BaseException) -> None:
-    """Raise OttlaError if TLS is the reason for this error."""
+    """Raise ConnectFailed if a request has failed because of TLS. Do nothing for other errors."""
     from ottla.client.cluster.tls import tls_problem
     from ottla.client.errors import ConnectFailed
 
@@ -124,7 +124,7 @@ def _login(host: str, port: int) -> dict[str, str] | None:
 
 
 def _starting_state(host: str, port: int) -> str | None:
-    """Return the state of a node that has not read its users yet, and so would refuse valid logins."""
+    """Return the state of a node that is unreachable or not ready to check logins, or None if it is ready."""
     response = get(host, port, "/health/live")
     if response is None:
         return "unreachable"

@@ -25,7 +25,7 @@ READY = signal.SIGUSR1
 
 
 class Process(NamedTuple):
-    """One of the processes, as it sees itself."""
+    """What a forked node process knows: its own settings, and how it reaches its parent."""
 
     settings: Settings
     lifeline: int  # a pipe that the parent closes when this process should stop, or by ending
@@ -38,14 +38,14 @@ class Process(NamedTuple):
 
 
 class _Child(NamedTuple):
-    """One of the processes, as its parent sees it."""
+    """What the parent knows of a node process: its number from 1, and the pipe whose closing stops it."""
 
     number: int
     lifeline: int
 
 
 def fork_processes(settings: Settings) -> Process | int:
-    """Start the processes. Returns in each of them, and in the parent the exit code when all have ended.
+    """Fork the node processes. Each gets its Process; the parent gets the exit code once all have ended.
 
     Raises ConfigError.
     """
@@ -70,7 +70,7 @@ class _Parent:
         self._reads_certificates = reads_certificates_at_hangup(settings[0])
 
     def run(self) -> Process | int:
-        """Start the first process, and the others when it is ready: then the quorum knows on which machine it is."""
+        """Fork the first node, and the others once the quorum knows its machine. Returns as ``fork_processes``."""
         signal.pthread_sigmask(signal.SIG_BLOCK, self._signals)
         wanted = 1
         while True:

@@ -78,7 +78,7 @@ def list_nodes(servers: str, output: Output) -> None:
 
 
 def with_machine(columns: Sequence[str], rows: Sequence[Mapping[str, Any]]) -> tuple[str, ...]:
-    """Return the columns of a table of nodes. The machine is among them if it has several nodes."""
+    """Return the columns of a table of nodes, with the column ``machine`` added if some nodes share a machine."""
     machines = [row["machine"] for row in rows if row.get("machine") is not None]
     return (columns[0], "machine", *columns[1:]) if len({*machines}) < len(machines) else tuple(columns)
 
@@ -185,7 +185,7 @@ def replaced_voters(cluster: "ClusterDescription") -> dict[int, int]:
 
 
 def replaced_nodes(cluster: "ClusterDescription") -> dict[int, int]:
-    """Return the nodes at whose address another one runs now, and that one."""
+    """Map each fenced node at whose address another node runs now to that successor."""
     endpoints = [each.endpoint for each in cluster.nodes]
     running = {each.internal_address: each.broker_id for each in endpoints if not each.fenced}
     found = {each.broker_id: running.get(each.internal_address) for each in endpoints if each.fenced}
@@ -199,14 +199,14 @@ def automatic_replacement(cluster: "ClusterDescription", node: int) -> "Replaced
 
 
 def awaits_upgrade(cluster: "ClusterDescription") -> bool:
-    """Return whether the quorum's leader runs a release that replaces no replicas during the present upgrade."""
+    """Return whether automatic replacement is paused by an upgrade, since the quorum's leader runs the old release."""
     leader = next((each.details for each in cluster.nodes if each.endpoint.broker_id == cluster.quorum_leader), None)
     is_paused = cluster.balance is not None and cluster.balance.paused == "upgrade"
     return is_paused and leader is not None and leader.levels[1] <= AUTO_BALANCE_LEVEL
 
 
 def describe_takeover(replaced: "ReplacedNode", cluster: "ClusterDescription | None" = None) -> str:
-    """Return the message which replicas of a replaced node move by themselves."""
+    """Return the message that says how the replicas of a replaced node get to its successor."""
     is_moving = replaced.leaderless < replaced.replicas
     if is_moving and cluster is not None and awaits_upgrade(cluster):
         command = f"ottla node replace {replaced.node} --by {replaced.successor}"

@@ -60,7 +60,7 @@ class NodeCounters(NamedTuple):
 
 
 class TopicCounters(NamedTuple):
-    """The metrics of a topic. ``ends`` is the sum of its end offsets, or None if a leader did not respond."""
+    """One sample of a topic. ``ends`` is the sum of its end offsets, or None if a leader did not respond."""
 
     partitions: int
     ends: int | None
@@ -138,7 +138,7 @@ def compare(before: TopSample | None, now: TopSample) -> dict[str, Any]:
 
 
 def _total(counter: str, before: TopSample | None, now: TopSample, seconds: float | None) -> float | None:
-    """Return the rate of a counter of bytes over all nodes, without internal topics where both samples tell them."""
+    """Return a byte counter's rate, summed over all nodes. Internal topics are left out if both samples allow that."""
     rates = []
     for node, metrics in now.metrics.items():
         earlier = NodeCounters() if before is None else before.metrics.get(node, NodeCounters())
@@ -407,14 +407,14 @@ async def _take_sample(client: "Client", session: "aiohttp.ClientSession") -> To
 
 
 async def _get(client: "Client", session: "aiohttp.ClientSession", cluster: "ClusterDescription", path: str) -> Any:
-    """Return a document of the first node's REST API, or an empty one."""
+    """Return the JSON response to a GET of ``path`` from the first responding node, or {} if that fails."""
     urls, headers = await _node_urls(client, cluster)
     page = await _scrape(session, next(iter(urls.values())) + path, headers) if urls else None
     return json.loads(page or "{}")
 
 
 async def _busiest(get: Callable[[str], Awaitable[Any]], topics: "list[TopicMetadata]") -> "list[TopicMetadata]":
-    """Return the topics with the highest rates. A node knows them from its second sample on, and for all topics."""
+    """Return TOPICS_MAX of the topics, preferring those for which the REST API reports the highest record rates."""
     page = await get(f"/v1/topics?sort=-records_per_s&limit={TOPICS_MAX}")
     busy = {row["topic"] for row in page.get("topics", ()) if row["records_per_s"]}
     return sorted(topics, key=lambda topic: topic.name not in busy)[:TOPICS_MAX]

@@ -84,7 +84,7 @@ def superseded_nodes(cluster: "ClusterDescription") -> list[int]:
 
 
 def hindrances(cluster: "ClusterDescription", level: int, without: Collection[int] = ()) -> list[str]:
-    """Return a sentence for each node that prevents ``level``. Nodes in ``without`` never come back."""
+    """Return a sentence for each node that keeps the cluster from ``level``, except for the nodes in ``without``."""
     found, without = [], {*without, *superseded_nodes(cluster)}
     for node in cluster.nodes:
         number, details = int(node.endpoint.broker_id), response_of(node)

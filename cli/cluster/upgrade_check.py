@@ -67,7 +67,7 @@ async def _fetch_state(
 
 
 def examine(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[UpgradeCheck]:
-    """Yield the conditions that the cluster itself shows."""
+    """Yield the checks of the cluster's own state: levels, nodes, replicas, quorum, disk space and installed files."""
     from ottla.raft.peers.feature_levels import KNOWN
 
     level, responses = level_of(cluster), dict(responses_of(cluster))
@@ -112,7 +112,7 @@ def _names_in(file: bytes | None) -> set[str]:
 
 
 def _settings(nodes: "Mapping[int, Collection[ConfigEntry]]", here: Collection[str]) -> UpgradeCheck:
-    """Compare the settings that nodes were started with, and those that are given here, with both releases."""
+    """Check that both releases know the settings of the running ``nodes``, and those configured ``here``."""
     from ottla.broker.settings import Settings, setting_name
 
     known = {setting_name(field) for field in Settings.__struct_fields__}

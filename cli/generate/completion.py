@@ -54,7 +54,7 @@ complete -F _ottla ottla
 
 
 def bash_script(root: CliCommand) -> str:
-    """Return the script."""
+    """Return the completion script for bash."""
     lines = [line for command in root.walk() for line in _cases(command)]
     return BASH_SCRIPT % "\n".join(f"    {line} ;;" for line in lines)
 
@@ -109,7 +109,7 @@ complete -c ottla -f
 
 
 def fish_script(root: CliCommand) -> str:
-    """Return the script."""
+    """Return the completion script for fish."""
     commands = list(root.walk())
     valued = (
         f"{command.words} {name}"
@@ -187,7 +187,7 @@ GROUP = """%s() {
 
 
 def zsh_script(root: CliCommand) -> str:
-    """Return the script. Each command has a function, which a group calls with the rest of the words."""
+    """Return the completion script for zsh. Each command has a function, which its group calls with the other words."""
     return ZSH_SCRIPT % "\n\n".join(_group(each) if each.commands else _leaf(each) for each in root.walk())
 
 

@@ -104,7 +104,7 @@ SERVICE = """\
 
 
 def compose_file(names: tuple[str, ...]) -> str:
-    """Return the file for these nodes. Raises UsageProblem."""
+    """Return a Docker Compose file with a service for each of these nodes. Raises UsageProblem."""
     if COPY_SERVICE in names:
         raise UsageProblem(f"--nodes: {COPY_SERVICE} is the name of another service.", hint="Choose another name.")
     services = (

@@ -42,7 +42,7 @@ class CliCommand(NamedTuple):
 
     @property
     def words(self) -> str:
-        """All words that call the command."""
+        """The command as it is typed, such as ``ottla topic ls``."""
         return " ".join(("ottla", *self.path))
 
     def walk(self) -> Iterator["CliCommand"]:
@@ -56,7 +56,7 @@ HELP = CliOption(("--help",), "Show this message and exit", None, False)
 
 
 def read_command(command: Any, path: tuple[str, ...] = ()) -> CliCommand:
-    """Read a command of typer and everything below it."""
+    """Convert a command of typer, with its options and subcommands, to a CliCommand."""
     shown = [parameter for parameter in command.params if not getattr(parameter, "hidden", False)]
     arguments = [parameter for parameter in shown if parameter.param_type_name == "argument"]
     below = getattr(command, "commands", {}).items()

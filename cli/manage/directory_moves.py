@@ -106,7 +106,7 @@ def _describe_result(result: "ReplicaDirectoryResult", node: int, dry_run: bool)
 
 
 def _report(refused: Sequence["ReplicaDirectoryResult"]) -> None:
-    """Print the refusals, and raise the last one instead. A wrong directory is the same error for all partitions."""
+    """Print all refusals but the last, which is raised. An unknown directory is raised alone, as NotFound."""
     for result in refused:
         if result.error is ErrorCode.LOG_DIR_NOT_FOUND:
             raise NotFound(result.message, code=result.error.stable_code)
@@ -121,11 +121,11 @@ async def _watch(client: "Client", node: int, targets: Mapping[TopicPartitionKey
     """Report the progress until no replica moves to its target any more. Raises RequestFailed if one is not there."""
     last_report, most = "", 0
     while True:
-        found = await replicas_of(client, node)
+        replicas = await replicas_of(client, node)
         pending = [
-            found[topic_partition]
+            replicas[topic_partition]
             for topic_partition, to in targets.items()
-            if topic_partition in found and found[topic_partition].moving_to == to
+            if topic_partition in replicas and replicas[topic_partition].moving_to == to
         ]
         if not pending:
             break
@@ -139,7 +139,7 @@ async def _watch(client: "Client", node: int, targets: Mapping[TopicPartitionKey
             last_report = line
         await asyncio.sleep(POLL_S)
     for (topic, number), target in targets.items():
-        _check_arrived(f"{topic}-{number}", node, found.get((topic, number)), target)
+        _check_arrived(f"{topic}-{number}", node, replicas.get((topic, number)), target)
 
 
 def _check_arrived(name: str, node: int, found: ReplicaLocation | None, target: str) -> None:

@@ -88,7 +88,7 @@ def seek(
 
 
 def _effect(plan: "Sequence[OffsetChange]") -> str:
-    """Return how many records a reset skips and repeats. Without an offset, all from the log's start are unread."""
+    """Return the sentences that say how many records a reset skips and repeats, or "" if it does neither."""
     moves = [each.after - min(max(each.before or 0, each.start), each.end) for each in plan]
     skipped, repeated = sum(move for move in moves if move > 0), -sum(move for move in moves if move < 0)
     skips = f" It skips {counted(skipped, 'unread record')}." if skipped else ""
@@ -218,7 +218,7 @@ def show_description(
 def _of_group(
     servers: str, name: str, work: "Callable[[Client], Awaitable[T]]", *, hint: str = "", needs: Sequence[Need] = ()
 ) -> T:
-    """Run ``work`` for a group. Raises NotFound, with ``hint``, if the coordinator does not know the group."""
+    """Return the result of ``work`` with a client. Raises NotFound, with ``hint``, if the group does not exist."""
     try:
         return with_client(servers, work, needs=needs)
     except RequestFailed as error:

@@ -48,7 +48,7 @@ def verify_below(directory: Path, output: Output) -> int:
     from ottla.log.tools.verify import partitions_below, verify
 
     storage = SystemStorage()
-    found: list[dict[str, Any]] = []
+    rows: list[dict[str, Any]] = []
     partitions = {path: path.name for path in _guarded(directory, partitions_below(storage, directory))}
     if not partitions:  # perhaps the directory of `ottla dev`, which has one for each node
         for node in sorted(path for path in directory.iterdir() if path.is_dir()):
@@ -57,17 +57,17 @@ def verify_below(directory: Path, output: Output) -> int:
     with progress("verifying", len(partitions)) as bar:
         for number, (partition, name) in enumerate(partitions.items()):
             bar.to(number, note=name)
-            found.append(_verdict_on(name, verify(storage, partition)))
-    if not found:
+            rows.append(_verdict_on(name, verify(storage, partition)))
+    if not rows:
         raise NotFound(
             f"there is no log in {directory}.",
             hint="Name the directory of a partition, of a node's data, or of an ottla dev cluster.",
         )
-    show_rows(found, COLUMNS, output)
-    for row in found:
+    show_rows(rows, COLUMNS, output)
+    for row in rows:
         for problem in row["what"]:
             eprint(f"{row['partition']}: {problem}")
-    return EXIT_FAILED if any(row["problems"] for row in found) else EXIT_DONE
+    return EXIT_FAILED if any(row["problems"] for row in rows) else EXIT_DONE
 
 
 def _verdict_on(name: str, verdict: "VerificationResult") -> dict[str, Any]:

@@ -15,7 +15,7 @@ POLICIES = {"delete": "records beyond the retention", "compact": "all but the ne
 
 
 async def describe_if_possible(client: "Client", name: str) -> "TopicDescription | None":
-    """Describe a topic, or return None. The figures must not prevent the change, which reports its own errors."""
+    """Describe a topic for a warning, or return None on any error, which must not prevent the change itself."""
     try:
         return await client.admin.describe_topic(name)
     except OttlaError:
@@ -23,7 +23,7 @@ async def describe_if_possible(client: "Client", name: str) -> "TopicDescription
 
 
 async def values_if_possible(entries: "Awaitable[Sequence[ConfigEntry]]") -> dict[str, str]:
-    """Return the values of settings, or none. A change needs neither the right to read them, nor a running node."""
+    """Return the values of these settings by name, or {} on any error, which must not prevent a change of them."""
     try:
         return {entry.name: entry.value for entry in await entries}
     except OttlaError:
@@ -31,7 +31,7 @@ async def values_if_possible(entries: "Awaitable[Sequence[ConfigEntry]]") -> dic
 
 
 def removal_loss(name: str, topic: "TopicDescription | None") -> str:
-    """Return what the deletion of a topic loses."""
+    """Return the warning that says which records the deletion of a topic loses."""
     size = ""
     if topic is not None and not any(each.problem for each in topic.partitions):
         records = sum((each.end_offset or 0) - (each.start_offset or 0) for each in topic.partitions)
@@ -41,7 +41,7 @@ def removal_loss(name: str, topic: "TopicDescription | None") -> str:
 
 
 def uploaded_records(name: str, topic: "TopicDescription | None", option: str = "") -> str:
-    """Return what becomes of the uploaded records of a deleted topic. It is empty if there are none."""
+    """Return the sentences about what happens to a deleted topic's uploaded records, or "" if it has none."""
     if topic is None or any(each.problem for each in topic.partitions):
         which = "Uploaded records, if it has any,"
     elif size := sum(each.remote.size_bytes for each in topic.partitions if each.remote is not None):
@@ -55,7 +55,7 @@ def uploaded_records(name: str, topic: "TopicDescription | None", option: str = 
 
 
 def tiering_loss(name: str, topic: "TopicDescription | None") -> list[str]:
-    """Return what turning tiering off loses, if anything."""
+    """Return a list with the warning for turning tiered storage off, or an empty one if no record was uploaded."""
     uploaded = uploaded_records(name, topic, f" --as {name}-old")
     return [f"Records that are only in the remote store leave the topic. {uploaded}"] if uploaded else []
 
@@ -82,7 +82,7 @@ def setting_losses(before: Mapping[str, str], changes: Mapping[str, str | None],
 
 
 def _may_be_lower(old: str | None, new: str | None) -> bool:
-    """Compare two limits. None is unknown, and a negative one is no limit."""
+    """Return whether the limit ``new`` may be lower than ``old``. None is unknown, and a negative one is no limit."""
     if new is not None and int(new) < 0:
         return False
     return old is None or new is None or int(old) < 0 or int(new) < int(old)

@@ -97,7 +97,7 @@ class SelectedNodes(NamedTuple):
 
 
 class DecommissionPlan(NamedTuple):
-    """How replicas leave the chosen nodes."""
+    """The moves that take all replicas off the chosen nodes, and the state of their other partitions."""
 
     chosen: SelectedNodes
     moves: "list[Move]"

@@ -410,7 +410,7 @@ async def _watch_moves(
 async def _bytes_to_copy(
     client: "Client", topics: "Sequence[TopicMetadata]", moving: "Mapping[TopicPartitionKey, PartitionMetadata]"
 ) -> tuple[int, bool]:
-    """Return the lag of the new replicas, and whether it is known for all of them."""
+    """Return the bytes that the replicas being added still lack, and whether that is known for all of them."""
     states = await client.admin.replica_states(topics)
     lags = [replica.lag_bytes for key, partition in moving.items() for replica in _added(partition, states[key])]
     return sum(filter(None, lags)), None not in lags

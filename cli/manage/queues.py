@@ -185,7 +185,7 @@ async def count_dead_letters(client: "Client", topic: str, group: str) -> int | 
 
 
 def dead_letters_text(count: int | None) -> str:
-    """Return a result of ``count_dead_letters`` for a table."""
+    """Format a result of ``count_dead_letters`` as a table's cell: ``1000+`` if the count has reached its limit."""
     return f"{count}+" if count == COUNTED_MAX else plain(count)
 
 

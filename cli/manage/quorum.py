@@ -90,7 +90,7 @@ def recover(servers: str, output: Output, chosen: int | None, cluster_id: str | 
 
 
 def without_second_clusters(found: Survivors) -> Survivors:
-    """Return a problem in place of each node that began its own cluster at the address of another one's member."""
+    """Replace the state of each node that has founded its own cluster, at a member's address, by an error message."""
     responses = {address: each for address, each in found.items() if not isinstance(each, str)}
     originals = {
         responses[member].cluster_id: each.cluster_id
@@ -107,7 +107,7 @@ def without_second_clusters(found: Survivors) -> Survivors:
 
 
 def newest_generation(found: Survivors) -> "dict[str, Survivor]":
-    """Return the nodes that responded, without those that still follow an older quorum, each once."""
+    """Return, by address, the responding nodes of the newest quorum generation. Each node appears once."""
     responses = {address: each for address, each in found.items() if not isinstance(each, str)}
     newest = max((each.generation.number for each in responses.values()), default=0)
     by_id = {each.node_id: address for address, each in responses.items() if each.generation.number == newest}
@@ -115,7 +115,7 @@ def newest_generation(found: Survivors) -> "dict[str, Survivor]":
 
 
 def best_of(survivors: "Mapping[str, Survivor]") -> "Survivor":
-    """Return the node with the newest metadata. Of equal ones, a voter has more than an observer."""
+    """Return the node with the newest metadata. Among equal ones, a voter is preferred, and then the lowest id."""
     return max(survivors.values(), key=lambda each: (each.term, each.index, each.is_voter, -each.node_id))
 
 
@@ -136,7 +136,7 @@ def survivor_rows(found: Survivors) -> list[dict[str, Any]]:
 
 
 def advice(survivors: "Mapping[str, Survivor]") -> str:
-    """Return what the operator should do."""
+    """Return the message that says whether a recovery is needed, and from which node."""
     led = next((each for each in survivors.values() if each.leader_id is not None), None)
     if led is not None:
         return f"n{led.leader_id} leads the quorum. There is nothing to recover."

@@ -265,7 +265,7 @@ async def _bounds(client: "Client", topic: str, group: str | None) -> tuple[dict
 
 
 def _at(ends: dict[int, int], consumer: "Consumer") -> bool:
-    """Return whether the consumer is at the end. A count of records is not enough, since compaction removes some."""
+    """Return whether the consumer has reached ``ends``. Counting records would fail, since compaction removes some."""
     return all((consumer.position(number) or 0) >= end for number, end in ends.items())
 
 

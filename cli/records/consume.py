@@ -114,7 +114,7 @@ async def _print_and_commit(
 async def _commit_positions(
     consumer: "GroupConsumer", printer: "_Printer", committing: list[asyncio.Task[None]]
 ) -> None:
-    """Commit the positions that have moved without a record to print.
+    """Keep committing the positions that have advanced without a record to print.
 
     Those are past transaction markers, aborted records and compacted ones, or the first position in a partition.
     """
@@ -183,7 +183,7 @@ class ConsumeOptions(NamedTuple):
 
     @property
     def reading(self) -> dict[str, Any]:
-        """Options of the SDK's consumers."""
+        """The keyword arguments for ``Client.consumer`` that follow from these options."""
         from ottla.client.schemas.readable import Readable
 
         codecs = {} if self.raw else {"key": Readable(), "value": Readable()}

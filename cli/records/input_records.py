@@ -82,7 +82,7 @@ def parse_json_record(line: bytes) -> TextRecord:
 
 
 def _json_error(line: bytes, error: Exception) -> str:
-    """Return the error of the parser for whole documents, because it quotes the wrong part of the line."""
+    """Return why a line is not JSON. The parser for whole documents is asked, since it quotes the offending text."""
     try:
         list(documents(line.decode()))
     except ValueError as better:
@@ -91,7 +91,7 @@ def _json_error(line: bytes, error: Exception) -> str:
 
 
 def _read_key(raw: bytes) -> bytes | None:
-    """Read a key. Spaces in JSON are left out, so that equal keys have one partition."""
+    """Convert the JSON of a key to bytes. An object or array is compacted, so that equal keys get one partition."""
     key = _read_bytes(raw, "key")
     return compact(raw) if key == on_one_line(raw) else key
 
@@ -171,7 +171,7 @@ class InputLines:
 
 
 class BadPart(BadInputRecord):
-    """A part of the input has a bad record. ``before`` has the records of this part that come before it."""
+    """A chunk of the input has a bad record. ``before`` has the valid records that precede it in the chunk."""
 
     def __init__(self, error: BadInputRecord, before: list[InputRecord]) -> None:
         super().__init__(*error.args, hint=error.hint)
@@ -265,7 +265,7 @@ class LineReader(ABC):
 
 
 class TextReader(LineReader):
-    """Reads each line as a record. After values that are all JSON objects, a blank line is none, as in JSON Lines."""
+    """Reads each line as a record. As in JSON Lines, blank lines are skipped while all values were JSON objects."""
 
     _has_objects = _has_text = False
 
@@ -362,7 +362,7 @@ class JsonReader(LineReader):
 
 
 def kept(records: Iterator[InputRecord]) -> list[InputRecord]:
-    """Collect records. Raises BadPart, which has those before the bad one."""
+    """Return the records as a list. If one is bad, raise BadPart with the records before it."""
     found: list[InputRecord] = []
     try:
         for record in records:
@@ -471,7 +471,7 @@ def is_utf16(descriptor: int) -> bool:
 
 
 def name_of(descriptor: int) -> str:
-    """Return the name of an input file for error messages, or nothing for a pipe or terminal."""
+    """Return the prefix ``NAME, `` for error messages about an input file, or "" for a pipe or terminal."""
     if not (path := path_of(descriptor)):
         return ""
     return f"{os.path.basename(path)}, " if stat.S_ISREG(os.fstat(descriptor).st_mode) else ""

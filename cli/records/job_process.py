@@ -128,7 +128,7 @@ class _Child:
         return child
 
     def send(self, fields: JobFields[Any, Any]) -> None:
-        """Begin a job."""
+        """Send a job to the child, which starts to run it."""
         data = pickle.dumps((fields.record, fields.locked, fields.attempt, fields.last_attempt))
         with suppress(ConnectionError, RuntimeError):  # it has just died, which ``response`` reports
             self._writer.writelines((LENGTH.pack(len(data)), data))
@@ -257,7 +257,7 @@ class _Caller:
         self.loop = asyncio.Runner()
 
     def outcome(self, job: JobFields[Any, Any]) -> tuple[int, str, Any]:
-        """Return the response for a job."""
+        """Run a job, and return the message for the parent: the outcome, the reason, and the arguments of a Retry."""
         try:
             self._call(job)
         except Reject as error:

@@ -54,7 +54,7 @@ PROGRESS_S = 0.2
 
 
 class ProduceInput(NamedTuple):
-    """An input, and the function that creates its reader."""
+    """An open input file or pipe, and the function that creates a parser for it."""
 
     descriptor: int
     make_reader: Callable[[], RecordParser]
@@ -68,7 +68,7 @@ A plain tuple is the fastest.
 
 
 def _add_location(error: OttlaError, reader: RecordParser, first: int, last: int) -> None:
-    """Add the lines to an error that one of their records caused, as opposed to an error of the cluster."""
+    """Prefix an error's message with its lines of the input, if a record has caused it and not the cluster."""
     if isinstance(error, RecordTooLarge) or "has partitions" in str(error.args[0]):
         location = reader.location(first) if first == last else f"{reader.location(first)} to {last}"
         error.args = (f"{location}: {error.args[0]}", *error.args[1:])
@@ -109,7 +109,7 @@ class _Sender(Generic[TargetT]):
         await self._send_part(reader.end, reader)
 
     async def _send_part(self, read: Callable[[], Iterable[InputRecord]], reader: RecordParser) -> None:
-        """Send a part of the input. If a record is bad, those before it are sent only if parts before were."""
+        """Parse a chunk and send its records. Those before a bad one are sent only if earlier chunks were sent."""
         try:
             records = read()
         except BadPart as error:
@@ -219,7 +219,7 @@ class InputSender(_Sender["Producer"]):
         return True
 
     def _count_stored(self) -> None:
-        """At the end, count the stored records among the rest. Only the first error is raised, and that was before."""
+        """Bring the counts up to date after the producer has closed. Further errors are not raised."""
         self.stored = self._target.metrics().records_acknowledged  # a failed future may have some stored records
         for future, *_, size in self._waiting:
             if future.done() and not future.cancelled() and future.exception() is None:

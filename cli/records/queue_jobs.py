@@ -80,7 +80,7 @@ def work(servers: str, options: WorkOptions) -> int:
 
 
 class _Worker:
-    """One run of the command. Without a ``function`` here, a program or a child process does each."""
+    """One run of `ottla queue work`. If ``function`` is None, a program or a pool's child process runs each job."""
 
     def __init__(self, options: WorkOptions, function: Callable[[Any], Any] | None) -> None:
         self._options = options
@@ -193,14 +193,14 @@ class _Worker:
 
 
 async def _feed(stdin: asyncio.StreamWriter, data: bytes) -> None:
-    """Write a program's input. It need not read that: its exit code decides."""
+    """Write a job's value to a program's standard input. A closed pipe is no error: only the exit code counts."""
     with closing(stdin), suppress(ConnectionError, RuntimeError):  # uvloop raises the latter for a closed pipe
         stdin.write(data)
         await stdin.drain()
 
 
 def _environment(job: "Job[Any, Any]") -> Mapping[str, str]:
-    """Return what a program can know of its job."""
+    """Return the environment variables that describe a job to its program."""
     key = b"" if job.key is None else job.key
     return {
         "OTTLA_TOPIC": job.topic,

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class SchemaReader:
-    """Reads what another reader reads, whose values are JSON, and gives them the form of their schema."""
+    """Wraps a parser of records with JSON values, and encodes each value by the schema of ``writer``."""
 
     def __init__(self, reader: RecordParser, writer: "JsonWriter") -> None:
         self._reader = reader

@@ -49,7 +49,7 @@ ATTEMPTS, PAUSE_S = 8, 0.2
 
 
 class StoreFinding(NamedTuple):
-    """An object, or the beginning of its name if the index cannot tell more. ``offsets`` are its first and last."""
+    """A missing, damaged or unused object. ``object`` is its name, or a prefix; ``offsets`` are its first and last."""
 
     kind: str
     object: str
@@ -95,7 +95,7 @@ async def check_store(client: Client, is_deep: bool) -> StoreReport:
 
 
 def _holds(finding: StoreFinding, before: MetadataImage, after: MetadataImage) -> bool:
-    """Return whether a finding is not the result of a change during the check."""
+    """Return whether a finding is still valid, given the metadata from ``before`` and ``after`` the check."""
     if finding.topic_id is None:
         return True
     if finding.kind == UNUSED:  # unless its topic or its partition is new
@@ -109,7 +109,7 @@ def _holds(finding: StoreFinding, before: MetadataImage, after: MetadataImage) -
 
 
 class _Checker:
-    """One check of the store against one image, which was read before."""
+    """One check of the remote store against a metadata image that was read before the store is listed."""
 
     def __init__(self, store: "StoreThroughNodes", image: MetadataImage, report: StoreReport, bar: Bar) -> None:
         self.report = report
@@ -138,20 +138,20 @@ class _Checker:
     async def _folders(self) -> AsyncIterator[tuple[TopicIdPartition, dict[PartName, int]]]:
         """Yield the parts in the folder of each partition, from one listing of the cluster's folder."""
         root, last, sizes = f"{self._cluster_id}/", None, dict[PartName, int]()
-        async for each in list_all(self._store, root):
-            path = each.name.removeprefix(root)
-            if path.startswith((BACKUPS, DATA, DAMAGED)) or is_ownership_file(each.name):
+        async for stored in list_all(self._store, root):
+            path = stored.name.removeprefix(root)
+            if path.startswith((BACKUPS, DATA, DAMAGED)) or is_ownership_file(stored.name):
                 continue
             name, key = PartName.parse(path), _partition_of(path)
             if name is None or key is None:
                 self.report.findings.append(
-                    StoreFinding(UNUSED, each.name, "Ottla has not written it, and never deletes it")
+                    StoreFinding(UNUSED, stored.name, "Ottla has not written it, and never deletes it")
                 )
                 continue
             if last is not None and key != last:
                 yield last, sizes
                 sizes = {}
-            last, sizes[name] = key, each.size_bytes
+            last, sizes[name] = key, stored.size_bytes
         if last is not None:
             yield last, sizes
 
@@ -225,7 +225,7 @@ class _Checker:
         return indexed
 
     async def _part_before(self, key: TopicIdPartition, parts: PartitionParts, end: int) -> RemotePart | None:
-        """Return the next earlier part with a readable footer, from the listing, and note the numbers on the way."""
+        """Return the last part below the number ``end`` that has a readable footer. Skipped parts become findings."""
         listed = {name.number: name for name in sorted(parts.sizes)}  # of several, that of the last leader
         for number in reversed(range(parts.pointer.kept_number, end)):
             if (name := listed.get(number)) is None:
@@ -258,7 +258,7 @@ class _Checker:
         self.report.pending += len(found) - len(self.report.findings)
 
     async def _drop_lost(self) -> None:
-        """Leave out the unused objects in folders that a restored topic has taken over: it deletes them."""
+        """Drop the findings of unused objects in folders that a restored topic has taken over, and will delete."""
         topics = {each.topic_id for each in self.report.findings if each.kind == UNUSED}
         for topic_id in sorted(filter(None, topics)):
             folder = topic_folder(self._cluster_id, topic_id)
@@ -311,7 +311,7 @@ def show_report(report: StoreReport, output: Output) -> int:
 
 
 class StoreThroughNodes:
-    """The cluster's RemoteStore, only for reading. The nodes take turns. It raises ObjectMissing and OttlaError."""
+    """A read-only RemoteStore that sends its requests to the nodes in turn. Raises ObjectMissing and OttlaError."""
 
     def __init__(self, nodes: Nodes, image: MetadataImage) -> None:
         self._nodes = nodes

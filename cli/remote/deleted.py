@@ -170,7 +170,7 @@ async def purge(client: Client, deletions: Sequence[PendingDeletion], *, is_forc
 
 
 async def resume(client: Client, topics: Collection[str]) -> None:
-    """Let these topics go on with the records in their logs. Raises OttlaError."""
+    """Resume uploads and deletions of topics that have diverged from the remote store. Raises OttlaError."""
     nodes = Nodes(client)
     _, image = await nodes.read_metadata()
     if unknown := [name for name in topics if name not in image.topics]:
@@ -184,7 +184,7 @@ async def resume(client: Client, topics: Collection[str]) -> None:
 
 
 class _NotedParts(PartitionParts):
-    """The parts of a partition up to ``last``. Those after it are of a later life, or of another history."""
+    """The parts of a partition up to the newest one that ``known`` names. Later ones belong to another history."""
 
     def __init__(self, store: RemoteStore, folder: str, known: RemotePointer) -> None:
         super().__init__(store, folder, RemotePointer(known.start_offset, origins=known.origins))
@@ -201,7 +201,7 @@ def _mark_of(note: DeletionNote) -> str:
 
 
 async def undelete(client: Client, topic: str, new_name: str | None = None) -> None:
-    """Create a topic with the uploaded records of one that was deleted, or has given them up. Raises OttlaError.
+    """Create a topic from the uploaded parts of one that was deleted or turned tiering off. Raises OttlaError.
 
     If an attempt before was interrupted, this resumes it.
     """
@@ -256,7 +256,7 @@ def _origin(image: MetadataImage, note: DeletionNote, count: int, pointers: Mapp
 
 
 async def _finish_interrupted(client: Client, image: MetadataImage, topic: str, name: str) -> bool:
-    """Finish an attempt that has taken the parts over, so that they are no longer listed."""
+    """Finish an undelete that was interrupted after it had taken over the parts. Returns whether there was one."""
     mark = image.topics[name].configs.get(RESTORE_BACKUP, "") if name in image.topics else ""
     mark = mark.removeprefix(RESTORING).removeprefix(RESTORED)
     if not mark.startswith(MARK) or any(mark == _mark_of(each.note) for each in await pending_deletions(client)):
@@ -268,7 +268,7 @@ async def _finish_interrupted(client: Client, image: MetadataImage, topic: str, 
 
 
 def _require_noted(image: MetadataImage, topic: str) -> None:
-    """Raise OttlaError while the leaders of a topic that was turned off are still writing their notes."""
+    """Raise OttlaError if a topic's tiering was turned off, and not all leaders have written their deletion notes."""
     found = image.topics.get(topic) or image.topic_by_id(TopicId(topic))
     if found is not None and found.configs.get(REMOTE_ENABLE) == "false":
         pointers = image.remote.pointers.get(found.topic_id, {}).values()
@@ -306,7 +306,7 @@ def _has_parts(note: DeletionNote) -> bool:
 async def _plan(
     nodes: Nodes, image: MetadataImage, notes: Sequence[DeletionNote]
 ) -> tuple[int, dict[int, RemotePointer], list[str]]:
-    """Return the number of partitions, their pointers, and a sentence for parts loss. Raises NotFound."""
+    """Return the partition count, the pointers to restore, and a sentence for each loss of parts. Raises NotFound."""
     store, note = StoreThroughNodes(nodes, image), notes[-1]
     noted = await _noted_pointers(store, notes)
     calls = (

@@ -46,32 +46,32 @@ def _of_class(module: str, name: str, kind: str) -> RegisteredSchema:
     """Import a class as Python would in this directory, and return its schema."""
     sys.path.insert(0, "")
     try:
-        found = getattr(import_module(module), name)
+        record_class = getattr(import_module(module), name)
     except Exception as error:  # a module may raise anything
         raise UsageProblem(f"{module}:{name} cannot be imported: {error!r}") from error
     finally:
         sys.path.remove("")
     try:
         form: Any
-        if kind == "PROTOBUF" or (not kind and hasattr(found, "DESCRIPTOR")):
+        if kind == "PROTOBUF" or (not kind and hasattr(record_class, "DESCRIPTOR")):
             from ottla.client.schemas.protobuf import ProtobufFormat
 
-            form = ProtobufFormat(found)
+            form = ProtobufFormat(record_class)
         elif kind == "JSON":
             from ottla.client.schemas.json_schema import JsonFormat
 
-            form = JsonFormat(found, "")
+            form = JsonFormat(record_class, "")
         else:
             from ottla.client.schemas.avro import AvroFormat
 
-            form = AvroFormat(found, "")
+            form = AvroFormat(record_class, "")
     except ConfigError as error:
         raise UsageProblem(str(error)) from error
     return RegisteredSchema(form.kind, SchemaText(form.schema))
 
 
 def check(file: Path, schema: RegisteredSchema) -> None:
-    """Raise UsageProblem unless the schema is valid without any others."""
+    """Raise UsageProblem unless the schema is valid by itself, without references."""
     try:
         run_here_or_in_subprocess(Normalize(schema), StoredSchema)
     except InvalidSchema as error:
@@ -80,7 +80,7 @@ def check(file: Path, schema: RegisteredSchema) -> None:
 
 
 def breaks(old: Path, new: Path, kind: str) -> list[str]:
-    """Return what programs with a new schema could not read of records with an old one. Raises UsageProblem."""
+    """Return a line for each reason why the schema in ``new`` cannot read records of ``old``. Raises UsageProblem."""
     schemas = [read(old, kind), read(new, kind)]
     for file, schema in zip((old, new), schemas, strict=True):
         check(file, schema)

@@ -31,7 +31,7 @@ SETTINGS = ("compatibility", "compatibilityPolicy", "mode", "normalize")
 
 
 def _request(servers: str, method: str, *path: str, **more: Any) -> Any:
-    """Send one request. Raises NotFound, or another OttlaError."""
+    """Send a request to the schema registry, and return the JSON response. Raises NotFound, or another OttlaError."""
     try:
         return with_client(servers, lambda client: ask_registry(client.cluster, method, *path, **more))
     except SchemaRefused as refused:
@@ -105,7 +105,7 @@ def show_python(servers: str, subject: str, version: str) -> None:
 
 
 def add(servers: str, subject: str, file: Path, kind: str, references: Sequence[str], *, dry_run: bool) -> None:
-    """Register a schema. Raises UsageProblem if it is none, and OttlaError if it breaks readers."""
+    """Register the schema in a file. Raises UsageProblem if it is invalid, and OttlaError if it is incompatible."""
     body = _body(file, kind, references)
     if dry_run:
         # The comparison below prints what the schema breaks, line by line.
@@ -140,7 +140,7 @@ def _reference(text: str) -> dict[str, Any]:
 
 
 def check(servers: str, old: str, file: Path, kind: str, references: Sequence[str]) -> None:
-    """Print what a schema would break. Raises typer.Exit with 1 if there is something."""
+    """Print a file's incompatibilities with the subject or file ``old``. Raises typer.Exit(1) if there are any."""
     if Path(old).is_file():
         _report(schema_files.breaks(Path(old), file, kind), old, file)
         return

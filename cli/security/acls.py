@@ -24,7 +24,7 @@ COLUMNS = ("principal", "permission", "operation", "resource", "host")
 
 
 class Permissions(NamedTuple):
-    """The permissions to grant or revoke, as ``Admin.grant`` has them."""
+    """The permissions to grant or revoke. The fields are the arguments of ``Admin.grant``."""
 
     operations: str
     resources: Sequence[str]

@@ -59,7 +59,7 @@ def shown_by(address: "Address") -> PresentedCertificates:
 
 
 class _WrongPort(Exception):
-    """This is not the node's HTTP port. The message names that."""
+    """The server is a node, but this is not its HTTP port. The message is the node's explanation."""
 
 
 def _get_ca(connection: http.client.HTTPConnection) -> str | None:

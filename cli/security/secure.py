@@ -32,7 +32,7 @@ MEANINGS = {
 
 
 def secure(servers: str, password_file: Path | None, *, generate: bool, secret_file: Path | None) -> None:
-    """Create the super user, and leave mode open. Raises OttlaError."""
+    """Create the super user admin, and change mode ``open`` to ``trial``. Raises OttlaError."""
     password = new_password(ADMIN, password_file, generate)
 
     async def work(client: "Client") -> str:
@@ -126,8 +126,8 @@ def show_status(servers: str, secret_file: Path | None, output: Output) -> None:
         }
         return status, await client.admin.list_refusals() if mode == "trial" else None
 
-    status, found = with_client(servers, fetch, secret_file=secret_file)
-    rows = [] if found is None else [*starmap(refused_row, by_client(found.refusals).items())]
+    status, listed = with_client(servers, fetch, secret_file=secret_file)
+    rows = [] if listed is None else [*starmap(refused_row, by_client(listed.refusals).items())]
     if output is not Output.table:
         show_rows([{**status, "would_refuse": rows}], COLUMNS, output)
     else:
@@ -135,10 +135,12 @@ def show_status(servers: str, secret_file: Path | None, output: Output) -> None:
         if rows:
             print()
             show_rows(rows, CLIENT_COLUMNS, output)
-    if found is not None and found.left_out:
-        eprint(f"{counted(found.left_out, 'more request')} would be refused. To see these clients: ottla secure forget")
+    if listed is not None and listed.left_out:
+        eprint(
+            f"{counted(listed.left_out, 'more request')} would be refused. To see these clients: ottla secure forget"
+        )
     if rows:
         eprint("Mode on would refuse these clients. They leave the list when they log in and have the permissions.")
     else:
         eprint(MEANINGS[status["mode"]])
-    check_complete({} if found is None else found.unanswered, "clients")
+    check_complete({} if listed is None else listed.unanswered, "clients")

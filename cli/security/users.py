@@ -110,7 +110,7 @@ def report_change(message: str, generated: str | None) -> None:
 
 
 def new_password(name: str, file: Path | None, generate: bool) -> str:
-    """Return the new password, which is never an argument, because other users of the machine see those."""
+    """Return a new password: generated, from a file, or from a prompt. Other users could read it as an argument."""
     if file is not None and generate:
         raise UsageProblem("--password-file and --generate exclude each other")
     if generate:

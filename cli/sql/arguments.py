@@ -133,7 +133,7 @@ def _is_number(text: str) -> bool:
 
 
 def time_ms(text: str) -> int | None:
-    """Return a time such as -1h or 2026-11-01T00:00Z, or None for other text. Numbers are ids, and no times."""
+    """Convert a time such as -1h or 2026-11-01T00:00Z to milliseconds since 1970. None for other text, and digits."""
     try:
         bound = None if text.isdecimal() else parse_bound("time", text, SystemClock().now_ms())
     except ConfigError:

@@ -9,7 +9,7 @@ KEYS_MAX = 100_000
 
 
 class HistoryCheck:
-    """Compares the keys of one scan."""
+    """Detects repeated keys and deletions among the rows of a captured table in one scan."""
 
     def __init__(self) -> None:
         self._keys: set[int] = set()  # their hashes

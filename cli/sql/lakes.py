@@ -45,7 +45,7 @@ class LakeTable(ds.Dataset):  # type: ignore[misc]
         return SimpleNamespace(to_reader=lambda: self.scans.reader(schema, self._snapshot.batches(columns, filter)))
 
     def selection(self, query: str) -> str:
-        """Return the select list of the table's view. A query may have the names that tables of release 0.3.0 have."""
+        """Return the select list of the table's view, with a column's name of release 0.3.0 if ``query`` uses it."""
         from ottla.connect.connectors.iceberg.schemas import UNRESERVED
 
         words, present = set(re.findall(r"\w+", query.lower())), self.schema.names
@@ -58,7 +58,7 @@ class LakeTable(ds.Dataset):  # type: ignore[misc]
 
 @contextmanager
 def read_errors(reported_as: type[OttlaError]) -> Iterator[None]:
-    """Report the failure of a catalog or a store, for which a sink would wait."""
+    """Convert a failure of a catalog or an object store, which a sink would retry, to the error ``reported_as``."""
     try:
         yield
     except DestinationError as error:
@@ -100,7 +100,7 @@ def table_names(location: str) -> Iterator[str]:
 def open_tables(
     settings: dict[str, Any], tables: QueryTables, stack: ExitStack, as_of: str | None
 ) -> Iterator[tuple[TableName, LakeTable]]:
-    """Yield the tables of one catalog, whose name is the first part of theirs. Raises OttlaError."""
+    """Open the query's tables in the catalog with these settings, and yield each with its name. Raises OttlaError."""
     from ottla.connect.connectors.iceberg.reader import AsOf, CatalogReader
 
     earlier = None if as_of is None else AsOf(as_of, time_ms(as_of))

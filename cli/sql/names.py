@@ -47,7 +47,7 @@ def check_statements(database: duckdb.DuckDBPyConnection, query: str) -> None:
 
 
 class QueryTables(NamedTuple):
-    """The names of the tables in a query. Unless ``is_exact``, some of them may be other names."""
+    """The table names in a query. Without ``is_exact`` they are guessed from its words, and some may not be tables."""
 
     names: list[TableName]
     is_exact: bool

@@ -64,7 +64,7 @@ def run_query(
 
 @contextmanager
 def _exit_on_signals(directory: str, bar: Bar) -> Iterator[None]:
-    """Let signals end the process at once. Its threads may be waiting for a node or a pipe, and it has no group."""
+    """Let signals end the process at once during the block. Its threads may be blocked, and nothing needs a commit."""
 
     def end(number: int, frame: object) -> None:
         try:

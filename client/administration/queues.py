@@ -83,7 +83,7 @@ class QueueDescription(_QueueElements):
 
     @property
     def waiting(self) -> int:
-        """The jobs that can be taken now."""
+        """The number of jobs that workers can acquire now."""
         return sum(each.waiting for each in self.partitions)
 
     @property
@@ -93,17 +93,17 @@ class QueueDescription(_QueueElements):
 
     @property
     def delayed(self) -> int:
-        """The jobs that can be taken later."""
+        """The number of jobs whose delay has not passed yet."""
         return sum(each.delayed for each in self.partitions)
 
     @property
     def dying(self) -> int:
-        """The jobs that were given up, but have no dead letter yet."""
+        """The number of jobs that were given up, but have no dead letter yet."""
         return sum(each.dying for each in self.partitions)
 
     @property
     def blocked(self) -> int:
-        """The jobs that are known to wait for an earlier one with their key."""
+        """The number of jobs that are known to wait for an earlier one with their key."""
         return sum(each.blocked for each in self.partitions)
 
     @property

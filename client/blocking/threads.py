@@ -118,7 +118,7 @@ class LoopThread:
         self._started().call_soon_threadsafe(function)
 
     def call_once(self, function: Callable[[], None]) -> None:
-        """Schedule a function that is not in ``due`` yet. It runs before any coroutine that is begun later."""
+        """Schedule a function in the loop, before all later coroutines. The caller checks that it is not in ``due``."""
         try:
             self.due[function] = None
             self._started().call_soon_threadsafe(self._call_due)
@@ -198,7 +198,7 @@ def _run_loop(publish: Callable[[asyncio.AbstractEventLoop | Exception], None]) 
 
 
 def _submit(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T], first: Callable[[], None]) -> "Future[T]":
-    """Call ``first``, and then do what ``asyncio.run_coroutine_threadsafe`` does, which cannot wake a greenlet."""
+    """Call ``first`` and start ``work`` in the loop. Unlike ``run_coroutine_threadsafe``, this can wake a greenlet."""
     future: Future[T] = Future()
     task: asyncio.Task[T] | None = None
 

@@ -194,7 +194,7 @@ def cause_of(error: BaseException) -> BaseException:
 
 
 class _Node(NamedTuple):
-    """A node, and how to reach it."""
+    """The HTTP session, URL scheme and address with which a login reaches a node."""
 
     session: aiohttp.ClientSession
     scheme: str

@@ -39,7 +39,7 @@ class TaskSupervisor:
             task.add_done_callback(lambda _: self._named.pop(name, None))
 
     def start(self, name: str, work: TaskCoroutine, *, wakes: bool = True) -> "asyncio.Task[None]":
-        """Start ``work`` as a task, whatever else is running. With ``wakes=False`` it calls ``wake`` itself."""
+        """Start ``work`` as a task, even if one has this name. Unless it ``wakes``, only a failure calls ``wake``."""
         task = asyncio.create_task(work, name=f"ottla-{name}")
         self._tasks.add(task)
         task.add_done_callback(self._ended if wakes else self._failed)

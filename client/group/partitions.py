@@ -193,7 +193,7 @@ class GroupPartitions:
             self.fetcher.pause(self._stable_partitions(), held_back=True)
 
     def _stable_partitions(self) -> list[PartitionState]:
-        """Return the partitions that no rebalance holds back. A slow handler's return must not resume the others."""
+        """Return the partitions that no rebalance has paused. Only these may be resumed after a slow handler."""
         return [partition for key, partition in self.fetcher.partitions.items() if key not in self._in_transit]
 
     # --- commits -----------------------------------------------------------------------------------------------------

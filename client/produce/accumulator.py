@@ -101,7 +101,7 @@ class PartitionQueue:
 
     @property
     def must_wait(self) -> bool:
-        """Whether a partition that this one replaces still has batches, which come first."""
+        """Whether the partition of a deleted topic with this name still has batches, which must be sent first."""
         if self.replaces:
             self.replaces = [queue for queue in self.replaces if not queue.is_empty]
         return bool(self.replaces)

@@ -198,7 +198,7 @@ class TransactionalId:
         return InitTransactionsRequest(self.name, timeout_ms, producer_id, epoch)
 
     def _accept(self, response: TransactionResponse) -> None:
-        """Keep the identity for the next transaction. Raises Fenced or another OttlaError."""
+        """Keep a response's producer id and epoch for the next transaction. Raises Fenced or another OttlaError."""
         if response.error is ErrorCode.PRODUCER_FENCED:
             self._is_fenced = True
             raise self._fenced()

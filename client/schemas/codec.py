@@ -191,7 +191,7 @@ class RecordFormatCodec(ABC, Generic[T]):
     """The schema that version 0.2.0 registered for the class, which may not describe its records."""
 
     async def references(self, registry: SchemaCache) -> tuple[Reference, ...]:
-        """Register what the schema refers to, and return it."""
+        """Register the schemas that this one refers to, and return the references to them."""
         return ()
 
     @abstractmethod
@@ -351,7 +351,7 @@ class SchemaTopicCodec(Generic[T]):
         self._prefix = prefix_of(schema_id)
 
     async def _id_of(self, schema: str) -> int:
-        """Return the id of the class's schema, or that of its former one if the subject takes only that."""
+        """Return the id of ``schema`` in the subject. If the subject refuses it, try the format's ``former_schema``."""
         form, subject = self._form, self._subject
         references = await form.references(self._registry)
         try:

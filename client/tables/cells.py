@@ -116,11 +116,11 @@ _TIME_CLASSES = {"timestamp": UtcNanos, "local_timestamp": LocalNanos, "time": D
 
 def _scalar_parsers(kind: FieldType, coerces: bool) -> dict[type, Convert]:
     """Return the functions that convert a JSON value to the type ``kind``, by the Python type of the value."""
-    found: dict[type, Convert] = {str: _TEXT_PARSERS[kind.kind]} if kind.kind in _TEXT_PARSERS else {}
+    parsers: dict[type, Convert] = {str: _TEXT_PARSERS[kind.kind]} if kind.kind in _TEXT_PARSERS else {}
     if kind.kind == "decimal":
-        return found | dict.fromkeys((int, float, JsonFraction), _decimal)
+        return parsers | dict.fromkeys((int, float, JsonFraction), _decimal)
     if not coerces:
-        return found
+        return parsers
     if kind.kind in INTEGER_RANGES:
         return {str: _decimal}
     if kind.kind == "float32":
@@ -130,11 +130,11 @@ def _scalar_parsers(kind: FieldType, coerces: bool) -> dict[type, Convert]:
     if kind.kind == "bool":
         return {str: lambda text: _BOOLEANS[text.lower()]}
     if kind.kind == "string":
-        found = dict.fromkeys((bool, int, float, Decimal, JsonFraction, JsonText, list, dict), json_text)
-        return found | dict.fromkeys((EpochDays, *_TIME_CLASSES.values()), lambda value: json_text(value)[1:-1])
+        parsers = dict.fromkeys((bool, int, float, Decimal, JsonFraction, JsonText, list, dict), json_text)
+        return parsers | dict.fromkeys((EpochDays, *_TIME_CLASSES.values()), lambda value: json_text(value)[1:-1])
     if kind.takes_integers:
-        found[int] = lambda number: _TIME_CLASSES[kind.kind](number * 10 ** (9 - kind.scale))
-    return found
+        parsers[int] = lambda number: _TIME_CLASSES[kind.kind](number * 10 ** (9 - kind.scale))
+    return parsers
 
 
 @lru_cache(maxsize=4096)

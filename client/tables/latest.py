@@ -168,7 +168,7 @@ def _with_available_values(earlier: _Record, later: _Record) -> _Record:
 
 
 def _with_names(headers: tuple[Header, ...], earlier: tuple[Header, ...], kept: set[str]) -> tuple[Header, ...]:
-    """Add what the earlier headers say about the fields that are kept."""
+    """Return ``headers``, with the ``kept`` fields added to the lists of nulls and blobs if ``earlier`` lists them."""
     for name in (NULLS, BLOBS):
         if added := kept.intersection(parse_names(header(earlier, name) or b"[]")):
             names = [*parse_names(header(headers, name) or b"[]"), *sorted(added)]

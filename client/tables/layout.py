@@ -79,7 +79,7 @@ class TableLayout(msgspec.Struct, frozen=True):
 
 
 def free_name(name: str, field: str, taken: Collection[str], fields: Collection[str]) -> str:
-    """Add underscores to a name for a field until it is neither ``taken`` in lower case, nor that of another field."""
+    """Append underscores to the column name of ``field`` until it is not ``taken`` (lower case) or another field's."""
     while name.lower() in taken or (name != field and name in fields):
         name += "_"
     return name

@@ -48,7 +48,7 @@ class TopicRanges(NamedTuple):
         return sum(map(len, self.ranges.values()))
 
     def ends(self) -> TableEnds:
-        """Return where a later table continues."""
+        """Return the end offsets with the topic's id, which a later table accepts as ``since``."""
         ends = TableEnds({number: each.stop for number, each in self.ranges.items()})
         ends.topic_id = self.topic_id
         return ends

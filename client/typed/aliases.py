@@ -121,7 +121,7 @@ class Renamer:
         return self._root.shape if isinstance(self._root, _Object) else None
 
     def _node(self, schema: Schema | None, config: Schema) -> "_Node | None":
-        """Return None for a type that contains no class."""
+        """Return the node that renames keys in values of a core schema, or None if its type contains no class."""
         if schema is None:
             return None
         kind = schema["type"]
@@ -201,7 +201,7 @@ class _Node:
         return document
 
     def fit(self, document: Any) -> tuple[int, ...]:
-        """Return a measure of how well a document fits, by which a union chooses. It is empty if it does not."""
+        """Return a score of how well a document fits this node, or () if it does not. A union takes the highest."""
         return ()
 
 
@@ -296,7 +296,7 @@ class _Object(_Node):
         return renamed | {name: _default(each) for name, each in self._defaults.items() if name not in renamed}
 
     def _moves(self, document: dict[str, Any]) -> list[tuple[Path, Path, _Node | None]]:
-        """Return for each field where it is, where the class reads it, and its node."""
+        """Return for each field of a document its path there, the path at which the class reads it, and its node."""
         moves = []
         for index, source in self.shape.locate(document).items():
             accepted = self.shape.fields[index].accepted
@@ -305,7 +305,7 @@ class _Object(_Node):
         return moves
 
     def _remember(self, keys: tuple[str, ...], moves: list[tuple[Path, Path, _Node | None]]) -> None:
-        """Keep the moves for further objects with these keys, if the keys alone decide them."""
+        """Cache the result of ``_moves`` for objects with these keys, unless it also depends on their values."""
         targets = {target[0] for _, target, _ in moves}
         is_plain = not self.shape.has_paths and len(targets) == len(moves) and targets.issuperset(self._defaults)
         if is_plain and len(self._plans) < LAYOUTS_MAX:

@@ -142,7 +142,7 @@ class RoundTrip:
             self._converted(sent, back, location)
 
     def _converted(self, sent: Any, back: Any, location: _Location) -> None:
-        """Refuse a change of type if the field declares both, so that the type is part of the data."""
+        """Check a value that is read back as another type. Raises ValueError if the field declares the sent type."""
         if type(sent) in location.declared and type(back) in location.declared:
             raise _changed(sent, back, location, TAG_HINT.removesuffix(".") if has_fields(type(sent)) else _AMBIGUOUS)
         if type(sent) in location.declared and isinstance(back, Mapping):
@@ -202,7 +202,7 @@ def _is_damaged(sent: Any, back: Any, location: _Location) -> bool:
 
 
 def _unmatched(some: Iterable[Any], others: Iterable[Any]) -> list[Any]:
-    """Return the elements without an equal one, in an order that pairs a value with its text."""
+    """Return the elements of ``some`` that ``others`` lacks, sorted by their text, so that 1 and "1" sort alike."""
     rest = list(others)
     return sorted((each for each in some if each not in rest), key=lambda each: str(getattr(each, "value", each)))
 

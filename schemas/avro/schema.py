@@ -18,7 +18,7 @@ NAMED = ("record", "error", "enum", "fixed")
 
 @dataclass(slots=True, eq=False)
 class AvroField:
-    """A field of a record. ``has_default`` distinguishes a default of null from none."""
+    """A field of a record. ``has_default`` tells a default of null from no default."""
 
     name: str
     type: "Type"
@@ -195,27 +195,27 @@ class _Reader:
     def _fields(self, named: Type, found: Mapping[str, Any]) -> None:
         if not isinstance(found.get("fields"), list):
             raise InvalidSchema(f"the record {named.name} has no list of fields")
-        for each in found["fields"]:
-            if not isinstance(each, dict):
-                raise InvalidSchema(f"{_short(each)} is no field of {named.name}")
-            name = _text(each, "name", f"a field of {named.name}")
+        for given in found["fields"]:
+            if not isinstance(given, dict):
+                raise InvalidSchema(f"{_short(given)} is no field of {named.name}")
+            name = _text(given, "name", f"a field of {named.name}")
             self._check_name(name, f"a field of {named.name}")
             location = f"{named.name}.{name}"
             if any(field.name == name for field in named.fields):
                 raise InvalidSchema(f"the field {location} is defined two times")
-            if "type" not in each:
+            if "type" not in given:
                 raise InvalidSchema(f"the field {location} has no type")
-            order = str(each.get("order", "ascending")).lower()
+            order = str(given.get("order", "ascending")).lower()
             if order not in _ORDERS:
                 raise InvalidSchema(f"the order of {location} is {_short(order)}, not {', '.join(_ORDERS)}")
-            kind = self.read(each["type"], named.namespace)
-            doc, default = each.get("doc"), each.get("default")
-            if self._strict and "default" in each and not (_is_number_as_text(default, kind) or _fits(default, kind)):
+            kind = self.read(given["type"], named.namespace)
+            doc, default = given.get("doc"), given.get("default")
+            if self._strict and "default" in given and not (_is_number_as_text(default, kind) or _fits(default, kind)):
                 raise InvalidSchema(f"the default of {location} is {_short(default)}, {_mismatch(default, kind)}")
-            more = {key: value for key, value in each.items() if key not in _OF_FIELDS}
+            more = {key: value for key, value in given.items() if key not in _OF_FIELDS}
             doc = doc if isinstance(doc, str) else None
-            aliases = _texts(each, "aliases")
-            named.fields.append(AvroField(name, kind, doc, "default" in each, default, order, aliases, more))
+            aliases = _texts(given, "aliases")
+            named.fields.append(AvroField(name, kind, doc, "default" in given, default, order, aliases, more))
 
     def _check_name(self, name: str, what: str) -> None:
         if self._strict and not _NAME.match(name):
@@ -235,12 +235,12 @@ def _mismatch(default: Any, kind: Type) -> str:
 
 
 def _is_number_as_text(value: Any, kind: Type) -> bool:
-    """Return whether Java converts this default of a field, which is the only way to write NaN."""
+    """Return whether the default of a float or double is a string such as "NaN", which Java's parser accepts."""
     return kind.kind in ("float", "double") and isinstance(value, str) and _NUMBER.fullmatch(value) is not None
 
 
 def _fits(value: Any, kind: Type) -> bool:
-    """Return whether a default has the right type. That of a union may be of any branch."""
+    """Return whether a default value has the type ``kind``. A union's default may have the type of any branch."""
     # Complexity: a flat table with one case for each of Avro's types.
     check_deadline()
     match kind.kind:
@@ -325,26 +325,26 @@ class _Writer:
         return self._definition(kind, space)
 
     def _definition(self, kind: Type, space: str) -> dict[str, Any]:
-        found: dict[str, Any] = {"type": kind.kind, "name": kind.name}
+        definition: dict[str, Any] = {"type": kind.kind, "name": kind.name}
         if kind.namespace != space:
-            found["namespace"] = kind.namespace
+            definition["namespace"] = kind.namespace
         if kind.doc is not None:
-            found["doc"] = kind.doc
+            definition["doc"] = kind.doc
         if kind.kind == "enum":
-            found["symbols"] = list(kind.symbols)
+            definition["symbols"] = list(kind.symbols)
             if kind.default is not None:
-                found["default"] = kind.default
+                definition["default"] = kind.default
         elif kind.kind == "fixed":
-            found["size"] = kind.size
+            definition["size"] = kind.size
         else:
-            found["fields"] = [self._field(each, kind.namespace) for each in kind.fields]
-        found |= self._more(kind.more)
+            definition["fields"] = [self._field(each, kind.namespace) for each in kind.fields]
+        definition |= self._more(kind.more)
         if kind.aliases:
             prefix = f"{kind.namespace}." if kind.namespace else ""
-            found["aliases"] = [
+            definition["aliases"] = [
                 alias.removeprefix(prefix) if "." not in alias.removeprefix(prefix) else alias for alias in kind.aliases
             ]
-        return found
+        return definition
 
     def _field(self, field: AvroField, space: str) -> dict[str, Any]:
         found: dict[str, Any] = {"name": field.name, "type": self.shown(field.type, space)}
@@ -384,7 +384,7 @@ def type_breaks(reader: Type, writer: Type, direction: Direction = READS_OLD) ->
 
 
 class _Comparison:
-    """Remembers the pairs of records that it compares, because they may contain each other."""
+    """Resolves a reader's type against a writer's. It remembers the compared pairs, since records may be recursive."""
 
     def __init__(self, direction: Direction) -> None:
         self._seen: dict[tuple[int, int], None] = {}  # the newest last
@@ -415,7 +415,7 @@ class _Comparison:
         return Break(location, f"is {writer.full_name} now, which the old union does not have", _OTHER_FIELD)
 
     def _fits(self, reader: Type, writer: Type) -> bool:
-        """Return whether a branch of a union can read this. If not, forget what assumed that it can."""
+        """Return whether a union's branch can read ``writer``. If not, forget the pairs assumed to match meanwhile."""
         if (id(reader), id(writer)) in self._failed:
             return False
         before = len(self._seen)
@@ -481,7 +481,7 @@ def breaks(reader: SchemaText, writer: SchemaText, direction: Direction) -> list
 
 
 def formatted(text: SchemaText, form: str) -> str:
-    """See formats.Format. ``resolved`` has the definitions of the references, too."""
+    """Return the schema's text. In the form ``resolved``, the definitions of its references are inlined."""
     return to_text(_parsed(text, False)[0]) if form == "resolved" else text.schema
 
 

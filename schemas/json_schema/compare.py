@@ -41,7 +41,7 @@ def breaks(reader: SchemaDocument, writer: SchemaDocument, direction: Direction)
 
 
 class _Comparison:
-    """Remembers the pairs of schemas that it compares, because they may contain each other."""
+    """Compares a reader's schema with a writer's. It remembers the compared pairs, since schemas may be recursive."""
 
     def __init__(self, direction: Direction) -> None:
         self._direction = direction
@@ -77,7 +77,7 @@ class _Comparison:
                 yield from self._once((id(reader.schema), written.key, True), self._keywords(reader, written, location))
 
     def _is_among(self, reader: SchemaNode, writer: WriterSchema) -> bool:
-        """Return whether the writer has an equal schema, which every value that it wrote satisfies."""
+        """Return whether one of the writer's schemas equals the reader's, so that every written value is accepted."""
         return any(self._equality.holds(reader, part) for part in writer.parts)
 
     def _once(self, pair: _Pair, comparison: Iterator[Break]) -> Iterator[Break]:
@@ -160,7 +160,7 @@ class _Comparison:
                 yield self._break(location, texts, f"Keep the old alternatives in {name}.")
 
     def _fits_any(self, branches: SchemaNode, writer: WriterSchema) -> bool:
-        """Return whether each type that the writer allows fits a branch."""
+        """Return whether the writer fits one of the reader's branches, or each of its types fits some branch."""
         return self._fits_one(branches, writer) or (
             1 < len(writer.types) < len(TYPES)
             and all(
@@ -170,7 +170,7 @@ class _Comparison:
         )
 
     def _fits_one(self, branches: SchemaNode, writer: WriterSchema) -> bool:
-        """Return whether a branch accepts this. The search begins at the last hit, as lists mostly keep their order."""
+        """Return whether one branch accepts all of the writer's values. The search begins at the previous match."""
         first, count = self._last_fit.get(id(branches.schema), 0), len(branches.schema)
         for index in range(first, first + count):
             if self._fits(SchemaNode(branches.schema[index % count], branches.document), writer):
@@ -179,7 +179,7 @@ class _Comparison:
         return False
 
     def _fits(self, reader: SchemaNode, writer: WriterSchema) -> bool:
-        """Return whether a branch accepts this. If not, forget the pairs that fitted on the assumption that it does."""
+        """Return whether ``reader`` accepts all written values. If not, forget the pairs assumed to fit meanwhile."""
         before = len(self._seen)
         self._probes += 1
         fits = next(self.find(reader, writer, ""), None) is None
@@ -287,7 +287,7 @@ def _becomes_exclusive(reader: SchemaNode, writer: WriterSchema, cases: list[Wri
 
 
 def _single_items(schema: dict[str, Any]) -> int:
-    """Return the number of items that have a schema each."""
+    """Return the length of an array schema's tuple part: ``prefixItems``, or ``items`` if that is a list."""
     found = schema.get("prefixItems", schema.get("items"))
     return len(found) if isinstance(found, list) else 0
 
@@ -316,7 +316,7 @@ def _shown(value: Any) -> str:
 
 
 def _key(value: Any) -> str:
-    """Return the same for equal values: 1 equals 1.0, and not true."""
+    """Return a text that is equal for values that JSON Schema finds equal: 1 equals 1.0, but not true."""
     return json.dumps(int(value) if isinstance(value, float) and value.is_integer() else value, sort_keys=True)
 
 

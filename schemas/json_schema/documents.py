@@ -58,7 +58,7 @@ class SchemaDocument:
                     self._named[f"#{anchor}"] = part
 
     def find(self, reference: str, within: Any = None) -> "SchemaNode":
-        """Return what ``$ref`` names in the part ``within``. Raises InvalidSchema."""
+        """Return the schema that a ``$ref`` in the subschema ``within`` refers to. Raises InvalidSchema."""
         key = self._bases.get(id(within), self.address), reference
         if key not in self._found:
             try:
@@ -86,7 +86,7 @@ class SchemaDocument:
         )
 
     def inside(self, part: Any, fragment: str, reference: str) -> Any:
-        """Return what a fragment such as ``/definitions/address`` names in a part. Raises InvalidSchema."""
+        """Return the subschema that an anchor or a JSON pointer names below ``part``. Raises InvalidSchema."""
         for name in (f"{self._bases.get(id(part), '')}#{fragment}", f"#{fragment}"):
             if name in self._named:
                 return self._named[name]
@@ -165,7 +165,7 @@ def _errors(root: Any) -> Iterator[Any]:
 
 
 def _mended(root: Any) -> Any:
-    """Return a schema without the attributes that are not valid. Old programs took no notice of them."""
+    """Remove the invalid keywords of a schema in place, and return it. Older validators ignored them."""
     if all(_is_sound(part) for part, _ in _scoped(root, only_keywords=True)):
         return root
     for error in reversed(list(_errors(root))):
@@ -178,7 +178,7 @@ def _mended(root: Any) -> Any:
 
 
 def _is_sound(part: dict[str, Any]) -> bool:
-    """Return whether the attributes that are compared have the right types. A whole check would take much longer."""
+    """Return whether the keywords that comparisons read have the right JSON types. Full validation is much slower."""
     types = part.get("type", "null")
     return all(isinstance(part[name], kind) for name, kind in _KINDS.items() if name in part) and all(
         isinstance(each, str) and each in _TYPES for each in (types if isinstance(types, list) else [types])
@@ -186,7 +186,7 @@ def _is_sound(part: dict[str, Any]) -> bool:
 
 
 def parts_of(root: Any) -> Iterator[dict[str, Any]]:
-    """Yield all objects that are schemas."""
+    """Yield a schema and all its subschemas, except the boolean ones."""
     return (part for part, _ in _scoped(root))
 
 
@@ -220,6 +220,6 @@ def _joined(base: str, address: str) -> str:
 
 
 def _id(part: Any) -> str:
-    """Return the address that a schema gives itself."""
+    """Return the ``$id`` of a schema, or its ``id`` of draft 4, or ""."""
     found = (part.get("$id") or part.get("id")) if isinstance(part, dict) else None
     return found.removesuffix("#") if isinstance(found, str) else ""

@@ -12,7 +12,7 @@ NodePair = tuple[SchemaNode, SchemaNode]
 
 
 class Equality:
-    """Examines each pair of parts once, also if they refer to each other."""
+    """Compares schemas for equality, and caches the result of each pair. Schemas may refer to each other in cycles."""
 
     def __init__(self) -> None:
         self._equal: dict[PairKey, bool] = {}
@@ -26,29 +26,29 @@ class Equality:
 
     def _examine(self, first: NodePair) -> None:
         """Assume that all reachable pairs are equal, then revoke that for each one that leads to a difference."""
-        found: dict[PairKey, bool] = {}
+        verdicts: dict[PairKey, bool] = {}
         parents: defaultdict[PairKey, list[PairKey]] = defaultdict(list)
         pending = [first]
         while pending:
             check_deadline()
             pair = pending.pop()
             key = _key(pair)
-            if key in found:
+            if key in verdicts:
                 continue
             if key in self._equal:
-                found[key] = self._equal[key]
+                verdicts[key] = self._equal[key]
                 continue
             children = _children(*pair)
-            found[key] = children is not None
+            verdicts[key] = children is not None
             for child in children or ():
                 parents[_key(child)].append(key)
                 pending.append(child)
-        different = [key for key, is_equal in found.items() if not is_equal]
+        different = [key for key, is_equal in verdicts.items() if not is_equal]
         while different:
             for parent in parents.pop(different.pop(), ()):
-                found[parent] = False
+                verdicts[parent] = False
                 different.append(parent)
-        self._equal |= found
+        self._equal |= verdicts
 
 
 def _key(pair: NodePair) -> PairKey:

@@ -10,7 +10,7 @@ from .writers import Bound, WriterSchema, bound_of
 
 
 class Narrower(NamedTuple):
-    """A limit by its name, with the reader's value and the writer's. None stands for no limit."""
+    """A keyword such as ``maxLength`` in which a reader is stricter than a writer, with both values. None: no limit."""
 
     name: str
     reader: Any
@@ -44,7 +44,7 @@ def narrower(schema: dict[str, Any], writer: WriterSchema) -> Iterator[Narrower]
 
 
 def _size(writer: WriterSchema, name: str, kind: str, sign: int) -> int | None:
-    """Return the writer's limit for a length."""
+    """Return the writer's bound for a keyword such as ``maxLength``, or None. ``sign`` is -1 for a minimum."""
     if writer.values is not None:
         of_kind: Callable[[Any], bool] = lambda value: isinstance(value, {"string": str, "array": list}.get(kind, dict))  # noqa: E731
         sizes = [len(value) for value in writer.values if of_kind(value)]
@@ -100,7 +100,7 @@ _TYPES = {
 
 
 class Conditions:
-    """Compares the subschemas of conditions with ``is_equal``, and with ``fits``, which takes the reader first."""
+    """Compares keywords such as ``not`` and ``if``. ``fits(reader, writer)``: the reader accepts all written values."""
 
     def __init__(
         self, is_equal: Callable[[SchemaNode, SchemaNode], bool], fits: Callable[[SchemaNode, WriterSchema], bool]

@@ -22,7 +22,7 @@ def breaks(reader: SchemaText, writer: SchemaText, direction: Direction) -> list
 
 
 def formatted(text: SchemaText, form: str) -> str:
-    """See formats.Format. JSON Schema has no other forms."""
+    """Return the schema's text as it is, since JSON Schema has no other forms."""
     return text.schema
 
 

@@ -89,7 +89,7 @@ def _translated(pattern: str) -> str:
 
 @cache
 def _ranges(letter: str, name: str) -> str:
-    """Return the characters with (``p``) or without (``P``) a Unicode category or script, or "" if it is unknown."""
+    """Return the ranges of a character class for ``\\p{name}``, or ``\\P{name}`` by ``letter``. "": unknown name."""
     import re2
 
     name = name.rpartition("=")[2].removeprefix("Is")

@@ -17,7 +17,7 @@ _OF_VALUES = {type(None): "null", bool: "boolean", int: "integer", str: "string"
 
 
 class Bound(NamedTuple):
-    """A limit of numbers. ``exclusive`` is 1 if the limit itself is outside."""
+    """A minimum or maximum of numbers. ``exclusive`` is 1 if the limit itself is not allowed."""
 
     limit: Fraction
     exclusive: int
@@ -28,7 +28,7 @@ def followed(node: SchemaNode) -> list[SchemaNode]:
 
     A schema that cannot be found allows everything, since nothing is known about it.
     """
-    found: list[SchemaNode] = []
+    parts: list[SchemaNode] = []
     seen: set[int] = set()
     pending = [node]
     while pending:
@@ -36,7 +36,7 @@ def followed(node: SchemaNode) -> list[SchemaNode]:
         if id(each.schema) in seen and isinstance(each.schema, dict):
             continue
         seen.add(id(each.schema))
-        found.append(each)
+        parts.append(each)
         if isinstance(each.schema, dict):
             pending += [SchemaNode(part, each.document) for part in each.schema.get("allOf") or ()]
             if isinstance(reference := each.schema.get("$ref"), str):
@@ -44,7 +44,7 @@ def followed(node: SchemaNode) -> list[SchemaNode]:
                     pending.append(each.document.find(reference, each.schema))
                 except InvalidSchema:
                     continue
-    return found
+    return parts
 
 
 def is_alias(node: SchemaNode) -> bool:
@@ -53,7 +53,7 @@ def is_alias(node: SchemaNode) -> bool:
 
 
 class WriterSchema:
-    """The schemas that apply to a value which was written. All of them are followed."""
+    """All schemas that a written value satisfies at once: ``nodes``, and those named by ``$ref`` and ``allOf``."""
 
     def __init__(self, nodes: Iterable[SchemaNode]) -> None:
         check_deadline()
@@ -63,7 +63,7 @@ class WriterSchema:
         self.key = tuple(sorted(id(part.schema) for part in self.parts if not is_alias(part)))
 
     def all(self, name: str) -> Iterator[Any]:
-        """Yield the values of an attribute."""
+        """Yield the value of a keyword in each of the schemas that has it."""
         return (part.schema[name] for part in self.parts if name in part.schema)
 
     @property
@@ -82,26 +82,26 @@ class WriterSchema:
 
     @property
     def is_anything(self) -> bool:
-        """Whether nothing is known about the value."""
+        """Whether the schemas allow every value."""
         return not self.is_impossible and not any(part.schema for part in self.parts)
 
     def alternatives(self) -> list["WriterSchema"]:
         """Return a writer for each case that ``anyOf`` and ``oneOf`` distinguish, unless there are too many."""
-        found: list[WriterSchema] = []
+        cases: list[WriterSchema] = []
         longest = 0
         pending: list[tuple[WriterSchema, frozenset[tuple[int, str]]]] = [(self, frozenset())]
         while pending:
             writer, opened = pending.pop()
             choice = next((each for each in writer._choices() if each[0] not in opened), None)
             if choice is None:
-                found.append(writer)
+                cases.append(writer)
                 continue
             name, branches = choice
             pending += [(WriterSchema([*writer.parts, branch]), opened | {name}) for branch in reversed(branches)]
             longest = max(longest, len(branches))
-            if len(found) + len(pending) > longest + ALTERNATIVES_MAX:
+            if len(cases) + len(pending) > longest + ALTERNATIVES_MAX:
                 return [self]
-        return found
+        return cases
 
     @property
     def has_any_of(self) -> bool:
@@ -109,7 +109,7 @@ class WriterSchema:
         return any(name == "anyOf" and len(branches) > 1 for (_, name), branches in self._choices())
 
     def _choices(self) -> Iterator[tuple[tuple[int, str], list[SchemaNode]]]:
-        """Yield the lists of alternatives of which none is among the parts yet."""
+        """Yield each ``anyOf`` or ``oneOf`` of which no branch is chosen yet: a key for it, and its branches."""
         chosen = {id(part.schema) for part in self.parts}
         for part in self.parts:
             for name in ("anyOf", "oneOf"):
@@ -117,11 +117,11 @@ class WriterSchema:
                     yield (id(part.schema), name), [SchemaNode(branch, part.document) for branch in branches]
 
     def of_property(self, name: str) -> "WriterSchema":
-        """Return what applies to a property."""
+        """Return the schemas that apply to the property ``name`` of an object."""
         return WriterSchema(node for part in self.parts for node in property_of(part, name))
 
     def of_item(self, number: int | None) -> "WriterSchema":
-        """Return what applies to an item of an array, or, for None, to those behind the ones with a schema each."""
+        """Return the schemas of an array's item at this index. None stands for the items after ``prefixItems``."""
         return WriterSchema(item_of(part, number) for part in self.parts)
 
     def knows(self, name: str) -> bool:
@@ -139,7 +139,7 @@ def _names(schema: dict[str, Any], attribute: str) -> dict[str, Any]:
 
 
 def property_of(part: SchemaNode, name: str) -> list[SchemaNode]:
-    """Return the schemas of a property, or that of properties without a name in the schema."""
+    """Return the schemas of a property from ``properties`` and ``patternProperties``, or else ``rest_of``."""
     found = [_names(part.schema, "properties")[name]] if name in _names(part.schema, "properties") else []
     found += [schema for pattern, schema in _names(part.schema, "patternProperties").items() if _fits(pattern, name)]
     return [SchemaNode(schema, part.document) for schema in found] or [rest_of(part)]
@@ -154,7 +154,7 @@ def patterns_of(part: SchemaNode) -> dict[str, SchemaNode]:
 
 
 def rest_of(part: SchemaNode) -> SchemaNode:
-    """Return the schema of properties that have none of their own. False forbids them: the object is closed."""
+    """Return the schema of additional properties. False forbids them: the object is closed."""
     rest = part.schema.get("additionalProperties")
     if rest is None and not part.schema.keys() & {"allOf", "anyOf", "oneOf", "$ref", "if"}:
         rest = part.schema.get("unevaluatedProperties")
@@ -162,7 +162,7 @@ def rest_of(part: SchemaNode) -> SchemaNode:
 
 
 def item_of(part: SchemaNode, number: int | None) -> SchemaNode:
-    """Return the schema of an item: the one at this index, or that of the others."""
+    """Return the schema of an array's item at this index. None stands for the items after ``prefixItems``."""
     rest = part.schema.get("unevaluatedItems")
     if not isinstance(rest, dict | bool) or part.schema.keys() & {"allOf", "anyOf", "oneOf", "$ref", "if", "contains"}:
         rest = True
@@ -181,7 +181,7 @@ def _fits(pattern: str, name: str) -> bool:
 
 @lru_cache(maxsize=100)
 def _compiled(pattern: str) -> Any:
-    """Return a pattern that takes linear time, or None if there is none: then only an equal one is known to fit."""
+    """Compile a pattern with RE2, which matches in linear time. Returns None if RE2 does not support the pattern."""
     import re2
 
     options = re2.Options()
@@ -216,7 +216,7 @@ def values_of(schema: dict[str, Any]) -> list[Any] | None:
 
 
 def bound_of(schema: dict[str, Any], name: str, sign: int) -> Bound | None:
-    """Return the limit ``minimum`` or ``maximum``, multiplied by ``sign``, so that a smaller one allows more."""
+    """Return a schema's ``minimum`` (``sign`` 1) or negated ``maximum`` (-1), so that a smaller bound allows more."""
     exclusive: Any = schema.get(f"exclusive{name.capitalize()}")
     found = [Bound(sign * Fraction(exclusive), 1)] if _is_number(exclusive) else []
     limit: Any = schema.get(name)

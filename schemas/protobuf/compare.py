@@ -51,7 +51,7 @@ class _Types:
 
 
 class _Comparison:
-    """Remembers the pairs of messages that it compares, because they may contain each other."""
+    """Compares a reader's messages with a writer's. It remembers the compared pairs, since they may be recursive."""
 
     def __init__(self, reader: FileDescriptorSet, writer: FileDescriptorSet, direction: Direction) -> None:
         self._reader = _Types(reader)
@@ -96,7 +96,7 @@ class _Comparison:
         yield from self._moved(reader, writer, read)
 
     def _moved(self, reader: DescriptorProto, writer: DescriptorProto, name: str) -> Iterator[Break]:
-        """Find fields that could be set at the same time, and exclude each other for the reader."""
+        """Yield a break for each oneof of the reader with several fields that the writer can set at the same time."""
         # The writer sets one field of each group at most. Indexes of oneofs are negated, to differ from numbers.
         groups = {field.number: -field.oneof_index if _in_oneof(field) else field.number for field in writer.field}
         for number, oneof in enumerate(reader.oneof_decl):
@@ -145,7 +145,7 @@ class _Comparison:
 
 
 def _loses_member(field: FieldDescriptorProto, reader: DescriptorProto, writer: DescriptorProto) -> bool:
-    """Return whether the reader knows the oneof of a field, which it does not have."""
+    """Return whether a writer's field, which the reader lacks, shares a oneof with a field in a oneof of the reader."""
     if not _in_oneof(field):
         return False
     members = {each.number for each in writer.field if _in_oneof(each) and each.oneof_index == field.oneof_index}

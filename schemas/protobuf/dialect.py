@@ -93,7 +93,7 @@ def without_options(text: str, names: Collection[str]) -> str:
 
 
 def mark_map_entries(file: FileDescriptorProto, text: str) -> None:
-    """Turn the messages that have ``option map_entry = true`` in the text into maps, if protoc would make the same."""
+    """Set ``map_entry`` in the descriptors of messages with that option in ``text``, if they have an entry's shape."""
     scopes = {option.scope for option in options_of(text) if (option.name, option.value) == (MAP_ENTRY, "true")}
     pending: list[tuple[tuple[str, ...], DescriptorProto]] = [((each.name,), each) for each in file.message_type]
     while pending:

@@ -88,7 +88,7 @@ def imports_of(text: str) -> Iterator[str]:
 
 @cache
 def known_file(name: str) -> str | None:
-    """Return the text of a file that Google or Confluent provides, or None if it is none."""
+    """Return the text of a .proto file that Google or Confluent provides, or None for any other name."""
     if name in CONFLUENT_FILES:
         return CONFLUENT_FILES[name]
     path = None

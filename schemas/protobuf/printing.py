@@ -65,7 +65,7 @@ def _value(field: FieldDescriptor, value: Any) -> str:
 
 
 def quoted(text: str | bytes) -> str:
-    """Return a text as it stands in a .proto file."""
+    """Return a text as a quoted and escaped string literal of a .proto file."""
     return f'"{text_encoding.CEscape(text, as_utf8=isinstance(text, str))}"'
 
 
@@ -85,7 +85,7 @@ NUMBERS_END = 1 << 29
 
 
 def printed(file: FileDescriptorProto, imported: Iterable[FileDescriptorProto], *, normalize: bool = False) -> str:
-    """Return the text. ``imported`` has all files that it needs, which may define options.
+    """Return a descriptor as the text of a .proto file. ``imported`` has all its imports, which may define options.
 
     With ``normalize``, fields stand in the order of their numbers, and imports in that of their names.
     """

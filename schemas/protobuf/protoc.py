@@ -23,7 +23,7 @@ _UNKNOWN_OPTION = re.compile(r'^(?:line |(.+?):)\d+:\d+: Option "([^"]+)" unknow
 
 
 class Compiled(NamedTuple):
-    """``is_adapted``: protoc refuses the original text. ``lacks_options``: the descriptors omit unknown options."""
+    """A schema's descriptors. ``is_adapted``: protoc needed a changed text. ``lacks_options``: some were removed."""
 
     files: FileDescriptorSet
     is_adapted: bool = False
@@ -59,7 +59,7 @@ def compiled_leniently(text: SchemaText) -> Compiled:
 
 
 def compiled(text: SchemaText) -> FileDescriptorSet:
-    """Return the descriptors of a schema and all that it imports. It is the last one. Raises InvalidSchema."""
+    """Return the descriptors of a schema's imports, followed by its own. Raises InvalidSchema."""
     check_deadline()
     files = _needed(text)
     with TemporaryDirectory(prefix="ottla-protoc-") as folder:
@@ -103,7 +103,7 @@ def _needed(text: SchemaText) -> dict[str, str]:
 
 
 def _is_plain(name: str) -> bool:
-    """Return whether a name stays within the folder."""
+    """Return whether a file name is a safe relative path, which cannot leave protoc's temporary folder."""
     parts = name.split("/")
     return len(name) < 200 and name.isprintable() and not {"", ".", ".."} & set(parts)
 

@@ -18,7 +18,7 @@ _BASE64 = re.compile(r"[A-Za-z0-9+/\s]+=*\s*")
 
 
 def stored(text: SchemaText, *, normalize: bool = False, strict: bool = True, level_2: bool = False) -> StoredSchema:
-    """See formats.Format. The identity depends neither on spaces nor on comments."""
+    """Validate a schema, and return its stored form. White space and comments do not change its identity."""
     files, is_adapted, lacks_options = _compiled(text)
     if is_adapted and level_2:
         raise InvalidSchema("map_entry and options without a definition need level 3: type ottla upgrade finalize")
@@ -35,7 +35,7 @@ def breaks(reader: SchemaText, writer: SchemaText, direction: Direction) -> list
 
 
 def formatted(text: SchemaText, form: str) -> str:
-    """See formats.Format. ``serialized`` is the descriptor in Base64."""
+    """Return the schema's text, or for the form ``serialized`` its descriptor in Base64."""
     if form != "serialized":
         return text.schema
     return base64.b64encode(_compiled(text).files.file[-1].SerializeToString()).decode()
@@ -48,7 +48,7 @@ def _compiled(text: SchemaText) -> Compiled:
 
 @lru_cache(maxsize=100)
 def _source(text: SchemaText) -> str:
-    """Return the text of the .proto file, also for a descriptor, which is what serializers send."""
+    """Return the schema as .proto text. A descriptor in Base64, which serializers send, is converted."""
     if not _BASE64.fullmatch(text.schema):
         return text.schema
     try:

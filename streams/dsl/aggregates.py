@@ -259,7 +259,7 @@ class _Prefix:
 
     @property
     def is_newest(self) -> bool:
-        """Whether ``values`` may be appended to in place: no later state has, and it is not the shared initial one."""
+        """Whether ``values`` may be appended to in place: this view covers all of it, and it is not empty."""
         return 0 < self.count == len(self.values)
 
 

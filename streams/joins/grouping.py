@@ -47,7 +47,7 @@ Total = tuple[int | Fraction, dict[str, int]]
 
 
 def _term(value: Any) -> tuple[int | Fraction, str]:
-    """Return what a value adds to the exact sum, and its kind."""
+    """Return a value as an exact term of a sum, and a label of its type. NaN and infinities are 0, with own labels."""
     if isinstance(value, Integral):
         return int(value), "int"
     if isinstance(value, float):

@@ -79,7 +79,7 @@ class _Reader:
 
 
 def _document(spec: StoreSpec, encoded_key: bytes, data: bytes | None) -> dict[str, Any]:
-    """Return what an event shows of a change."""
+    """Return the JSON document of the server-sent event for a changelog record. ``data`` is None for a deletion."""
     key, value = spec.read_key(encoded_key), None if data is None else spec.read_value(encoded_key, data)
     if spec.grouped is not None:
         return {name: shown(each) for name, each in spec.grouped.changed(key, value).items()}

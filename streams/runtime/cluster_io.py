@@ -54,7 +54,7 @@ class GroupInputs:
                 return (batch,)
 
     def _held(self) -> Mapping[TopicPartitionKey, int]:
-        """Return the first offset of the batch that the consumer has returned, and ``read`` has not."""
+        """Return the first offset of the batch that was taken from the consumer, but not yet returned by ``read``."""
         return {} if self._read is None else {self._read.topic_partition: self._read.offsets[0]}
 
     def is_at_end(self, topic_partition: TopicPartitionKey) -> bool:

@@ -458,7 +458,7 @@ class InputMerger:
         return bool(self._channels) and isinstance(self._next(), str) and not self._waits_for_results()
 
     def _waits_for_results(self) -> bool:
-        """Whether the upstream tasks have processed their input, but have earlier results to come."""
+        """Whether only results that upstream windows or timers have yet to send hold back the waiting records."""
         if self._sorted is None or not (heads := self._heads()):
             return False
         arrived_ms = max(head.arrived_ms for head in heads)
@@ -624,7 +624,7 @@ class InputMerger:
         return turn if due_ms is None or due_ms <= time_ms else turn._replace(bound=min(turn.bound, (due_ms, -1, 0)))
 
     def _advance_all(self) -> None:
-        """Forward the watermarks that have waited for records of other topics."""
+        """Once no record waits in any input, advance the task to the watermark of each repartition topic."""
         if len(self._ranks) > 1 and self._channels and not self._heads():
             for topic, channels in self._channels.items():
                 self._task.advance(topic, channels.watermark_ms)

@@ -117,7 +117,7 @@ class Task:
 
     @property
     def has_calls(self) -> bool:
-        """Whether a step has a function that is known to wait."""
+        """Whether a step has a function that is known to be asynchronous."""
         return any(step.waits for step in self._calls)
 
     @property
@@ -151,7 +151,7 @@ def _timed_steps(step: Step, *, is_direct: bool) -> Iterator[Step]:
 
 
 def _edges_before(steps: Sequence[Step], topic: str) -> Iterator[tuple[Step, Step]]:
-    """Yield each step with each of its outputs that leads to a topic."""
+    """Yield the pairs of a step and its output, for all outputs from which rows can reach ``topic``."""
 
     def leads_there(step: Step) -> bool:
         return step.topic == topic if isinstance(step, SendStep) else any(map(leads_there, step.outputs))

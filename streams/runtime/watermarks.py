@@ -128,11 +128,11 @@ class InputProgress:
         return any(self.newest[name].is_live for name in self._deciding(topic, partners))
 
     def note_feed(self, topic: str, time_ms: int) -> None:
-        """Note the event time of a lagging feed."""
+        """Note the event time that a topic has reached as a feed with a steady delay. See ``FeedPace``."""
         self.feeds[topic] = max(self.feeds.get(topic, NEVER), time_ms)
 
     def feed_ms(self, topic: str, partners: Collection[str]) -> int:
-        """Return the event time of a topic as a lagging feed, or NEVER. One without records has its partners'."""
+        """Return the time from ``note_feed``, or NEVER. A topic without records takes the time of its ``partners``."""
         return max((self.feeds.get(name, NEVER) for name in self._deciding(topic, partners)), default=NEVER)
 
     def _deciding(self, topic: str, partners: Collection[str]) -> Collection[str]:

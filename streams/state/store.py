@@ -478,7 +478,7 @@ class Store(MutableMapping[K, V]):
 
     @property
     def changed_bytes(self) -> float:
-        """About how much memory the changes since the last commit take. 0 if that has no limit."""
+        """An estimate of the memory of the changes since the last commit. A store without a memory limit reports 0."""
         return len(self._dirty) * self._committed.entry_bytes
 
     def commit(self) -> None:

@@ -120,7 +120,7 @@ class RecordFailed(Exception):
 
 
 class Undoing(Enum):
-    """When ``FailureHandler.handle`` raises RecordFailed.
+    """When ``FailureHandler.handle`` raises RecordFailed to roll back a savepoint: after ``on_error``, or at once.
 
     AT_ONCE is for records that are then handled again, one by one.
     """

@@ -86,7 +86,7 @@ def _period(kind: Calendar, day: date) -> tuple[int, int]:
 
 
 class Until(NamedTuple):
-    """Windows whose end a function of each value returns."""
+    """Windows that end at a deadline, which ``end`` computes from each value."""
 
     end: Callable[[Any], object]
     grace_ms: int

@@ -69,9 +69,9 @@ class SessionWindows(WindowStep):
         window = gone.start_ms, gone.key
         del self._store[window]
         self._forget_changes(window)
-        for port in self._ports.changes:
-            port.add(gone, time_ms)
-        for periodic in self._ports.periodic:
+        for output in self._by_kind.changes:
+            output.add(gone, time_ms)
+        for periodic in self._by_kind.periodic:
             periodic.take(window)
             periodic.add(gone, time_ms)
 

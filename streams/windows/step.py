@@ -4,8 +4,8 @@ A window is open until the watermark reaches its end plus the grace. Then it is 
 and it stays in the store only for queries. Windows close in the order of their ends, and then of their encoded keys, so
 the order of results depends neither on how far the watermark jumps nor on the order of a store.
 
-A step with ports for changes may have a second store. For each open window it has the time of the newest record, and a
-bit for each periodic port that has not forwarded the current result.
+A step with outputs for changes may have a second store. For each open window it has the time of the newest record, and
+a bit for each periodic output that has not forwarded the current result.
 """
 
 import struct
@@ -29,8 +29,8 @@ from ..steps.step import Step, TaskContext
 from ..values import copied_all
 from .kinds import Calendar, CountedKind, FixedKind, SessionKind, Sliding, Until, WindowKind
 
-# --- ports ------------------------------------------------------------------------------------------------------------
-# The outputs of a window step, called ports: final results, changes of results, and late records.
+# --- outputs ----------------------------------------------------------------------------------------------------------
+# The outputs of a window step: final results, changes of results, and late records.
 
 LATE = "ottla.streams.late"
 """The header with how far a record was behind the watermark, in milliseconds."""
@@ -99,8 +99,8 @@ class ChangeOutput(WindowOutput):
 class PeriodicChangeOutput(WindowOutput):
     """Forwards the results of windows that have changed, every ``every_ms`` by the wall clock.
 
-    A result is pending from its change until then. The window step keeps that in a store, under this port's ``bit``, so
-    a crash neither loses nor repeats a result. The watermark behind this port does not pass a pending result.
+    A result is pending from its change until then. The window step keeps that in a store, under this output's ``bit``,
+    so a crash neither loses nor repeats a result. The watermark behind this output does not pass a pending result.
     """
 
     def __init__(self, name: str, context: TaskContext, store: str, every_ms: int, bit: int) -> None:
@@ -155,7 +155,7 @@ class PeriodicChangeOutput(WindowOutput):
 
 
 class WindowOutputs(NamedTuple):
-    """The ports of a window step, by kind."""
+    """The outputs of a window step, by kind."""
 
     final: list[FinalOutput]
     changes: list[ChangeOutput]
@@ -163,10 +163,10 @@ class WindowOutputs(NamedTuple):
     late: list[LateOutput]
 
 
-def ports_among(outputs: Sequence[Step]) -> WindowOutputs:
+def outputs_by_kind(outputs: Sequence[Step]) -> WindowOutputs:
     """Sort the outputs of a window step."""
     kinds = FinalOutput, ChangeOutput, PeriodicChangeOutput, LateOutput
-    return WindowOutputs._make([port for port in outputs if isinstance(port, kind)] for kind in kinds)
+    return WindowOutputs._make([output for output in outputs if isinstance(output, kind)] for kind in kinds)
 
 
 # --- codecs -----------------------------------------------------------------------------------------------------------
@@ -175,7 +175,7 @@ def ports_among(outputs: Sequence[Step]) -> WindowOutputs:
 LENGTH, SIZE = 4, 8
 _CHANGE = struct.Struct(">qQ")
 CHANGES: Codec[Any] = FunctionCodec(lambda given: _CHANGE.pack(*given), _CHANGE.unpack)
-"""The codec of the time of a window's newest record, and the bits of the ports for which its result is pending."""
+"""The codec of the time of a window's newest record, and the bits of the outputs for which its result is pending."""
 
 
 def key_order(codec: Codec[Any] | None, store: str = "a store") -> Callable[[Any], bytes]:
@@ -246,7 +246,7 @@ ADDED, PARTLY_LATE, TOO_LATE, NO_VALUE = range(4)
 
 
 class WindowSpec(NamedTuple):
-    """The description of a window step. ``key`` is the codec of the records' keys, and ``changes`` the second store."""
+    """The description of a window step. ``key`` encodes the records' keys. ``changes`` tracks the pending results."""
 
     store: StoreSpec
     key: Codec[Any] | None
@@ -256,7 +256,7 @@ class WindowSpec(NamedTuple):
 
 
 class WindowStep(PlainStep):
-    """Collects the records of each key in windows. Results leave it through its ports.
+    """Collects the records of each key in windows. Results leave it through its outputs.
 
     ``kind`` sets how long a window stays open after its end, and then in the store for queries, in event time.
     """
@@ -274,8 +274,8 @@ class WindowStep(PlainStep):
         context.shared[spec.store.name] = self
 
     @cached_property
-    def _ports(self) -> WindowOutputs:
-        return ports_among(self.outputs)
+    def _by_kind(self) -> WindowOutputs:
+        return outputs_by_kind(self.outputs)
 
     # --- records -----------------------------------------------------------------------------------------------------
 
@@ -283,7 +283,7 @@ class WindowStep(PlainStep):
         self._counts.records += len(rows.values)
         self._context.times[self._store.spec.name] = self.time_ms
         rows = rows._replace(keys=copied_all(rows.keys))  # the indexes keep them
-        if not self._ports.changes and not self._ports.periodic and self._add_all(rows):
+        if not self._by_kind.changes and not self._by_kind.periodic and self._add_all(rows):
             return
         outcomes, rows = self._results(list(zip(rows.times, rows.keys, rows.values, strict=True)), rows)
         self._flush()
@@ -313,14 +313,14 @@ class WindowStep(PlainStep):
         ):
             if outcome in outcomes:
                 self.dropped(reason, outcomes.count(outcome), rows.origin(outcomes.index(outcome)), detail)
-        if self._ports.late and TOO_LATE in outcomes:
+        if self._by_kind.late and TOO_LATE in outcomes:
             late = rows.only([outcome == TOO_LATE for outcome in outcomes])
             headers: Sequence[Any] = [
                 (*given, (LATE, b"%d" % (self.time_ms - time_ms)))
                 for given, time_ms in zip(late.headers, late.times, strict=True)
             ]
-            for port in self._ports.late:
-                port.feed(late._replace(keys=copied_all(late.keys), values=copied_all(late.values), headers=headers))
+            for output in self._by_kind.late:
+                output.feed(late._replace(keys=copied_all(late.keys), values=copied_all(late.values), headers=headers))
 
     # --- results -----------------------------------------------------------------------------------------------------
 
@@ -341,22 +341,22 @@ class WindowStep(PlainStep):
             return None
 
     def _changed(self, window: WindowKey, time_ms: int) -> None:
-        """Notify the ports that a window has changed, and has a record of this time."""
-        ports = self._ports
+        """Notify the outputs that a window has changed, and has a record of this time."""
+        by_kind = self._by_kind
         if self._changes is not None:
             time_ms = max(time_ms, self._changes.get(window, (0, 0))[0])
-            self._changes[window] = time_ms, sum(port.bit for port in ports.periodic)
-        for port in ports.changes:
-            port.add(self.result(window), time_ms)
-        for periodic in ports.periodic:
+            self._changes[window] = time_ms, sum(output.bit for output in by_kind.periodic)
+        for output in by_kind.changes:
+            output.add(self.result(window), time_ms)
+        for periodic in by_kind.periodic:
             periodic.changed(window, time_ms)
 
     def _close(self, window: WindowKey) -> None:
-        """Give the result of a window that closes to the ports that have not forwarded it."""
-        for final in self._ports.final:
+        """Give the result of a window that closes to the outputs that have not forwarded it."""
+        for final in self._by_kind.final:
             if (result := self.result(window)) is not None:
                 final.add(result, result.end_ms - 1)
-        for periodic in self._ports.periodic:
+        for periodic in self._by_kind.periodic:
             if (time_ms := periodic.take(window)) is not None:
                 periodic.add(self.result(window), time_ms)
         self._forget_changes(window)
@@ -366,18 +366,18 @@ class WindowStep(PlainStep):
             del self._changes[window]
 
     def _flush(self) -> None:
-        for port in self.outputs:
-            assert isinstance(port, WindowOutput)
-            port.flush()
+        for output in self.outputs:
+            assert isinstance(output, WindowOutput)
+            output.flush()
 
-    # --- for periodic ports ------------------------------------------------------------------------------------------
+    # --- for periodic outputs -----------------------------------------------------------------------------------------
 
     @abstractmethod
     def _open_windows(self) -> Iterable[tuple[WindowKey, int]]:
         """Return the open windows, each with the time of its newest record, or an earlier one if that is unknown."""
 
     def pending(self, bit: int) -> list[tuple[WindowKey, int]]:
-        """Return the open windows whose current results the port with this bit has not forwarded, with timestamps.
+        """Return the open windows whose current results the output with this bit has not forwarded, with timestamps.
 
         A window without an entry in the second store was written by an older release, and counts as pending.
         """
@@ -386,9 +386,9 @@ class WindowStep(PlainStep):
         return [(window, time_ms) for window, (time_ms, bits) in found if bits & bit]
 
     def passed_on(self, window: WindowKey, bit: int, time_ms: int) -> None:
-        """Note that a port has forwarded the current result of a window."""
+        """Note that an output has forwarded the current result of a window."""
         assert self._changes is not None
-        _, bits = self._changes.get(window, (time_ms, sum(port.bit for port in self._ports.periodic)))
+        _, bits = self._changes.get(window, (time_ms, sum(output.bit for output in self._by_kind.periodic)))
         self._changes[window] = time_ms, bits & ~bit
 
     # --- event time --------------------------------------------------------------------------------------------------
@@ -427,7 +427,7 @@ class WindowStep(PlainStep):
 
     def next_result_ms(self, output: Step) -> int | None:
         end_ms = self._next_end_ms
-        return end_ms - 1 if end_ms is not None and output in self._ports.final else None
+        return end_ms - 1 if end_ms is not None and output in self._by_kind.final else None
 
     @property
     def _next_end_ms(self) -> int | None:
