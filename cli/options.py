@@ -1,18 +1,20 @@
 """Command-line options that several commands share, and the confirmation prompt before something is deleted."""
 
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, TypeVar
 
 import typer
 
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import eprint
-from ottla.common.units import DURATION, SIZE, amount
+from ottla.common.units import DURATION, SIZE, amount, plain_setting
 
 from .output import Output
 from .problems import EXIT_FAILED
 
+T = TypeVar("T")
 DEFAULT_SERVERS = "127.0.0.1:7080"
 
 
@@ -124,6 +126,16 @@ def checked_pattern(pattern: str | None) -> str | None:
     except BadPattern as error:
         raise UsageProblem(str(error)) from error
     return pattern
+
+
+def without_units(changes: Mapping[str, T]) -> dict[str, T | str]:
+    """Return settings with Kafka's plain numbers instead of values such as 7d or 1GiB. Raises UsageProblem."""
+    try:
+        return {
+            name: plain_setting(name, value) if isinstance(value, str) else value for name, value in changes.items()
+        }
+    except ValueError as error:
+        raise UsageProblem(str(error)) from error
 
 
 def confirm(question: str, yes: bool) -> None:

@@ -12,9 +12,11 @@ from ottla.common.randomness import new_id
 from ottla.log.model import BrokerId, Offset, TopicId
 from ottla.protocol.admin import (
     ConfigEntry,
+    ConfigsAltered,
     CreatePartitionsRequest,
     CreateTopicRequest,
     DeleteTopicRequest,
+    RetireNodeRequest,
     TopicChanged,
 )
 from ottla.protocol.balance import BalanceDescription
@@ -51,10 +53,9 @@ from .administration.reassignment import (
     move,
     move_to_directories,
     replica_states,
-    retire,
     set_level,
 )
-from .administration.requests import CHANGE_TIMEOUT_S, TIMEOUT_S, ask, refusal, topic_id_with
+from .administration.requests import CHANGE_TIMEOUT_S, TIMEOUT_S, ask, change, refusal, topic_id_with
 from .administration.scrub import scrub_topic
 from .administration.security_admin import SecurityAdmin
 from .administration.transactions import (
@@ -427,7 +428,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
 
         Raises RequestFailed, also if the cluster is at level 1.
         """
-        await retire(self._cluster, BrokerId(node))
+        await change(self._cluster, RetireNodeRequest(BrokerId(node), self._change_id()), ConfigsAltered)
 
     async def list_transactions(self) -> TransactionList:
         """List all transactional ids with their present or last transactions. Raises ConnectFailed."""

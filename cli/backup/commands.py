@@ -22,6 +22,7 @@ from ..options import (
     confirm,
     examples,
     size_in_bytes,
+    without_units,
 )
 from ..output import Output
 
@@ -180,7 +181,6 @@ def _restore(
     from ottla.backup.restore import RestoreSelection, restore
 
     from ..cluster.start import parse_pairs
-    from ..manage.configs import without_units
     from ..sdk import with_client
 
     overrides = without_units(parse_pairs(configs or []))

@@ -165,7 +165,10 @@ class DevNodes:
             waiting = [node for node in waiting if not _serves(node)]
             if not waiting:
                 return
-            self._check_alive(waiting)
+            self._reap()
+            for node in waiting:
+                if not node.alive:
+                    raise self._explain(node)
             if time.monotonic() > deadline_s:
                 names = ", ".join(f"n{node.number}" for node in waiting)
                 raise OttlaError(
@@ -174,12 +177,6 @@ class DevNodes:
                     hint=f"Read the log: {self.log_path(waiting[0].number)}",
                 )
             time.sleep(POLL_S)
-
-    def _check_alive(self, nodes: list[DevNode]) -> None:
-        self._reap()
-        for node in nodes:
-            if not node.alive:
-                raise self._explain(node)
 
     def _explain(self, node: DevNode) -> OttlaError:
         """Return the reason why a node ended: the last line of its log that has an error code."""

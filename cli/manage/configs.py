@@ -3,14 +3,14 @@
 import os
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
-from ottla.common.command_errors import NotFound, UsageProblem
+from ottla.common.command_errors import NotFound
 from ottla.common.messages import eprint
-from ottla.common.units import plain_setting
 from ottla.log.model import BrokerId
 
 from ..cluster.start import CONFIG_FILE, read_config
+from ..options import without_units
 from ..output import Output, show_rows
 from ..sdk import with_client
 from .losses import describe_if_possible, setting_losses, tiering_loss, values_if_possible
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from ottla.client.client import Client
     from ottla.protocol.admin import ConfigEntry
 
-T = TypeVar("T")
 
 COLUMNS = ("name", "value", "source")
 
@@ -67,16 +66,6 @@ def change_topic_configs(servers: str, name: str, changes: Mapping[str, str | No
         return setting_losses(before, changes) + (tiering_loss(name, topic) if ends_tiering else [])
 
     _report(changes, name, dry_run, with_client(servers, change))
-
-
-def without_units(changes: Mapping[str, T]) -> dict[str, T | str]:
-    """Return settings with Kafka's plain numbers instead of values such as 7d or 1GiB. Raises UsageProblem."""
-    try:
-        return {
-            name: plain_setting(name, value) if isinstance(value, str) else value for name, value in changes.items()
-        }
-    except ValueError as error:
-        raise UsageProblem(str(error)) from error
 
 
 def show_settings(config: Path | None, origin: bool, output: Output) -> None:

@@ -12,10 +12,10 @@ from ottla.protocol.message import INTERNAL_TOPICS
 from ..cluster.start import parse_pairs
 from ..cluster.status import summarize
 from ..incomplete import check_partitions
-from ..options import confirm
+from ..options import confirm, without_units
 from ..output import Output, show_document, show_rows, show_table
 from ..sdk import with_client
-from .configs import COLUMNS as CONFIG_COLUMNS, config_row, without_units
+from .configs import COLUMNS as CONFIG_COLUMNS, config_row
 from .losses import describe_if_possible, removal_loss, uploaded_records
 
 if TYPE_CHECKING:

@@ -178,12 +178,12 @@ class GroupAdmin:
 
     async def _describe_consumer(self, group: str) -> GroupDescription | None:
         request = ConsumerGroupDescribeRequest((group,))
-        (described,) = (await send_to_coordinator(self._cluster, group, request, ConsumerGroupDescribeResponse)).groups
-        if described.error is ErrorCode.GROUP_ID_NOT_FOUND:
+        (reply,) = (await send_to_coordinator(self._cluster, group, request, ConsumerGroupDescribeResponse)).groups
+        if reply.error is ErrorCode.GROUP_ID_NOT_FOUND:
             return None
-        check_response(described.error, described.message)
+        check_response(reply.error, reply.message)
         await self._cluster.refresh_brokers()
-        topics = await self._visible_topics() if any(member.assignment for member in described.members) else ()
+        topics = await self._visible_topics() if any(member.assignment for member in reply.members) else ()
         names = {topic.topic_id: topic.name for topic in topics}
         members = tuple(
             GroupMember(
@@ -196,20 +196,18 @@ class GroupAdmin:
                 member.subscribed_topic_regex,
                 member.client_host or None,
             )
-            for member in described.members
+            for member in reply.members
         )
-        return GroupDescription(
-            group, CONSUMER, described.state, described.group_epoch, described.assignor, members, ()
-        )
+        return GroupDescription(group, CONSUMER, reply.state, reply.group_epoch, reply.assignor, members, ())
 
     async def _describe_classic(self, group: str) -> GroupDescription | None:
         request = DescribeGroupsRequest((group,))
-        (described,) = (await send_to_coordinator(self._cluster, group, request, DescribeGroupsResponse)).groups
-        if described.error is ErrorCode.GROUP_ID_NOT_FOUND:
+        (reply,) = (await send_to_coordinator(self._cluster, group, request, DescribeGroupsResponse)).groups
+        if reply.error is ErrorCode.GROUP_ID_NOT_FOUND:
             return None
-        check_response(described.error, described.message)
-        are_consumers = described.protocol_type == CONSUMER
-        topics = await self._visible_topics() if are_consumers and described.members else ()
+        check_response(reply.error, reply.message)
+        are_consumers = reply.protocol_type == CONSUMER
+        topics = await self._visible_topics() if are_consumers and reply.members else ()
         sizes = {topic.name: len(topic.partitions) for topic in topics}
         members = tuple(
             GroupMember(
@@ -220,11 +218,9 @@ class GroupAdmin:
                 _assigned(member.assignment, sizes) if are_consumers else None,
                 host=member.client_host or None,
             )
-            for member in described.members
+            for member in reply.members
         )
-        return GroupDescription(
-            group, "classic", described.state, described.generation_id, described.protocol_data, members, ()
-        )
+        return GroupDescription(group, "classic", reply.state, reply.generation_id, reply.protocol_data, members, ())
 
     async def _describe_newer(self, group: str) -> GroupDescription | None:
         """Describe a share group or a Kafka Streams group, or return None if there is neither.
@@ -241,8 +237,8 @@ class GroupAdmin:
 
     async def _describe_streams(self, group: str) -> GroupDescription:
         request = StreamsGroupDescribeRequest((group,))
-        (described,) = (await send_to_coordinator(self._cluster, group, request, StreamsGroupDescribeResponse)).groups
-        check_response(described.error, described.message)
+        (reply,) = (await send_to_coordinator(self._cluster, group, request, StreamsGroupDescribeResponse)).groups
+        check_response(reply.error, reply.message)
         members = tuple(
             GroupMember(
                 member.member_id,
@@ -253,9 +249,9 @@ class GroupAdmin:
                 STREAMS,
                 host=member.client_host or None,
             )
-            for member in described.members
+            for member in reply.members
         )
-        return GroupDescription(group, STREAMS, described.state, described.group_epoch, "", members, ())
+        return GroupDescription(group, STREAMS, reply.state, reply.group_epoch, "", members, ())
 
     async def _visible_topics(self) -> tuple[TopicMetadata, ...]:
         request = MetadataRequest(None, False, self._cluster.metadata_index)

@@ -23,7 +23,6 @@ from ottla.protocol.admin import (
     PartitionName,
     PartitionsChangedResponse,
     ReplicasResult,
-    RetireNodeRequest,
     SaveMetadataRequest,
     SetLevelRequest,
 )
@@ -277,11 +276,6 @@ async def set_level(cluster: Cluster, level: int, without: Collection[BrokerId])
     copies = await asyncio.gather(*(_save(cluster, broker) for broker in members))
     await change(cluster, SetLevelRequest(level, tuple(without)), ConfigsAltered)
     return dict(zip(map(int, members), copies, strict=True))
-
-
-async def retire(cluster: Cluster, node: BrokerId) -> None:
-    """Remove a stopped node from the cluster."""
-    await change(cluster, RetireNodeRequest(node, new_id(cluster.rng)), ConfigsAltered)
 
 
 async def _save(cluster: Cluster, broker: BrokerId) -> str:
