@@ -85,14 +85,14 @@ class _Sender(Generic[TargetT]):
         options: "ProduceOptions",
         fixed: tuple[tuple[str, bytes], ...],
         clock: "Clock",
-        bar: Bar,
+        bar: Bar | None = None,
     ) -> None:
         self._target = target
         self._options = options
         self._fixed = fixed
         self._key = None if options.key is None else typed_bytes(options.key)
         self._clock = clock
-        self._bar = bar
+        self._bar = bar or Bar()
         self._read = 0
         self._started_s = clock.monotonic()
         self._shown_s = self._started_s
