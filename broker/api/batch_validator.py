@@ -60,7 +60,8 @@ BUDGET_NS_PER_S = 10_000_000
 """Estimated CPU time for the validation of further batches. Up to a second's worth is saved for bursts."""
 BUDGET_NS_MAX = BUDGET_NS_PER_S
 BATCH_NS, RECORD_NS, BYTE_NS, COMPRESSED_BYTE_NS = 10_000, 700, 2, 20
-"""The estimate. It is not measured at run time, so that a simulation makes the same choices in every run."""
+"""The estimated CPU time of validation. It is not measured, so that a simulation makes the same choices in every
+run."""
 FAULTY_CLIENTS_MAX = 10_000
 
 

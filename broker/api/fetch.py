@@ -113,7 +113,7 @@ class FetchPacer:
 SharedReads: TypeAlias = dict[Hashable, Any]
 """What the fetches of one pass have read and encoded."""
 SESSIONS_FRACTION = 4
-"""The cached sessions may use this part of the size of the memory budget."""
+"""The cached sessions may use the size of the memory budget divided by this."""
 
 
 class ConsumerReads:

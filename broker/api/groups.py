@@ -115,12 +115,12 @@ async def fetch_in_steps(
     if len(held if request.partitions is None else request.partitions) <= STEP:
         return await reply(request)
     wanted = iter(_sorted(held) if request.partitions is None else request.partitions)
-    found: list[FetchedOffset] = []
+    fetched: list[FetchedOffset] = []
     while some := tuple(islice(wanted, STEP)):
         response = await reply(msgspec.structs.replace(request, partitions=some))
         if not isinstance(response, OffsetFetchResponse) or response.error is not ErrorCode.NONE:
             return response
-        found += (
+        fetched += (
             each
             for each in response.partitions
             if request.partitions is not None
@@ -128,7 +128,7 @@ async def fetch_in_steps(
             or each.error is not ErrorCode.NONE
         )
         await asyncio.sleep(0)
-    return OffsetFetchResponse(ErrorCode.NONE, tuple(found))
+    return OffsetFetchResponse(ErrorCode.NONE, tuple(fetched))
 
 
 async def commit_in_steps(

@@ -45,7 +45,7 @@ from ..resources.background_tasks import BackgroundTasks
 from .batch_validator import BatchSource, BatchValidator
 
 INDEX_WAIT_S, COMMIT_WAIT_S = 1.0, 3.0
-"""How long a request waits. Its other calls wait with it, so a client rather repeats the one that needs longer."""
+"""How long a request waits for the index and for commits. Short, since one slow call delays all in its request."""
 POLL_S_MAX = 30.0
 RESPONSE_BYTES_MAX = 4 << 20
 REFUSED_RETRIES_MAX = 10_000

@@ -27,7 +27,7 @@ _PARTITION_COST = 1 / 200
 async def mirror_append(
     manager: ReplicaManager, request: MirrorAppendRequest, batches: Sequence[memoryview]
 ) -> MirrorAppended:
-    """Append the batches of each partition, and return the results once the ends of the logs are committed."""
+    """Append the batches of each partition, and return the results once all that was appended is committed."""
     step = _Step()
     appends = [_Append(manager, request.writer, target) for target in request.partitions]
     try:

@@ -19,8 +19,7 @@ from ..replication.replica_manager import ReplicaManager
 WAIT_S = 1.0
 """How long a produce request waits for a topic that this broker does not know."""
 READ_WAIT_S = 0.25
-"""The same for other requests. It is shorter, because the topic may have been deleted while clients keep sending them.
-"""
+"""How long other requests wait for it. This is shorter, because clients may keep asking for a deleted topic."""
 OPEN_WAIT_S = 10.0
 """How long a request waits for a log that is being opened."""
 

@@ -101,22 +101,22 @@ class SchemaValidator:
 
     async def check(self, replica: Replica, named: list[SchemaIdentifier]) -> ApiError | None:
         """Return why a batch with these schemas is refused, or None."""
-        for each in named:
-            where = f"the {each.what} of record {each.offset} in the batch"
-            if each.schema is None:
-                return _refused(replica, each, f"{where} has no schema id")
-            if self.knows(replica, [each]):
+        for used in named:
+            where = f"the {used.what} of record {used.offset} in the batch"
+            if used.schema is None:
+                return _refused(replica, used, f"{where} has no schema id")
+            if self.knows(replica, [used]):
                 continue
-            subjects = await self._subjects(each.schema)
+            subjects = await self._subjects(used.schema)
             if subjects is None:
                 return ApiError(ErrorCode.REQUEST_TIMED_OUT, f"{replica.name}: the schema registry does not respond")
-            strategy = getattr(replica.log.config, f"confluent_{each.what}_subject_name_strategy")
-            if not any(_fits(subject, replica.name.topic, each.what, strategy) for subject in subjects):
+            strategy = getattr(replica.log.config, f"confluent_{used.what}_subject_name_strategy")
+            if not any(_fits(subject, replica.name.topic, used.what, strategy) for subject in subjects):
                 # Its subjects are not named, because they may be those of another team.
-                return _refused(replica, each, f"{where} has the schema {each.schema}, which is not one of this topic")
+                return _refused(replica, used, f"{where} has the schema {used.schema}, which is not one of this topic")
             if len(self._valid) >= VALID_MAX:
                 self._valid.clear()
-            self._valid[replica.topic_id, each.what, each.schema] = self._now_s() + VALID_S
+            self._valid[replica.topic_id, used.what, used.schema] = self._now_s() + VALID_S
         return None
 
     async def _subjects(self, schema: int | UUID) -> list[str] | None:

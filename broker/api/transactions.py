@@ -105,7 +105,7 @@ class TransactionsApi:
         return AddPartitionsResponse(await self._coordinator.handle(request.request))
 
     def _append(self, replica: Replica, requested: PartitionMarker) -> Offset:
-        """Append a marker, and return its offset. In `__consumer_offsets` the group coordinator also replays it."""
+        """Append a marker, and return the log's end. In `__consumer_offsets` the group coordinator replays it too."""
         log = self._groups.context_at(requested.partition) if requested.topic == INTERNAL_TOPIC else replica
         return log.append_marker(requested.marker, raises_epoch=requested.raises_epoch)
 

@@ -347,9 +347,9 @@ def show_session(caller: Caller, request: web.Request) -> web.Response:
     enough. ``tls_required`` is whether the cluster refuses plain text from other machines.
     """
     user = None if caller.principal == ANONYMOUS else caller.principal.removeprefix("User:")
-    found: dict[str, Any] = {"user": user, "roles": sorted(caller.roles), "mode": caller.mode}
+    session: dict[str, Any] = {"user": user, "roles": sorted(caller.roles), "mode": caller.mode}
     if caller.cluster_needs_tls:
-        found["tls_required"] = True
+        session["tls_required"] = True
     if "operation" in request.query:
         kind, _, name = request.query.get("resource", "").partition(":")
         try:
@@ -364,7 +364,7 @@ def show_session(caller: Caller, request: web.Request) -> web.Response:
             )
         host = request.query.get("host", caller.host)
         if request.query.get("any") == "true":
-            found["allowed"] = caller.is_allowed_with_any(operation, resource)
+            session["allowed"] = caller.is_allowed_with_any(operation, resource)
         else:
-            found["allowed"] = caller.is_allowed(operation, resource, CLUSTER if kind == "cluster" else name, host)
-    return web.json_response(found, headers={"Cache-Control": "no-store"})
+            session["allowed"] = caller.is_allowed(operation, resource, CLUSTER if kind == "cluster" else name, host)
+    return web.json_response(session, headers={"Cache-Control": "no-store"})

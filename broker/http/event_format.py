@@ -11,7 +11,7 @@ from .problem import CONTENT_TYPE
 SSE = "text/event-stream"
 LAST_EVENT_ID = "Last-Event-ID"
 HEADERS = {"Content-Type": SSE, "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-"""Without the last one, nginx holds events back until its buffer is full."""
+"""The headers of an event stream. Without the last one, nginx holds events back until its buffer is full."""
 RETRY_MS = 2_000
 """A browser reconnects after this time."""
 RETRIABLE_STATUSES = (429, 503, 504)

@@ -31,9 +31,9 @@ FREE_BYTES = 16 << 10
 CHUNK_BYTES = 256 << 10
 RESPONSE_CHUNK_BYTES = 64 << 10
 BODY_COPIES = 6
-"""Records exist as bytes, text, documents, values, a batch and a frame before they reach their leader."""
+"""The copies of a body in memory: as bytes, text, documents, values, a batch, and a frame to the leader."""
 OBJECT_BYTES, OBJECTS_MAX = 1500, 20_000
-"""Each JSON object of a body becomes Python objects, and each record a task."""
+"""The memory for each JSON object of a body, which becomes Python objects and a task, and how many are counted."""
 DECODED_RECORD_BYTES = 200
 STREAM_BYTES = 1 << 20
 """What the consumer of an event stream reads ahead."""

@@ -81,7 +81,7 @@ def _measure(timing: RequestTiming, response: web.StreamResponse) -> None:
 PAUSE_S_MAX = 5.0
 """A stream of events is silent at most for this long, since proxies would close it."""
 WAIT_S_MAX, RETRY_S_MAX = 1.0, 60
-"""A request waits for its quota instead of being refused if that takes less. Otherwise it should come back in time."""
+"""The longest wait for a quota before a request is refused, and the longest delay that the refusal asks for."""
 _QUEUE = "/v1/queues/{topic}"
 _QUOTAS: Mapping[tuple[str, str], str] = {
     ("POST", "/v3/clusters/{cluster}/topics/{topic}/records"): PRODUCE,

@@ -146,7 +146,7 @@ ROUTES: Mapping[tuple[str, str], RouteProtection | ClusterPermission] = {
     ("GET", "/metrics/clients"): ClusterPermission("describe"),
     ("GET", "/v1/node"): ClusterPermission("describe"),
 }
-"""By method and path. HEAD counts as GET."""
+"""The protection of each route, by method and path. HEAD counts as GET."""
 
 DELIVERING: Mapping[tuple[str, str], tuple[ResourceType, ...]] = {
     ("GET", "/v1/topics/{topic}/records"): ("topic",),

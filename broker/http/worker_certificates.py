@@ -44,7 +44,7 @@ LOOPBACK = frozenset({"localhost", "127.0.0.1", "::1"})
 BODY_BYTES_MAX = 16 << 10
 BODY_S, LOOK_UP_S = 10.0, 2.0
 WAITING_MAX = 32
-"""Each certificate takes a process for half a second, one after the other."""
+"""Limit of the waiting requests. Each certificate takes a process for half a second, one after the other."""
 _HOST = re.compile(r"[a-z0-9_-]+(\.[a-z0-9_-]+)*", re.ASCII)
 
 SendToBroker = Callable[[BrokerId, Request, float], Awaitable[Response | None]]

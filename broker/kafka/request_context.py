@@ -271,7 +271,7 @@ class AdvertisedAddress(NamedTuple):
 
 
 CALLS_IN_A_TURN = 20
-"""A handler may make a call for each of thousands of topics, and a dry run or a refusal never suspends it."""
+"""Other tasks run after so many calls. A handler may make thousands, and dry runs and refusals never suspend it."""
 
 
 class BrokerView:

@@ -80,7 +80,8 @@ T = TypeVar("T")
 SWEEP_S = 1.0
 """Interval of the search for connections whose time limit has passed."""
 ISOLATED_S = 3.0
-"""Long enough for a client to find its partitions and begin to read, and short enough for several rounds in 30 s."""
+"""An isolated node closes a connection that has fetched no records for this long. A client can find its partitions and
+begin to read in this time, and try several brokers in 30 s."""
 REJECT_DELAY_S_MAX = 1.0
 """A connection above the quota of its address is closed after this time, since many clients try again at once."""
 CLOSE_WAIT_S = 1.0

@@ -317,7 +317,7 @@ class KeyIndex:
             self._keep([])
 
     def _matching(self, runs: Iterable[KeyRun]) -> list[KeyRun]:
-        """Return the consecutive runs that cover most of the log from its start, among those that match it."""
+        """Return the chain of runs that covers most of the log from its start, using only runs that match the log."""
         own, chains = self.replica.log, dict[int, list[KeyRun]]()  # the best one from each offset on
         for run in sorted(runs, key=lambda run: run.extent.start, reverse=True):
             start, end, epoch = run.extent[:3]
@@ -471,7 +471,7 @@ class KeyIndex:
         return max(len(self._tail) / ENTRY.size / entries_max, min(1, self._tail_log_bytes / log_bytes_max))
 
     async def _write(self, pieces: Iterable[list[bytes]], extent: RunExtent) -> KeyRun | None:
-        """Return the new run, or None if the index has changed meanwhile so that it is of no use."""
+        """Write a run and return it. If the index was invalidated meanwhile, delete the file and return None."""
         assert self._serials is not None
         path = self.replica.log.directory / f"{self.replica.topic_id}.{next(self._serials)}{SUFFIX}"
         version, is_used = self._version, False

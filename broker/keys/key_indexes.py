@@ -16,7 +16,7 @@ from ..resources.background_tasks import BackgroundTasks
 from .key_index import IndexContext, KeyIndex, files_in
 
 FOLLOW_S = 0.25
-"""Without lookups, an index lags behind its log by this time. It also gets so long before the next one has its turn."""
+"""The pause between two rounds in which indexes follow their logs, and the time limit of each index in a round."""
 MAINTAIN_S = 30.0
 
 

@@ -27,7 +27,7 @@ from ..replication.replica import Replica
 from .key_index import KeyIndex
 
 READ_COST = 100
-"""What a candidate counts as before it is read, so that a turn of the event loop reads a limited number."""
+"""Reading a candidate counts as so many records against the limit for one turn of the event loop."""
 IsDecided = Callable[[Replica, OpenTransaction], Awaitable[bool]]
 """Returns whether the coordinator has decided how a transaction ends. Raises ApiError."""
 

@@ -127,7 +127,7 @@ PENDING_MAX = 100
 
 
 class RequestSender(Protocol):
-    """The sender of a request. These are read only if the request is logged."""
+    """The sender of a request. Its properties are read only if the request is logged as slow."""
 
     @property
     def host(self) -> str:

@@ -43,7 +43,7 @@ class NotAllowed(Exception):
 
 
 class RpcServerStream(ABC, Generic[RequestT]):
-    """The server side of such a stream.
+    """The server side of a stream on which another broker sends concurrent requests.
 
     It runs until the other broker disconnects, sends a message that is not allowed, or reads no responses.
     """

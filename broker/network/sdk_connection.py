@@ -117,7 +117,7 @@ AWAITED_MAX = 20_000
 WRITE_BUFFER_BYTES = 16 << 10
 """Unsent bytes up to this size are not counted."""
 UNCOUNTED_TASKS, TASK_BYTES = 4, 4 << 10
-"""The task of each further waiting request counts with this size."""
+"""Each of a stream's tasks beyond the first UNCOUNTED_TASKS counts as TASK_BYTES of memory."""
 
 
 WIDE_PARTITIONS, NEXT_TURN_S = 500, 1e-6

@@ -31,7 +31,7 @@ from ..security.quotas import CpuTime
 WAIT_S_MAX = 10.0
 """A request other than Produce waits at most for so long."""
 TAKE_WAIT_S_MAX = 1.0
-"""A worker cannot end this wait as it ends a long poll, so it is short."""
+"""The longest wait of a request for jobs. It is short, because a worker cannot end it as it ends a long poll."""
 PRODUCE_WAIT_S_MAX, PRODUCE_WAIT_SHARE = 20.0, 2 / 3
 """A Produce waits at most for so long, and for this share of its timeout."""
 _MUTATING = frozenset({CreateTopicRequest, DeleteTopicRequest, CreatePartitionsRequest})
@@ -199,7 +199,7 @@ class WaitingProduces:
         return bool(self._waiting)
 
     def charge(self, size: int) -> None:
-        """Count a request that cannot wait."""
+        """Charge a request that cannot wait to the quota, and set ``pause_s`` to the resulting throttle time."""
         self.pause_s = self._gates.meter.use(PRODUCE, self.gate.user, "", size, self._gates.now_s())
 
     def admit(self, size: int) -> bool:

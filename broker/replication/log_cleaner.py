@@ -375,7 +375,7 @@ class LogCleaner:
         return False
 
     def _is_in_place(self, partition_log: PartitionLog, moves: int) -> bool:
-        """Return whether the log is still in use, and in the directory that it had after so many moves."""
+        """Return whether the log still has a replica, and has not moved since its count of moves was ``moves``."""
         return self._high_watermark(partition_log) is not None and partition_log.moves == moves
 
     async def _clean(self, partition_log: PartitionLog, plan: CleaningPlan) -> bool:

@@ -26,7 +26,7 @@ log = structlog.get_logger(__name__)
 OPENING_MAX = 2
 """Number of calls in the executor at a time."""
 OPENS_PER_CALL = 8
-"""For the event loop, a call costs about as much as all else that it does for a new log."""
+"""Most logs opened in one call of the executor. A call costs the event loop as much as all its other work for a log."""
 
 OpenLog = Callable[[], PartitionLog]
 

@@ -75,7 +75,8 @@ RETRY_S = 0.05
 RETRIES_PER_S, RETRY_S_MAX = 1_000, 2.0
 """The pause is longer if many have failed, as when their leader is still opening its logs."""
 DAMAGED_RETRY_S = 1.0
-"""The same if its data was damaged on two streams: the leader checks its log first."""
+"""Pause before a partition is fetched again whose data was damaged on two streams. The leader checks its log
+meanwhile."""
 RECONNECT_S = (0.02, 0.5)
 RESPONSE_SLACK_S = 5.0
 """A leader that is silent for its longest wait and this much more is considered gone, whatever the socket says."""
@@ -648,9 +649,9 @@ def _is_below_segments(replica: Replica, batches: Buffer) -> bool:
 
 
 def _is_empty_ahead(replica: Replica, result: FetchResult) -> bool:
-    """Return whether a log without any leader epoch begins above its leader's end, so that no divergence is found.
+    """Return whether this empty log begins above the leader's end. Without epochs, it shows no divergence.
 
-    An earlier leader began its empty log there, and the present one had not learned that.
+    An earlier leader began its empty log at that offset, and the present one had not learned that.
     """
     own, start = replica.log, result.log_start_offset
     is_refused = result.error is ErrorCode.OFFSET_OUT_OF_RANGE and result.leader_epoch == replica.leader_epoch

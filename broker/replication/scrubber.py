@@ -36,7 +36,8 @@ SUSPECT_PAUSE_S = 5.0
 """After a report that proved wrong, further reports about the partition are ignored for this long."""
 SUSPECTS_MAX = 1000
 PERIOD_SHARE = 0.9
-"""The period is shorter than the interval, so that a node that is off each night misses other partitions each time."""
+"""The scrub period as a share of the interval. Below 1, a node that is off each night misses other partitions each
+time."""
 TICK_S_MAX = 60.0
 
 

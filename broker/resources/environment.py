@@ -47,7 +47,8 @@ T = TypeVar("T")
 
 LOG_WORKERS = 2
 READ_WORKERS = 2
-"""They load what readers miss in the page cache. So no replay delays a sync, and no sync a reader."""
+"""Threads that load what readers miss in the page cache. With a pool of their own, reads and syncs never delay each
+other."""
 SCHEMA_WORKERS = 2
 UPLOAD_WORKERS = 2
 

@@ -48,7 +48,7 @@ CHECK_S = 1.0
 SLOW_CHECKS = 3
 """A client's progress is measured over so many checks."""
 SLOW_FRACTION = 10
-"""A slow client transfers less than this part of its bytes meanwhile, so it would need more than 30 s for all."""
+"""A client is slow if it transfers under 1 / SLOW_FRACTION of its bytes in these checks: it would need over 30 s."""
 
 
 class _Queue:
@@ -125,7 +125,7 @@ class Reservation:
         self._budget.change(size - before)
 
     def depend_on(self, client: asyncio.WriteTransport | None) -> None:
-        """Note that the bytes are held until this client has sent or read them. None ends that, and so does release."""
+        """Watch the client whose transfer holds these bytes, to disconnect it if it is slow. None ends the watch."""
         if client is None:
             self._budget.clients.pop(self, None)
         elif self not in self._budget.clients:

@@ -30,7 +30,7 @@ from itertools import count
 from .quotas import DEBT_S, Allowance, QuotaManager
 
 USER_FRACTION, TOTAL_FRACTION = 8, 4
-"""Waiting requests may take this part of the memory budget: those of one user, and all."""
+"""Waiting requests may take the memory budget divided by these numbers: those of one user, and of all."""
 ADVANCE_S = 0.1
 """So much of the quota is paid in advance for a response that cannot be withheld once its size is known."""
 PARKED_S = 5.0
@@ -204,7 +204,7 @@ class QuotaGate:
         return self._debt_s if self.queue is None else self.queue.wait_s(self)
 
     def take_pause_s(self) -> float:
-        """Return ``pause_s``. A payment causes only one pause."""
+        """Return ``pause_s``, and clear the last payment's part of it, so that a payment causes only one pause."""
         pause_s, self._debt_s = self.pause_s, 0.0
         return pause_s
 

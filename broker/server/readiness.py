@@ -34,7 +34,8 @@ from ottla.raft.metadata.state_machine import MetadataStateMachine
 
 ISOLATED_SESSIONS = 2
 FOUNDED_S = 3.0
-"""Members query a silent one every second, also during the election that its loss may cause."""
+"""For this long, a new cluster may still turn out to be a second one. The members of an original cluster query a silent
+member every second, also during the election that its loss may cause."""
 WAIT = "Wait, and stop no other node meanwhile."
 NO_LEADER = (
     "There is no leader to copy from. Start the other nodes, "

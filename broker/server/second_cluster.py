@@ -55,7 +55,7 @@ async def watch_for_original(
     run_blocking: RunBlocking,
     end_node: Callable[[NodeStopped], None],
 ) -> None:
-    """Wait until this node turns out to be in a second cluster, and end it.
+    """Wait until this node turns out to be in a second cluster, then stop or restart the node.
 
     ``knows_its_data`` is false while its metadata may still lack members or topics that its disk has.
     """

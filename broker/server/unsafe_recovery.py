@@ -124,7 +124,7 @@ class UnsafeRecovery:
         return begin_generation(directory, self._components.generation, endpoint, recovered, tag)
 
     async def _check_loss(self) -> Survivor:
-        """Return what this node has. Raises RecoveryRefused if there may be a leader, now or soon."""
+        """Check that the quorum is lost, and return this node's description. Raises RecoveryRefused otherwise."""
         here = str(Address(self._local.host, self._local.port))
         others = [address for address in self._handler.addresses(self._components.members()) if address != here]
         responses = await asyncio.gather(*map(self._query, others))

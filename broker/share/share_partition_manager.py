@@ -486,12 +486,12 @@ class SharePartitionManager:
         If the caller is cancelled, the jobs are given back. A fetch that carries acknowledgements does not wait.
         """
         results, touched = await self._decide(acknowledgements)
-        found, refused = self._find(fetch.keys)
-        acquired_records, available = acquire_now(fetch, found, refused)
+        partitions, refused = self._find(fetch.keys)
+        acquired_records, available = acquire_now(fetch, partitions, refused)
         if self._permits and not acquired_records and await self._wait_for_reservation(fetch):
-            acquired_records, available = acquire_now(fetch, [each for each in found if each.leads], refused)
-        if found and fetch.wait_s and not (acquired_records or available or touched or self._finishing):
-            waiting = await self._wait(fetch, found)
+            acquired_records, available = acquire_now(fetch, [each for each in partitions if each.leads], refused)
+        if partitions and fetch.wait_s and not (acquired_records or available or touched or self._finishing):
+            waiting = await self._wait(fetch, partitions)
             acquired_records, available = waiting.acquired_records, waiting.available
             refused |= waiting.refused
         try:
@@ -501,7 +501,7 @@ class SharePartitionManager:
                 each.share_partition.give_back(each)
             raise
         sent = _begin_locks(acquired_records, errors, refused)
-        is_throttled = bool(self._permits) and any(each.is_throttled for each in found)
+        is_throttled = bool(self._permits) and any(each.is_throttled for each in partitions)
         return ShareFetchResult(sent, refused, available, confirmed(acknowledgements, results, errors), is_throttled)
 
     async def _wait_for_reservation(self, fetch: ShareFetch) -> bool:

@@ -30,7 +30,7 @@ EARLIER = timedelta(hours=1)
 _BEGINS, _ENDS = datetime(2024, 1, 1, tzinfo=UTC), datetime(2049, 12, 31, tzinfo=UTC)
 _HOST = re.compile(r"[a-zA-Z0-9._*-]{1,253}", re.ASCII)
 _ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
-"""The number of points of the curve P-256. Private keys are from 1 to one less."""
+"""The number of points of the curve P-256. Private keys are from 1 to this number minus 1."""
 
 
 class ShortSecret(ValueError):

@@ -356,7 +356,7 @@ PERMISSIONS: Mapping[type, SdkPermissions] = {
     **_ROWS,
     **{dry_run: _ROWS[dry_run.__base__] for dry_run in get_args(dry_runs.ValidateRequest)},
 }
-"""A dry run needs the permissions of its change."""
+"""The permissions that each type of request needs. A dry run needs those of its change."""
 
 _CHANGES = frozenset(
     {

@@ -17,7 +17,7 @@ from .records import GROUP, ClassicGroupValue, ClassicMemberValue, GroupKey, Gro
 CONSUMERS = "consumer"
 """Protocol type of groups whose members are consumers, with subscriptions in Kafka's format."""
 _TOPICS_AT = 6
-"""A subscription begins with its version and the number of its topics. Each name has a length of two bytes."""
+"""The position of the first topic in an encoded subscription, after its version and the number of its topics."""
 
 
 class ClassicGroupState(StrEnum):

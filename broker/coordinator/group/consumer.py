@@ -325,7 +325,7 @@ def _change_identity(
 def _note(
     decision: ConsumerGroupDecision, request: ConsumerGroupHeartbeatRequest, member_id: str, sender: HeartbeatSender
 ) -> None:
-    """Write a record if the member's description or subscription has changed."""
+    """Write a record if the heartbeat changes the member's metadata or subscription."""
     member = decision.group.members.get(member_id)
     subscription = member.subscription if member is not None else EMPTY_SUBSCRIPTION
     names, regex = request.subscribed_topic_names, request.subscribed_topic_regex

@@ -37,7 +37,7 @@ NOTHING = CurrentValue(epoch=0, previous_epoch=0, state=STABLE, assigned=NO_PART
 """The assignment of a new member."""
 
 EMPTY_SUBSCRIPTION = MemberValue(None, None, "", (), DEFAULT_REBALANCE_MS, None)
-"""The description of a member that has not sent one."""
+"""The metadata of a member that has not sent any."""
 
 
 def subscription_of(subscription: MemberValue) -> SubscribedTopics:

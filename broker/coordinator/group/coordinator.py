@@ -630,7 +630,7 @@ class GroupProgress(NamedTuple):
 
 PIECE_OFFSETS = 4_000
 GROUP_AS_OFFSETS = 8
-"""The offsets whose lag is computed at once. A group itself costs as much as some of them."""
+"""The lag is computed for PIECE_OFFSETS offsets at once. Each group counts as GROUP_AS_OFFSETS further ones."""
 
 
 def progress_of(tables: Sequence[GroupTable], groups_max: int, offsets_max: int) -> list[GroupProgress]:

@@ -39,7 +39,7 @@ _KINDS: dict[int, type[ShareGroupState | StreamsGroupState]] = {
     **dict.fromkeys(share.KINDS, ShareGroupState),
     **dict.fromkeys(streams.KINDS, StreamsGroupState),
 }
-"""The types of groups by the types of their records. All others are of consumer groups."""
+"""The class of group to which each type of record belongs. Records of other types belong to consumer groups."""
 _LAST = frozenset({CONSUMER_GROUP, share.GROUP, streams.GROUP})
 """The records with a group's epoch. Their tombstones are a group's last records."""
 

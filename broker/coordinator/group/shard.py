@@ -184,15 +184,15 @@ class GroupCoordinatorShard(GroupTable):
         """Decide on a heartbeat of the consumer protocol. ``prepared`` is used unless outdated. Raises ApiError."""
         if request.member_epoch == JOIN_EPOCH:
             self.check_capacity(joins=True, group_id=request.group_id)
-        found = self.groups.get(request.group_id)
+        existing = self.groups.get(request.group_id)
         before: list[GroupRecord] = []
-        if isinstance(found, ClassicGroup):
-            before, group = self._upgrade(found, request, prepared)
-        elif isinstance(found, ShareGroupState | StreamsGroupState):
-            before = self._replace(found, joins=request.member_epoch == JOIN_EPOCH, kind="consumer")
+        if isinstance(existing, ClassicGroup):
+            before, group = self._upgrade(existing, request, prepared)
+        elif isinstance(existing, ShareGroupState | StreamsGroupState):
+            before = self._replace(existing, joins=request.member_epoch == JOIN_EPOCH, kind="consumer")
             group = ConsumerGroupState(request.group_id)
         else:
-            group = found or ConsumerGroupState(request.group_id)
+            group = existing or ConsumerGroupState(request.group_id)
         if request.member_epoch in (LEAVE_EPOCH, STATIC_LEAVE_EPOCH):
             return self._watched(self._leave(group, request, waiter), request.group_id, now_s)
         member_id = request.member_id or (new_id if request.member_epoch == 0 else "")
@@ -210,7 +210,7 @@ class GroupCoordinatorShard(GroupTable):
 
         def accept() -> list[GroupReply]:
             now = self.groups.get(request.group_id)
-            replies = self._upgraded(found, now, now_s) if isinstance(found, ClassicGroup) else []
+            replies = self._upgraded(existing, now, now_s) if isinstance(existing, ClassicGroup) else []
             if isinstance(now, ConsumerGroupState):
                 self.check_permissions(now)  # those of its first member with a pattern
                 self.seen_topics[request.group_id] = version

@@ -272,7 +272,7 @@ def _json(fields: dict[str, Any]) -> list[tuple[str, Any]]:
 
 
 class _NewConfig(msgspec.Struct, rename="camel"):
-    """The body of PUT. A setting that it does not name stays, and null removes one."""
+    """The body of `PUT /config`. A setting that it does not name stays, and null removes one."""
 
     compatibility: str | msgspec.UnsetType | None = msgspec.UNSET
     compatibility_level: str | msgspec.UnsetType | None = msgspec.UNSET

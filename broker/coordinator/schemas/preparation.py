@@ -108,7 +108,7 @@ class Preparation:
     async def _valid_or_known(
         self, table: SchemaTable, subject: str, request: RegistryRequest, given: SchemaBody, *, deleted: bool
     ) -> tuple[CheckedSchema, tuple[ReferencedSchema, ...]]:
-        """Like ``_checked``, but the rules for new schemas do not apply to one that the subject has."""
+        """Like ``_checked``, but accept a schema that breaks the rules for new ones if the subject already has it."""
         try:
             return await self._checked(table, subject, request, given)
         except RegistryError as refusal:

@@ -33,7 +33,7 @@ FIRST_BYTES = 64 << 10
 """The texts of the first schemas, up to this size, are the samples for a dictionary that helps with all later ones."""
 DICTIONARY_BYTES = 16 << 10
 SAMPLES_MIN = 8
-"""The library cannot make a dictionary of fewer."""
+"""zstd needs at least this many texts to train a dictionary."""
 ZSTD_LEVEL = 3
 
 

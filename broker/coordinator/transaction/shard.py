@@ -388,7 +388,7 @@ class TransactionShard:
     def completed(
         self, name: str, waiting: Iterable[tuple[TransactionRequest, ResponseHandle]], now_s: float, now_ms: int
     ) -> TransactionResult:
-        """Note that all markers of the transaction are committed, and decide on the requests that waited for this.
+        """Complete a transaction whose markers are committed, and decide on the requests that waited for this.
 
         Only one record is written, which has the state after all of them. If a request ends the next transaction, it
         and those behind it get no response yet.

@@ -179,20 +179,20 @@ async def rows_of(context: RestContext, group: str) -> tuple[list[ConnectorRow],
 
 async def state_of(context: RestContext, group: str, name: str) -> ConnectorState:
     """Return one connector. Raises RequestFailed if there is none."""
-    each = (await _read_overview(context, group)).connectors.get(name)
-    if each is None:
+    overview = (await _read_overview(context, group)).connectors.get(name)
+    if overview is None:
         raise no_connector(name)
     now = await context.around.metrics.now()
     return ConnectorState(
         connector=name,
-        type=management.type_of(each),
-        use=management.class_of(each),
-        state=str(each.state),
-        workers=_workers(each),
-        lag=_lag(context, now, each),
+        type=management.type_of(overview),
+        use=management.class_of(overview),
+        state=str(overview.state),
+        workers=_workers(overview),
+        lag=_lag(context, now, overview),
         dead_letters=await _dead_letters(context, now, name),
-        topics=list(each.topics),
-        config=management.shown_config(each),
+        topics=list(overview.topics),
+        config=management.shown_config(overview),
         tasks=[
             ConnectorTask(
                 task=number,
@@ -202,7 +202,7 @@ async def state_of(context: RestContext, group: str, name: str) -> ConnectorStat
                 trace=task.trace,
                 waiting=task.waiting,
             )
-            for number, task in each.tasks.items()
+            for number, task in overview.tasks.items()
         ],
     )
 

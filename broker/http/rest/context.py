@@ -182,7 +182,7 @@ async def query_all_nodes(
 
 
 def _failure_reason(given: Response | str) -> str:
-    """Return the reason why this is not the expected response. Raises NotAuthorized."""
+    """Return why a node's response is not the expected one. Raises NotAuthorized if that is the reason."""
     if isinstance(given, ErrorResponse):
         error = error_for(given.error, given.message)
         if isinstance(error, NotAuthorized):

@@ -166,7 +166,7 @@ def _has_field(path: list[str], wanted: str, record: ConsumerRecord) -> bool:
 
 TIME_S = 2.0
 SHARE = 4
-"""The search uses one part in this many of the time, so that the node's other work continues."""
+"""A search uses at most 1 / SHARE of the event loop's time, so that the node's other work continues."""
 STRETCH_S = 0.004
 CHUNK_BYTES = 1 << 18
 """Records of this total size are scanned in one step, which takes less than a millisecond."""
@@ -283,7 +283,7 @@ class _Result:
         return self.headers > RECORD_HEADERS_MAX
 
     def reach(self, timestamp_ms: int | None) -> None:
-        """Note the time of a record that was read."""
+        """Lower ``back_to``, the time of the oldest record read, to this timestamp."""
         if self.back_to is None or (timestamp_ms is not None and timestamp_ms < self.back_to):
             self.back_to = timestamp_ms
 
@@ -418,7 +418,7 @@ class _Search:
         return True
 
     async def _searched_form(self, record: ConsumerRecord, window: _Result) -> ConsumerRecord:
-        """Decode the parts of a record that the terms read. If that fails, the record is counted."""
+        """Return the record with the parts decoded that the terms read. A failure is counted in ``window``."""
         key, value, reason = record.key, record.value, None
         try:
             if self._terms.reads_keys and (decoded := await self._keys.decode(key)) and decoded is not key:

@@ -107,9 +107,10 @@ def _dynamic(image: MetadataImage, broker: str, name: str, default: str) -> list
 
 
 def only_in_kafka(broker: str, advertised: Mapping[str, str], configs: Sequence[ConfigEntry]) -> list[ConfigEntry]:
-    """Return the read-only configs of a Kafka broker that tools look for, and that no setting of a node stands for.
+    """Return the read-only configs that Kafka's tools expect of a broker, and that a node has no setting for.
 
-    ``advertised`` has the broker's addresses by listener. Only a broker's own ``configs`` show where it listens.
+    ``advertised`` has the broker's addresses by listener. ``listeners`` is added only if ``configs`` has those
+    settings.
     """
     values = {config.name: config.value for config in configs}
     rows = [

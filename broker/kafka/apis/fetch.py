@@ -374,7 +374,7 @@ class KafkaFetchSession(FetchSession):
         return encode_fetch(self.header, self.id, listed, records, errors, end_tags, pause_ms)
 
     def _pay(self, poll: LongPoll) -> int:
-        """Take the records out of a fetch unless the client's quota admits them. Returns the throttle time."""
+        """Charge a fetch to the client's quotas, and drop its records if they refuse. Returns the throttle time."""
         if self._meter.counts_time:
             charge(self._view, self._caller, REQUESTS, 100 * poll.local_s)  # the reads after its wait
         gate = gate_of(self._view, self._caller, CONSUME)
@@ -497,7 +497,7 @@ def encode_results(
 ) -> tuple[EncodedRecords, list[int], int]:
     """Encode what was read. Returns the partitions with records, all error codes, and the size of the records.
 
-    The others get their ``encoded_result``.
+    A partition without records gets its encoding in ``encoded_result`` instead.
     """
     flexible = version >= _FLEXIBLE_SINCE
     records: EncodedRecords = {}

@@ -162,9 +162,9 @@ LISTENER_NOT_FOUND = 72
 
 
 class _State(NamedTuple):
-    """The state on which a response is based.
+    """The version of the metadata for which a cached response is valid.
 
-    It includes the leader, because a node can lose and find the leader without a change of the metadata.
+    It includes the quorum's leader, because a node can lose and find the leader without a change of the metadata.
     """
 
     changes: int  # of topics or brokers that this cache has seen; many commands change neither
@@ -270,7 +270,7 @@ class AuthorizedOperations(NamedTuple):
 
 
 def _allowed(caller: KafkaClient, response: MetadataResponse, wanted: AuthorizedOperations) -> AuthorizedOperations:
-    """Return what the client may do with each topic and the cluster, as far as it wants to know."""
+    """Return ``wanted`` with the client's authorized operations on the topics and the cluster, where requested."""
     topics = [topic.name for topic in response.topics] if wanted.topics else []
     may_see = wanted.cluster and caller.may("describe", "cluster", CLUSTER)
     return wanted._replace(

@@ -166,7 +166,7 @@ PUSH_MS = 30_000
 RESUBSCRIBE_MS = 300_000
 """After this time a client without a subscription sends GetTelemetrySubscriptions again."""
 NOTHING, EVERYTHING = 0, 1
-"""The ids of the two subscriptions that there are."""
+"""The ids of the only two subscriptions: to no metrics, and to all."""
 UNCOMPRESSED = 0
 
 

@@ -28,7 +28,7 @@ MEMBER_MAX = 36
 RESPONSE_BYTES_MAX = 4 << 20
 JOBS_MAX = 10_000
 BATCHES = 0
-"""The mode in which a member accepts more records than it wants. Old versions know no other."""
+"""The acquire mode in which a member accepts extra records to get whole batches. Old versions know no other."""
 GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
 """Types of acknowledgements. A gap is an offset for which the member has got no record."""
 _ACKNOWLEDGE_TYPES = {
@@ -129,7 +129,7 @@ def _plan_fetch(
 def _denied(
     view: BrokerView, caller: KafkaClient, keys: Sequence[SharePartitionKey]
 ) -> dict[SharePartitionKey, ApiError]:
-    """Return the partitions of a session that the client may not read. A request names only those that are new."""
+    """Return the partitions that the client may not read. Pass the whole session's: requests name only new ones."""
     if not caller.evaluates_acls:
         return {}
     topics = filter(None, map(view.image.topic_by_id, {key.topic_id for key in keys}))

@@ -182,11 +182,11 @@ async def list_transactions(
             check_pattern(pattern)
     except BadPattern as bad:
         raise ApiError(ErrorCode.INVALID_REGULAR_EXPRESSION, str(bad)) from bad
-    found: list[ResponseFields] = []
+    selected: list[ResponseFields] = []
     async for some in in_turns(listed.transactions):
         names = [each.transactional_id for each in some]
         matched = set(matching(pattern, names) if pattern else names)
-        found += (
+        selected += (
             {
                 "transactional_id": each.transactional_id,
                 "producer_id": each.producer_id,
@@ -201,7 +201,7 @@ async def list_transactions(
     return {
         "error_code": listed.error,
         "unknown_state_filters": sorted(states.difference(STATE_NAMES.values())),
-        "transaction_states": found,
+        "transaction_states": selected,
     }
 
 

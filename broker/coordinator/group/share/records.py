@@ -112,7 +112,7 @@ _NAMED_STARTS = {"latest": -1, "earliest": -2}
 _STARTS_NAMED = {number: name for name, number in _NAMED_STARTS.items()}
 _TIMES = -3
 _STABLE = 0
-"""Kafka's state of a member. One of a share group has no other, because it need not give up partitions first."""
+"""Kafka's member state STABLE. Members of share groups have no other, because their partitions are never revoked."""
 
 
 def encode_share_value(value: ShareValue) -> bytes:

@@ -182,19 +182,19 @@ class ShareService:
             return ShareOffset(*topic_partition, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
         key = SharePartitionKey(group_id, topic_id, topic_partition[1])
         try:
-            found = await self._initializer.states.summary(key)
+            summary = await self._initializer.states.summary(key)
         except ApiError as refused:
             return ShareOffset(*topic_partition, refused.error, message=str(refused))
-        if found is None:
+        if summary is None:
             return ShareOffset(*topic_partition, ErrorCode.NONE)
         end = None
         with contextlib.suppress(ApiError):
             end = await self._initializer.states.end(key)
-        lag = None if end is None else max(0, end - found.start - found.finished)
+        lag = None if end is None else max(0, end - summary.start - summary.finished)
         return ShareOffset(
             *topic_partition,
             ErrorCode.NONE,
-            found.start,
+            summary.start,
             end,
             lag,
             self._coordinator.leader_epoch(topic_id, topic_partition[1]),

@@ -33,7 +33,7 @@ from .records import (
 NOTHING = ShareCurrentValue(epoch=0, previous_epoch=0)
 """The assignment of a new member."""
 EMPTY_SUBSCRIPTION = ShareMemberValue()
-"""The description of a member that has not sent one."""
+"""The metadata of a member that has not sent any."""
 
 
 class ShareMember(msgspec.Struct, frozen=True):
@@ -149,7 +149,7 @@ def admit(group: ShareGroupState, request: ShareGroupHeartbeatRequest, limits: G
 
 
 def note_member(decision: ShareGroupDecision, request: ShareGroupHeartbeatRequest) -> bool:
-    """Write a record if the member's description has changed. Returns whether partitions must be reassigned."""
+    """Write a record if the member's metadata has changed. Returns whether partitions must be reassigned."""
     member = decision.group.members.get(request.member_id)
     subscription = member.subscription if member is not None else EMPTY_SUBSCRIPTION
     names = request.subscribed_topic_names

@@ -98,7 +98,7 @@ def _returned(away: StreamsCurrentValue) -> StreamsCurrentValue:
 
 
 def note_member(decision: StreamsGroupDecision, request: StreamsGroupHeartbeatRequest) -> bool:
-    """Write a record if the member's description has changed. Returns whether tasks must be reassigned."""
+    """Write a record if the member's metadata has changed. Returns whether tasks must be reassigned."""
     member = decision.group.members.get(request.member_id)
     subscription = member.subscription if member is not None else EMPTY_SUBSCRIPTION
     endpoint, tags = request.user_endpoint, request.client_tags
@@ -213,7 +213,7 @@ def _is_beside(group: StreamsGroupState, member_id: str, process: str, task: Tas
 # it has confirmed that it stopped working on it.
 
 FIRST_EPOCH = 2
-"""Members that wait for the first assignment have epoch 1."""
+"""The first epoch of a group. Members that wait for its first assignment have epoch 1."""
 ConfigureTopology = Callable[[Topology], ConfiguredTopology]
 """Returns the plan for a topology and the current topics. Raises ApiError."""
 
@@ -285,19 +285,19 @@ def _status(
     *,
     waits: bool,
 ) -> tuple[StreamsStatus, ...]:
-    found = []
+    statuses = []
     epoch = group.members[member_id].subscription.topology_epoch
     if epoch < plan.topology.epoch:
         detail = f"the member has topology {epoch}, but the group has {plan.topology.epoch}"
-        found.append(StreamsStatus(STALE_TOPOLOGY, detail))
+        statuses.append(StreamsStatus(STALE_TOPOLOGY, detail))
     if waits:
-        found.append(StreamsStatus(ASSIGNMENT_DELAYED, "the first assignment waits for more members"))
+        statuses.append(StreamsStatus(ASSIGNMENT_DELAYED, "the first assignment waits for more members"))
     if plan.problem is not None:
-        found.append(plan.problem)
+        statuses.append(plan.problem)
     requester = group.shutdown_by or (member_id if request.shutdown_application else None)
     if requester is not None:
-        found.append(StreamsStatus(SHUTDOWN_APPLICATION, f"member {requester} has asked all members to stop"))
-    return tuple(found)
+        statuses.append(StreamsStatus(SHUTDOWN_APPLICATION, f"member {requester} has asked all members to stop"))
+    return tuple(statuses)
 
 
 # --- the group's epoch and target ------------------------------------------------------------------------------------

@@ -32,7 +32,7 @@ from .topology import ConfiguredTopology
 NOTHING = StreamsCurrentValue(epoch=0, previous_epoch=0)
 """The assignment of a new member."""
 EMPTY_SUBSCRIPTION = StreamsMemberValue()
-"""The description of a member that has not sent one."""
+"""The metadata of a member that has not sent any."""
 
 
 class StreamsMember(msgspec.Struct, frozen=True):
