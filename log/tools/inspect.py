@@ -15,7 +15,7 @@ from ..batch.records import RecordBatch
 from ..environment.storage import File, Storage
 from ..errors import CorruptBatch
 from ..model import Offset
-from ..partition.checkpoint import METADATA_FILE
+from ..partition.checkpoint import EPOCHS_FILE, METADATA_FILE
 from ..partition.leader_epochs import decode_epochs
 from ..segment import index, txn_index
 from ..segment.producer_snapshot import decode_snapshot
@@ -24,7 +24,6 @@ DumpRow = dict[str, Any]
 
 BATCH_BYTES_MAX = 1 << 30
 """A larger batch length is treated as damage, and nothing is read for it."""
-EPOCHS_FILE = "leader-epoch-checkpoint"
 TEXT_SUFFIXES = ("-checkpoint", ".properties", "cleanshutdown")
 
 

@@ -29,6 +29,7 @@ from ottla.log.environment.storage import Storage
 
 from .voter_set import BadVoters, VoterRecord, VoterSet
 from .wal import EntryId
+from .wal_segments import file_numbers
 
 log = structlog.get_logger(__name__)
 
@@ -231,15 +232,7 @@ class SnapshotStore:
             file.close()
 
     def _indexes(self) -> list[int]:
-        if not self._storage.exists(self._directory):
-            return []
-        numbers = []
-        for name in self._storage.listdir(self._directory):
-            if name.endswith(".tmp"):
-                self._storage.remove(self._directory / name)
-            elif name.endswith(_SUFFIX) and name.removesuffix(_SUFFIX).isdigit():
-                numbers.append(int(name.removesuffix(_SUFFIX)))
-        return sorted(numbers)
+        return file_numbers(self._storage, self._directory, _SUFFIX)
 
     def _path(self, index: int) -> Path:
         return self._directory / f"{index:020}{_SUFFIX}"

@@ -5,7 +5,6 @@ the state are single steps on the event loop.
 """
 
 import asyncio
-import errno
 from collections.abc import Callable, Coroutine, Generator, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
@@ -15,6 +14,7 @@ import structlog
 from ottla.common.clock import Clock
 from ottla.common.randomness import RandomSource
 from ottla.log.environment.storage import Storage
+from ottla.log.partition.data_directory import NO_SPACE
 
 from ..peers.session import PeerSession
 from .barrier import RunSync
@@ -44,8 +44,6 @@ RETRY_S = 5.0
 """Seconds between attempts to write a snapshot while the disk is full."""
 FETCH_RETRY_S = 0.5
 """Seconds between attempts to fetch a snapshot."""
-
-_NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 
 
 class Captured(NamedTuple):
@@ -229,7 +227,7 @@ class SnapshotManager:
         return result
 
     def _complain(self, error: OSError) -> None:
-        if error.errno not in _NO_SPACE:
+        if error.errno not in NO_SPACE:
             raise error  # the disk can no longer be trusted
         self._not_before = self._clock.monotonic() + RETRY_S
         log.warning(f"the disk has no room for a snapshot, so the log keeps growing; free some space: {error}")

@@ -13,7 +13,6 @@ Positions count through all files, from the first byte of the oldest one at the 
 """
 
 import contextlib
-import errno
 import struct
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -24,6 +23,7 @@ from ottla.log.batch.checksum import crc32c
 from ottla.log.directory.manager import release_ballast
 from ottla.log.environment.storage import File, Storage
 from ottla.log.partition.checkpoint import write_atomically
+from ottla.log.partition.data_directory import NO_SPACE
 
 from .wal_format import (
     FILE_HEADER,
@@ -41,7 +41,6 @@ from .wal_format import (
 
 log = structlog.get_logger(__name__)
 
-_NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 _SUFFIX = ".wal"
 _END = struct.Struct(">QQI")  # | number of a file: u64 | its size: u64 | CRC-32C of these 20 bytes, with 0 here |
 
@@ -95,7 +94,7 @@ class Segments:
         segments = cls(directory, storage)
         # the marker says that there was a log, with votes in it (D11)
         known = storage.exists(made_path(directory))
-        names = segments._names() if storage.exists(directory) else []
+        names = file_numbers(storage, directory, _SUFFIX)
         if known and not names:
             raise WalDamaged(f"{directory / _name(1)} is missing. {WAL_ADVICE}")
         storage.mkdir(directory)
@@ -148,7 +147,7 @@ class Segments:
                 file.append(segment.file.read(0, segment.file.size()))
                 file.sync()
         except OSError as error:
-            if error.errno not in _NO_SPACE:
+            if error.errno not in NO_SPACE:
                 raise
             self._storage.remove(temporary)
             log.warning(f"the disk has no room for a copy of {segment.path}, so the file is used as it is")
@@ -166,15 +165,6 @@ class Segments:
         if not storage.exists(made_path(directory)):
             storage.open(made_path(directory), create=True).close()
             storage.sync_directory(directory.parent)
-
-    def _names(self) -> list[int]:
-        numbers = []
-        for name in self._storage.listdir(self._directory):
-            if name.endswith(".tmp"):
-                self._storage.remove(self._directory / name)
-            elif name.endswith(_SUFFIX) and name.removesuffix(_SUFFIX).isdigit():
-                numbers.append(int(name.removesuffix(_SUFFIX)))
-        return sorted(numbers)
 
     def _add(self, number: int, file: File) -> _Segment:
         if self._segments:
@@ -236,7 +226,7 @@ class Segments:
         try:
             segment.file.append(data)
         except OSError as error:
-            if error.errno not in _NO_SPACE:
+            if error.errno not in NO_SPACE:
                 raise
             segment.file.truncate(before)  # the next record must not follow a partial one
             if release_ballast(self._storage, self._directory.parent.parent):  # the node's data directory
@@ -261,7 +251,7 @@ class Segments:
             with _closing_on_error(file):
                 file.append(data)
         except OSError as error:
-            if error.errno not in _NO_SPACE:
+            if error.errno not in NO_SPACE:
                 raise
             self._storage.remove(_temporary(path))
             raise WalFull(f"the disk has no space for {path}; free some space") from error
@@ -336,3 +326,14 @@ def _name(number: int) -> str:
 
 def _temporary(path: Path) -> Path:
     return path.with_name(path.name + ".tmp")
+
+
+def file_numbers(storage: Storage, directory: Path, suffix: str) -> list[int]:
+    """Return the numbers of the files named NUMBER + ``suffix``, ascending. Removes temporary files of a crash."""
+    numbers = []
+    for name in storage.listdir(directory) if storage.exists(directory) else ():
+        if name.endswith(".tmp"):
+            storage.remove(directory / name)
+        elif name.endswith(suffix) and name.removesuffix(suffix).isdigit():
+            numbers.append(int(name.removesuffix(suffix)))
+    return sorted(numbers)

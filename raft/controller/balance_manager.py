@@ -37,7 +37,6 @@ from .balance_planner import (
     BalancePlan,
     BalancePolicy,
     ClusterFacts,
-    PlannedMove,
     cancellations,
     full_brokers,
     is_network_fault_likely,
@@ -56,7 +55,7 @@ STABLE_S = 10.0
 POLL_S = 1.0
 """The time between two checks while nothing moves."""
 PARTITIONS_PER_S = 5_000
-"""A plan reads all partitions, so the pause before the next one grows by a second for each so many partitions."""
+"""A plan reads all partitions, so the pause before the next one is the partition count divided by this number."""
 REPLAN_S = 60.0
 """The further pause between plans while no topic changes. Planning again still helps, since disks may gain space."""
 MOVES_PER_S, BROKER_MOVES_PER_S = 10, 3
@@ -142,7 +141,7 @@ class BalanceManager:
         return beat.broker_id in self._unmeasured
 
     def avoided(self, image: MetadataImage, body: CreateTopic4 | CreatePartitions3) -> tuple[BrokerId, ...]:
-        """Return the brokers that new partitions should avoid: full ones, and for a single replica unproven ones."""
+        """Return the brokers that new partitions should avoid: full ones, and for one replica ``unproven_brokers``."""
         brokers = full_brokers(ClusterFacts({}, disks=self._disks), BalancePolicy.of(image))
         topic = body if isinstance(body, CreateTopic4) else image.topic_by_id(body.topic_id)
         if topic is not None and topic.replication_factor == 1:
@@ -152,7 +151,7 @@ class BalanceManager:
     # --- passes ------------------------------------------------------------------------------------------------------
 
     def poll(self, image: MetadataImage, index: ReplicaIndex, paused: PauseReason, now: float) -> None:
-        """Cancel, plan or start moves. ``paused`` is set if the controller sees a reason to do none of these."""
+        """Cancel, plan or start moves. ``paused`` is the controller's reason to hold back automatic moves, or ""."""
         if image is self._image and now - self._polled_s < POLL_S and not self._plan.moves:
             return
         self._note_image(image, index, now)
@@ -289,7 +288,7 @@ class BalanceManager:
         status = BalanceStatus(
             mode=policy.mode,
             paused=paused if policy.mode != "off" else "",
-            waiting=_by_reason(self._plan.moves),
+            waiting=dict(Counter[str](planned.move.reason for planned in self._plan.moves)),
             obstacles=dict(sorted(obstacles.items())),
             directory_moves=sum(directories.moving for directories in self._directories.values()),
             has_more=self._has_more,
@@ -310,10 +309,6 @@ def _plan_pause_s(index: ReplicaIndex) -> float:
 def _only_replacements(facts: ClusterFacts, policy: BalancePolicy) -> tuple[ClusterFacts, BalancePolicy]:
     """Restrict a plan to ``replace`` moves, during an upgrade. These must go on, because the upgrade waits for them."""
     return facts._replace(grown_topics=()), policy._replace(mode="repair", away_s=math.inf)
-
-
-def _by_reason(moves: Sequence[PlannedMove]) -> dict[str, int]:
-    return dict(Counter[str](planned.move.reason for planned in moves))
 
 
 def _plan_with_sizes(

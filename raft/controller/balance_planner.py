@@ -66,7 +66,7 @@ SMALL_BYTES, SMALL_REPAIRS = 16 << 20, 4
 
 
 class BalancePolicy(NamedTuple):
-    """The cluster's settings."""
+    """The cluster's settings for automatic moves."""
 
     mode: str  # off, repair or balance
     away_s: float
@@ -121,7 +121,7 @@ def successor_of(image: MetadataImage, broker: Broker) -> Broker | None:
 
 
 def unproven_brokers(image: MetadataImage) -> frozenset[BrokerId]:
-    """Return the successors whose predecessors are still members, and may take their places back."""
+    """Return the brokers that run at the address of an absent member, which may still return and displace them."""
     return frozenset(image.successors.values())
 
 

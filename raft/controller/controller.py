@@ -162,20 +162,20 @@ class Controller:
         )
 
     def note_logs(self, report: LogReport) -> None:
-        """Note the ends of a broker's logs."""
+        """Store a broker's report of its log end offsets, for the elections after an unsafe recovery."""
         self._log_elections.note(report)
 
     def _wants_part(self, broker_id: BrokerId) -> bool | None:
-        is_open = self._voter_manager is not None and self._machine.image.open_level >= VOTER_CHANGES_LEVEL
+        is_open = self._machine.image.open_level >= VOTER_CHANGES_LEVEL
         return self._voter_manager.wants(broker_id) if is_open and self._voter_manager is not None else None
 
     def stream_opened(self, broker_id: BrokerId, broker_epoch: BrokerEpoch) -> None:
-        """Note a control stream of this run of a broker, which shows that its process is alive."""
+        """Note that a broker has opened a control stream in this epoch, which shows that its process is alive."""
         self._streams[broker_id, broker_epoch] += 1
         self._sessions.mark_reachable(broker_id)
 
     def is_connected(self, broker: Broker) -> bool:
-        """Return whether this run of a broker has a control stream. A killed one loses it before its session ends."""
+        """Return whether a broker has a control stream in its epoch. A killed one loses it before its session ends."""
         return (broker.broker_id, broker.broker_epoch) in self._streams
 
     def stream_closed(self, broker_id: BrokerId, broker_epoch: BrokerEpoch) -> None:
@@ -322,7 +322,7 @@ class Controller:
         log.info(f"{kind} elected for {len(body.elections)} partitions: {submitted.outcome.name}")
 
     def _notice_activation(self) -> None:
-        """Reset the state when this node becomes or stops being the controller, because it knows no heartbeats then.
+        """Reset the state when this node becomes or stops being the controller, since it has missed heartbeats.
 
         Every broker gets a full session, and is probed if it has no control stream.
         """

@@ -7,41 +7,10 @@ from typing import Protocol
 
 from ottla.log.model import BrokerId
 
+from ..consensus.proposals import Proposal
+
 Probe = Callable[[str, int], Awaitable[bool]]
 """probe(host, port) returns False if the port refuses connections, and True if it accepts them or this is unknown."""
-
-
-class ProposalOutcome(Protocol):
-    """An enum member named OK, FAILED or UNKNOWN."""
-
-    @property
-    def name(self) -> str:
-        """Name of the outcome."""
-        ...
-
-
-class ProposalView(Protocol):
-    """The quorum's result of one proposal."""
-
-    @property
-    def outcome(self) -> ProposalOutcome:
-        """The known result of the proposal."""
-        ...
-
-    @property
-    def index(self) -> int | None:
-        """Index of the command in the Raft log, if it was applied."""
-        ...
-
-    @property
-    def result(self) -> bytes | None:
-        """Result that the state machine returned, if it was applied."""
-        ...
-
-    @property
-    def reason(self) -> str:
-        """Reason why the proposal was not applied."""
-        ...
 
 
 class QuorumPort(Protocol):
@@ -72,7 +41,7 @@ class QuorumPort(Protocol):
         """Index of the last entry applied on this node."""
         ...
 
-    async def propose(self, command: bytes, timeout_s: float) -> ProposalView:
+    async def propose(self, command: bytes, timeout_s: float) -> Proposal:
         """Commit a command and wait until it is applied here."""
         ...
 

@@ -13,7 +13,7 @@ from ..metadata.commands import MAX_PARTITIONS_AT_ONCE, Election, ElectLeaders
 from ..metadata.image import ANY_REPLICA, MetadataImage, Partition, Topic
 
 WAIT_S = 30.0
-"""How long brokers may report, from the moment when this node leads the quorum."""
+"""How long the controller waits for the brokers' first reports, once it finds partitions without a leader."""
 PAUSE_S = 1.0
 """Pause between two attempts to find a leader."""
 ENDS_MAX = 20_000
@@ -30,7 +30,7 @@ class LogEnd(NamedTuple):
 
 
 class LogReport(NamedTuple):
-    """The log ends of one run of a broker. Several reports may follow each other; ``is_last`` ends them."""
+    """The log ends of a broker in one broker epoch. They may take several reports, of which the last ``is_last``."""
 
     broker_id: BrokerId
     broker_epoch: BrokerEpoch
@@ -39,8 +39,6 @@ class LogReport(NamedTuple):
 
 
 class _Reports:
-    """The reports of one broker."""
-
     def __init__(self, broker_epoch: BrokerEpoch) -> None:
         self.broker_epoch = broker_epoch
         self.ends: dict[TopicIdPartition, tuple[LeaderEpoch, Offset]] = {}
@@ -48,7 +46,7 @@ class _Reports:
 
 
 class LogElections:
-    """Collects reports and decides, for as long as this node is the controller. Times are monotonic seconds."""
+    """Collects the brokers' log ends and chooses leaders from them. Times are monotonic seconds."""
 
     def __init__(self) -> None:
         self._reports: dict[BrokerId, _Reports] = {}
@@ -59,7 +57,7 @@ class LogElections:
         self._next_s = 0.0
 
     def wants(self, broker_id: BrokerId, broker_epoch: BrokerEpoch) -> bool:
-        """Return whether this run of a broker should report its logs."""
+        """Return whether the broker with this epoch should report its log ends."""
         known = self._reports.get(broker_id)
         if not self._waiting or (known is None and self._is_over):
             return False

@@ -34,7 +34,7 @@ _Comers = dict[BrokerId, tuple[BrokerEpoch, float]]
 
 
 def imbalance(index: ReplicaIndex, candidates: Iterable[BrokerId]) -> list[Election]:
-    """Return a round's elections: partitions whose preferred replica is an in-sync follower among ``candidates``."""
+    """Return the next preferred leader elections for partitions that one of ``candidates`` should lead, and could."""
     return [
         Election(*key)
         for broker in candidates
@@ -43,7 +43,7 @@ def imbalance(index: ReplicaIndex, candidates: Iterable[BrokerId]) -> list[Elect
 
 
 class Balancer:
-    """Decides when to return leaderships. Times are monotonic seconds, given by the caller.
+    """Decides when to elect preferred leaders. Times are monotonic seconds, given by the caller.
 
     ``interval_s`` is the time between checks while no broker has come or gone.
     """
@@ -63,7 +63,7 @@ class Balancer:
         self._next_s = min(self._next_s or now_s + ROUND_S, now_s + ROUND_S)
 
     def round(self, image: MetadataImage, index: ReplicaIndex, now_s: float) -> list[ElectLeaders]:
-        """Return the commands to propose now, one after the other."""
+        """Return the preferred leader elections that are due now, as commands to propose one after the other."""
         self._note(image, now_s)
         if self._next_s is None or now_s < self._next_s:
             return []
@@ -125,7 +125,7 @@ def next_replicas(image: MetadataImage, names: Collection[str]) -> AlterPartitio
 
 
 def awaiting_replicas(image: MetadataImage, names: Collection[str]) -> Iterator[tuple[str, BrokerId]]:
-    """Yield the partitions of these topics that get more replicas but still depend on one, each with its leader."""
+    """Yield the name and leader of each partition of these topics that has one replica, and will get more."""
     if count_machines({number: broker for number, broker in image.brokers.items() if broker.willing}) < REPLICAS:
         return
     for name in sorted(image.topics.keys() & names):

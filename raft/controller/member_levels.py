@@ -40,7 +40,7 @@ class MemberLevels:
         self._reports[beat.broker_id] = _Report(beat.broker_epoch, now, beat.levels, beat.sealed_level)
 
     def feature_level_error(self, image: MetadataImage, body: Body, now: float) -> str | None:
-        """Return why this command must not be proposed yet, and the remedy, or None."""
+        """Return why the members' feature levels forbid this command for now, with the remedy, or None."""
         if isinstance(body, SetLevel) and body.level > image.feature_level:
             reasons = self.who_prevents(image, body.level, body.retired, now)
             named = "; ".join(f"node {member} {reason}" for member, reason in reasons.items())
@@ -69,7 +69,7 @@ class MemberLevels:
     def who_prevents(
         self, image: MetadataImage, level: int, without: Collection[BrokerId], now: float
     ) -> dict[BrokerId, str]:
-        """Return the members that have not shown that they know ``level``, each with the reason."""
+        """Return the members, except ``without``, that are not known to support ``level``, each with the reason."""
         reasons: dict[BrokerId, str] = {}
         for member in sorted({*image.brokers} - {*without}):
             report = self._current(image, member)
@@ -89,7 +89,7 @@ class MemberLevels:
         return enough and all(self.is_guarded(image, member) for member in members)
 
     def is_guarded(self, image: MetadataImage, member: BrokerId) -> bool:
-        """Return whether older releases cannot start on a member's directory any more, and none runs there.
+        """Return whether a member has the downgrade guard: no older release runs or can start on its directory.
 
         A release of level 2 that was started again just as the feature level rose sets its guard for any level.
         """
@@ -97,6 +97,6 @@ class MemberLevels:
         return report is not None and min(report.guarded_level, report.levels.newest) >= image.feature_level
 
     def _current(self, image: MetadataImage, member: BrokerId) -> _Report | None:
-        """Return the report of the member's current run. Another run may be of another release."""
+        """Return the report with the member's current broker epoch, or None. A restart may have changed its release."""
         report, broker = self._reports.get(member), image.brokers.get(member)
         return report if report is not None and broker and report.broker_epoch == broker.broker_epoch else None

@@ -102,7 +102,7 @@ class _Session:
 
 
 class BrokerSessions:
-    """One session for each run of a broker. Times are monotonic seconds, given by the caller."""
+    """The session of each broker in its current broker epoch. Times are monotonic seconds, given by the caller."""
 
     def __init__(self, session_s: float) -> None:
         self._session_s = session_s
@@ -118,7 +118,7 @@ class BrokerSessions:
             del self._sessions[broker_id]
 
     def expect(self, broker: Broker, now: float) -> None:
-        """Start a full session for a broker that has none for its current run."""
+        """Start a session for a broker that has none in its current epoch."""
         session = self._sessions.get(broker.broker_id)
         if session is None or session.broker_epoch != broker.broker_epoch:
             self._sessions[broker.broker_id] = _Session(broker.broker_epoch, now)
@@ -136,7 +136,7 @@ class BrokerSessions:
         return silence_s if session.is_unreachable or silence_s >= self._session_s else 0.0
 
     def mark_unreachable(self, broker: Broker) -> None:
-        """End the broker's session, because its port refused connections. A session of another run is kept."""
+        """End the broker's session, because its port refused connections. A session of another epoch is kept."""
         session = self._sessions.get(broker.broker_id)
         if session is not None and session.broker_epoch == broker.broker_epoch:
             session.is_unreachable = True

@@ -6,11 +6,11 @@ from typing import Protocol
 
 import structlog
 
+from ..consensus.proposals import Proposal
 from ..consensus.voter_changes import BEHIND_MAX
 from ..consensus.voter_set import VoterEndpoint, VoterSet
 from ..metadata.image import ALL_BROKERS, Broker, MetadataImage
 from .balance_planner import successor_of
-from .interfaces import ProposalView
 from .member_levels import MemberLevels
 from .sessions import BrokerSessions
 from .voter_planner import AUTO, QuorumMember, SlowLearners, VoterPolicy, VoterStep, next_step
@@ -55,7 +55,7 @@ class VotersPort(Protocol):
         """Transfer the leadership to another voter."""
         ...
 
-    async def change_voters(self, wanted: VoterSet, timeout_s: float | None = None) -> ProposalView:
+    async def change_voters(self, wanted: VoterSet, timeout_s: float | None = None) -> Proposal:
         """Replace the voters."""
         ...
 
@@ -123,10 +123,8 @@ class VoterManager:
             for number, broker in image.brokers.items()
         }
         members = self._slow.marked(members, self._learners, BEHIND_MAX, now)
-        return _step(image, self._quorum.voters, self._quorum.leader_id or 0, members, self._policy(image))
-
-    def _policy(self, image: MetadataImage) -> VoterPolicy:
-        return _policy_in(image, self._defaults)
+        policy = _policy_in(image, self._defaults)
+        return _step(image, self._quorum.voters, self._quorum.leader_id or 0, members, policy)
 
     async def _change(self, voters: VoterSet, reason: str) -> None:
         try:
@@ -147,7 +145,7 @@ def expected_step(image: MetadataImage, voters: VoterSet, leader: int) -> VoterS
 
 
 def _member(image: MetadataImage, broker: Broker) -> QuorumMember:
-    """Return a member as the image alone shows it: one that runs has caught up, and a fenced one has just stopped."""
+    """Return a member as the image alone describes it: a running one has caught up, a fenced one has just stopped."""
     return QuorumMember(
         broker.broker_id,
         VoterEndpoint(broker.host, broker.port, broker.directory_id),

@@ -31,7 +31,7 @@ from ..consensus.voter_set import VoterEndpoint, VoterSet
 
 AUTO = "auto"
 SUCCEEDED_S = 10.0
-"""How long a voter must be silent if a node that the cluster already knew runs at its address."""
+"""A silent voter counts as dead after this time if another registered node is running at its address."""
 LEARNING_S = 10.0
 """A learner that is not ready after this time gets the lowest priority. Its disk may be full."""
 
@@ -273,7 +273,7 @@ def _crowded(voters: VoterSet, members: Mapping[int, QuorumMember], leader: int)
 
 
 def _of_another_rack(voters: VoterSet, members: Mapping[int, QuorumMember]) -> list[QuorumMember]:
-    """Return a member whose rack has no voter, if all voters are responsive. With its vote, one more rack has one."""
+    """Return a list with at most one candidate from a rack without a voter. It is empty if a voter is unresponsive."""
     if not all(node_id in members and members[node_id].is_responsive for node_id in voters):
         return []
     racks = _racks(members[node_id] for node_id in voters)

@@ -148,7 +148,7 @@ def decide_bootstrap(local: LocalState, responses: Mapping[str, BootstrapRespons
     formed = {address: response for address, response in peer.items() if response.state == "formed"}
     if formed:
         return _join_formed(local, formed)
-    refusal = _check_identities(local, peer)
+    refusal = _check_identities(peer)
     if refusal is not None:
         return refusal
     missing = [_waiting_phrase(local, address, responses.get(address)) for address in local.join]
@@ -212,7 +212,7 @@ def split_text(address: str) -> str:
     return address.replace("[", "").replace("]", "").lower()
 
 
-def _check_identities(local: LocalState, responses: Mapping[str, BootstrapResponse]) -> Refuse | None:
+def _check_identities(responses: Mapping[str, BootstrapResponse]) -> Refuse | None:
     by_nonce: dict[str, str] = {}
     for address, response in sorted(responses.items()):
         if response.node_nonce in by_nonce:

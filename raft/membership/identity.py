@@ -7,7 +7,6 @@ than the cluster knows, is refused and never formatted again (defect D11, docs/i
 import asyncio
 import base64
 import contextlib
-import errno
 import hashlib
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
@@ -22,6 +21,7 @@ from ottla.common.randomness import RandomSource, new_id
 from ottla.log.batch.checksum import crc32c
 from ottla.log.environment.storage import DirectoryLocked, Storage
 from ottla.log.partition.checkpoint import write_atomically
+from ottla.log.partition.data_directory import NO_SPACE
 from ottla.protocol.features import IDENTITY_CRC_LEVEL
 
 from ..consensus.barrier import RunSync
@@ -290,7 +290,7 @@ class DowngradeGuard:
             try:
                 await self._run_blocking(partial(self._write, self._wanted))
             except OSError as error:
-                if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                if error.errno not in NO_SPACE:
                     raise
                 log.warning("the disk has no room to seal the data directory for a new level; free some space")
                 self._risen.set()

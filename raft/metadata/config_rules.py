@@ -55,7 +55,8 @@ def _long(default: int, low: int, description: str) -> ConfigRule:
     return ConfigRule("long", str(default), low, LONG_MAX, description=description)
 
 
-def _choice(choices: str, description: str, kind: str = "string") -> ConfigRule:
+def one_of(choices: str, description: str, kind: str = "string") -> ConfigRule:
+    """Return the rule for a config with these choices, separated by spaces. The first is the default."""
     named = tuple(choices.split())
     return ConfigRule(kind, named[0], choices=named, description=description)
 
@@ -66,13 +67,13 @@ MIN_INSYNC = "min.insync.replicas"
 UNCLEAN = "unclean.recovery"
 
 TOPIC_CONFIGS: Mapping[str, ConfigRule] = {
-    "cleanup.policy": _choice(
+    "cleanup.policy": one_of(
         "delete compact", "delete old segments, compact to each key's newest record, or both", "list"
     ),
-    "compression.type": _choice("producer", "batches are stored as their producer compressed them"),
+    "compression.type": one_of("producer", "batches are stored as their producer compressed them"),
     "delete.retention.ms": _long(_DAY_MS, 0, "how long a tombstone is kept after the first compaction that finds it"),
     "file.delete.delay.ms": _long(60_000, 0, "the delay before the files of a removed segment or replica are deleted"),
-    "flush": _choice("os ack", "ack: a record is acknowledged after an fsync; os: once it is in the page cache"),
+    "flush": one_of("os ack", "ack: a record is acknowledged after an fsync; os: once it is in the page cache"),
     "flush.messages": _long(LONG_MAX, 1, "flush at the latest after this many records; 1 is flush=ack"),
     "flush.ms": _long(LONG_MAX, 0, "flush at the latest this long after an append"),
     "index.interval.bytes": _int(4096, 0, "bytes of log between two index entries"),
@@ -80,7 +81,7 @@ TOPIC_CONFIGS: Mapping[str, ConfigRule] = {
     "max.message.bytes": _int(1048588, 1, "the largest batch"),
     "message.timestamp.after.max.ms": _long(3_600_000, 0, "how far ahead of the leader's clock a record may be"),
     "message.timestamp.before.max.ms": _long(LONG_MAX, 0, "how far behind the leader's clock a record may be"),
-    "message.timestamp.type": _choice(
+    "message.timestamp.type": one_of(
         "CreateTime LogAppendTime", "whether timestamps are the producer's or the leader's"
     ),
     "min.cleanable.dirty.ratio": ConfigRule(
@@ -96,11 +97,11 @@ TOPIC_CONFIGS: Mapping[str, ConfigRule] = {
     "segment.index.bytes": _int(10 << 20, 12, "the largest size of a segment's index"),
     "segment.jitter.ms": _long(0, 0, "how much earlier than segment.ms a segment may be rolled, at random"),
     "segment.ms": _long(7 * _DAY_MS, 1, "the age at which a new segment is rolled"),
-    UNCLEAN: _choice(
+    UNCLEAN: one_of(
         "last-known-leader manual",
         "without an eligible replica, elect the last known leader, or wait for an operator",
     ),
-    "unclean.leader.election.enable": _choice(
+    "unclean.leader.election.enable": one_of(
         "false", "whether a replica that lacks records may be elected automatically"
     ),
 }
@@ -142,7 +143,7 @@ BROKER_CONFIGS: Mapping[str, ConfigRule] = {
     "leader.replication.throttled.rate": _long(
         LONG_MAX, 1, "bytes per second that a leader sends to replicas being added"
     ),
-    "log.level": _choice("info debug warning error critical", "the log level of a node"),
+    "log.level": one_of("info debug warning error critical", "the log level of a node"),
 }
 
 _NOT_ABOVE = (("min.compaction.lag.ms", "max.compaction.lag.ms"), ("segment.jitter.ms", "segment.ms"))

@@ -11,7 +11,7 @@ from ottla.protocol.share_groups import START_SHOWN, is_start
 
 from .commands import AlterGroupConfigs, ConfigChange
 from .config_decisions import IllegalConfigs, altered
-from .config_rules import ConfigRule, parsed_double
+from .config_rules import ConfigRule, one_of, parsed_double
 from .decision import Decision, DecisionContext, refuse
 from .events import GroupConfigsChanged
 from .feature_levels import NEWEST, level_of
@@ -71,15 +71,10 @@ def _times(default: int, low: int, description: str, high: int = _HOUR_MS) -> Co
     return ConfigRule("int", str(default), low, high, description=description)
 
 
-def _choice(choices: str, description: str, kind: str = "string") -> ConfigRule:
-    named = tuple(choices.split())
-    return ConfigRule(kind, named[0], choices=named, description=description)
-
-
 _LEVEL_2: Mapping[str, ConfigRule] = {
     "consumer.heartbeat.interval.ms": _times(1_000, 100, "time between heartbeats with the consumer protocol"),
     "consumer.session.timeout.ms": _times(45_000, 1_000, "the session timeout with the consumer protocol"),
-    "errors.deadletterqueue.copy.record.enable": _choice(
+    "errors.deadletterqueue.copy.record.enable": one_of(
         "true false", "whether a dead letter has the record's key and value", "boolean"
     ),
     "errors.deadletterqueue.topic.name": _DeadLetterTopic(
@@ -90,7 +85,7 @@ _LEVEL_2: Mapping[str, ConfigRule] = {
         "int", "5", 1, 1_000, description="the most delivery attempts for a record"
     ),
     "share.heartbeat.interval.ms": _times(5_000, 100, "time between heartbeats of members of a share group"),
-    "share.isolation.level": _choice(
+    "share.isolation.level": one_of(
         "read_committed read_uncommitted", "whether records of open and aborted transactions are delivered"
     ),
     "share.partition.max.record.locks": ConfigRule(
@@ -100,10 +95,10 @@ _LEVEL_2: Mapping[str, ConfigRule] = {
     "share.record.lock.duration.ms": _times(
         30_000, 1_000, "how long an acquired record stays locked for its worker", 12 * _HOUR_MS
     ),
-    "share.release.on.disconnect": _choice(
+    "share.release.on.disconnect": one_of(
         "false true", "whether a worker's records return to the group when its connection ends", "boolean"
     ),
-    "share.renew.acknowledge.enable": _choice("true false", "whether workers may renew their locks", "boolean"),
+    "share.renew.acknowledge.enable": one_of("true false", "whether workers may renew their locks", "boolean"),
     "share.retry.delay.max.ms": _times(
         0, 0, "limit of the delay, which doubles with each attempt; below the first one: it stays", 12 * _HOUR_MS
     ),
@@ -119,17 +114,17 @@ _AT_ONCE = "no effect: the coordinator computes each assignment at once"
 _LEVEL_3: Mapping[str, ConfigRule] = {
     **_LEVEL_2,
     **{f"{name}.assignment.interval.ms": _times(0, 0, _AT_ONCE) for name in _PROTOCOLS},
-    **{f"{name}.assignor.offload.enable": _choice("false true", _AT_ONCE, "boolean") for name in _PROTOCOLS},
+    **{f"{name}.assignor.offload.enable": one_of("false true", _AT_ONCE, "boolean") for name in _PROTOCOLS},
 }
 
 # The level that is not released yet: add new configs here.
 _LEVEL_5: Mapping[str, ConfigRule] = {
     **_LEVEL_3,
-    PER_TOPIC_CONFIG: _choice(
+    PER_TOPIC_CONFIG: one_of(
         "false true", "whether dead records go to dlq.TOPIC, for their own topic; naming a topic unsets it", "boolean"
     ),
     "share.delivery.rate.limit": _Rate("double", "0.0", description="records per second for all workers; 0: no limit"),
-    "share.key.ordering.enable": _choice(
+    "share.key.ordering.enable": one_of(
         "false true", "whether records with equal keys are delivered one at a time, in order", "boolean"
     ),
 }
