@@ -75,7 +75,6 @@ COMMITS_MS = (1_000, 2_000, 4_000, 8_000, 8_000, 8_000)
 KEEP_MS = 120_000
 RENEW_S = 30.0
 PAUSE_S = 0.5
-TRANSACTIONS = "__transaction_state"
 
 DescribedLogs = dict[TopicIdPartition, DescribedLog]
 
@@ -131,7 +130,7 @@ class RetentionHold:
         self, commits_ms: int, first: Collection[TopicIdPartition], then: Collection[TopicIdPartition]
     ) -> ConsistentCut | None:
         await self._nodes.refresh()
-        before = self._coordinators()
+        before = self._nodes.transaction_coordinators()
         held = await self._hold(commits_ms)
         if not all(each.knows_all for each in held):
             return None
@@ -143,16 +142,11 @@ class RetentionHold:
         is_whole = all(each.kept and each.commits_waited and each.knows_all for each in held)
         # A producer that has begun another transaction meanwhile would have that one in some logs.
         is_whole &= ending <= _ending(held)
-        if not is_whole or self._coordinators() != before:
+        if not is_whole or self._nodes.transaction_coordinators() != before:
             return None
         return ConsistentCut(
             {topic_partition: _committed(log, ending) for topic_partition, log in logs.items()}, ending
         )
-
-    def _coordinators(self) -> list[tuple[int | None, int]]:
-        """Return the leaders of the partitions that store the state of transactions, with their epochs."""
-        found = (topic for topic in self._nodes.topics.values() if topic.name == TRANSACTIONS)
-        return [(each.leader, each.leader_epoch) for topic in found for each in topic.partitions]
 
     async def _hold(self, commits_ms: int = 0) -> list[HeldForBackup]:
         request = HoldForBackupRequest(KEEP_MS, commits_ms, self.holder)

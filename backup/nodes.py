@@ -1,7 +1,7 @@
 """Sends the requests of backups to the nodes of a cluster."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from typing import TypeVar
 
 from ottla.client.client import Client
@@ -36,9 +36,26 @@ LEADER_TIMEOUT_S = 60.0
 LEADER_REPORT_S = 3.0
 """A longer wait for a leader is reported."""
 PAUSE_S = 0.1
+TRANSACTIONS = "__transaction_state"
 GONE = frozenset({ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION})
 
+T = TypeVar("T")
 ResponseT = TypeVar("ResponseT", bound=BackupResponse | MirrorResponse)
+
+
+def within_limits(items: Iterable[T], *limits: tuple[Callable[[T], int], int]) -> Iterator[list[T]]:
+    """Split items into lists. A limit is a measure of an item and its highest sum, which only a single item exceeds."""
+    some: list[T] = []
+    totals = [0] * len(limits)
+    for item in items:
+        amounts = [measure(item) for measure, _ in limits]
+        totals = [total + amount for total, amount in zip(totals, amounts, strict=True)]
+        if some and any(total > limit for total, (_, limit) in zip(totals, limits, strict=True)):
+            yield some
+            some, totals = [], amounts
+        some.append(item)
+    if some:
+        yield some
 
 
 class Nodes:
@@ -104,6 +121,11 @@ class Nodes:
         nodes = self.all
         responses = await asyncio.gather(*(self.ask(node, request, kind) for node in nodes))
         return {node: message for node, (message, _) in zip(nodes, responses, strict=True)}
+
+    def transaction_coordinators(self) -> list[tuple[int | None, int]]:
+        """Return the leaders of the partitions that store the state of transactions, with their epochs."""
+        topics = (topic for topic in self.topics.values() if topic.name == TRANSACTIONS)
+        return [(partition.leader, partition.leader_epoch) for topic in topics for partition in topic.partitions]
 
     def leader(self, topic_partition: TopicIdPartition) -> BrokerId | None:
         """Return the leader of a partition, as far as known."""

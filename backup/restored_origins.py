@@ -16,7 +16,7 @@ from ottla.protocol.requests import ErrorResponse
 from ottla.raft.metadata.image import MetadataImage
 
 from .contents import LogManifest
-from .nodes import TIMEOUT_S
+from .nodes import TIMEOUT_S, within_limits
 
 COMMAND_PARTITIONS = 20_000
 """The most partitions whose fork offsets go into one command of the quorum."""
@@ -69,13 +69,7 @@ async def store_origins(client: Client, origins: Mapping[TopicId, TopicOrigin]) 
 
 
 def _commands(origins: Mapping[TopicId, TopicOrigin]) -> Iterator[tuple[OriginChange, ...]]:
-    changes: list[OriginChange] = []
-    partitions = 0
-    for topic_id, origin in origins.items():
-        if changes and (len(changes) == PIECE or partitions + len(origin.forks) > COMMAND_PARTITIONS):
-            yield tuple(changes)
-            changes, partitions = [], 0
-        changes.append(OriginChange(topic_id, "", "", origin))
-        partitions += len(origin.forks)
-    if changes:
-        yield tuple(changes)
+    for some in within_limits(
+        origins, (lambda each: len(origins[each].forks), COMMAND_PARTITIONS), (lambda _: 1, PIECE)
+    ):
+        yield tuple(OriginChange(topic_id, "", "", origins[topic_id]) for topic_id in some)

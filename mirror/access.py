@@ -26,7 +26,7 @@ from ottla.protocol.mirror_state import MirrorState, Notice
 from ottla.protocol.security import requests
 from ottla.protocol.security.requests import AT_ONCE, AclEntry
 from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS
-from ottla.raft.metadata.image import MetadataImage, Security, User
+from ottla.raft.metadata.image import MetadataImage, Security, User, applies_to
 
 from .configs import accepted
 from .destination import Destination
@@ -54,14 +54,14 @@ class AccessFollower:
         self._promoted: set[str] = set()  # those that still exist
 
     async def inherit(self, earlier: Iterable[MirrorState]) -> None:
-        """Count the entries as this mirror's own that mirrors in the other direction have copied."""
+        """Take over the ACLs, quotas, users and tokens that ``earlier`` mirrors copied in the opposite direction."""
         for other in earlier:
             added = partial(_with_entries_of, other)
             if added(self._stored.state) != self._stored.state:
                 await self._stored.update(added)
 
     async def follow(self, here: MetadataImage, there: MetadataImage | None, groups: Collection[str]) -> None:
-        """Run one round. ``there`` is the source's metadata, or None for Kafka. Repeat it after an OttlaError."""
+        """Copy what has changed. ``there`` is the source's metadata, or None for Kafka. Retry after an OttlaError."""
         self._found, self._promoted = [], {name for name in self._stored.state.promoted if name in here.topics}
         parts: dict[str, Callable[[], Awaitable[None]]] = {
             "acls": lambda: self._follow_acls(here.security, there),
@@ -125,12 +125,9 @@ class AccessFollower:
 
     def _concerns_moved(self, entry: AclEntry) -> bool:
         """Return whether an entry may apply to clients that have moved here."""
-        promoted = self._promoted
-        if entry.resource_type != "topic" or (entry.name, entry.pattern_type) == ("*", "literal"):
-            return bool(promoted)
-        if entry.pattern_type == "prefixed":
-            return any(name.startswith(entry.name) for name in promoted)
-        return entry.name in promoted
+        if entry.resource_type != "topic":
+            return bool(self._promoted)
+        return any(applies_to(entry, name) for name in self._promoted)
 
     async def _create_acls(self, entries: Iterable[AclEntry], at_once: int = AT_ONCE) -> list[tuple[AclEntry, str]]:
         """Create entries, and return those that this cluster refuses, with the reason."""

@@ -91,7 +91,7 @@ class HoleFinder:
         self._batches: dict[int | None, set[int]] = {}  # base offsets by producer
 
     def note(self, batch: RecordBatch, *, has_records: bool) -> None:
-        """Take the next batch into account."""
+        """Track a batch before ``end`` as part of its producer's open transaction. A marker ends that transaction."""
         if batch.base_offset >= self.end or not batch.is_transactional:
             return
         if batch.is_control:

@@ -25,6 +25,7 @@ from ottla.log.batch.records import RecordBatch
 from ottla.log.errors import CorruptBatch
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.fetch import next_epoch
 from ottla.protocol.mirror_state import NO_EPOCH, PartitionStatus
 from ottla.protocol.mirrors import MirroredLog
 
@@ -38,7 +39,7 @@ log = logging.getLogger("ottla.mirror")
 UNLISTED = "the source does not list it"
 WAIT = timedelta(milliseconds=500)
 ROUND_S = 0.05
-"""The least time of a round that finds little, so that slow producers do not cause a round for each record."""
+"""The minimum duration of a fetch round with few records, so that slow producers do not cause a round for each."""
 FETCH_BYTES, FETCH_BYTES_MIN, ALL_FETCH_BYTES = 8 << 20, 1 << 20, 24 << 20
 BATCH_BYTES_MAX = 30 << 20
 """A larger batch does not fit into a request to a node with the default frame.bytes.max."""
@@ -98,7 +99,7 @@ class PartitionCopy:
         return next((epoch for epoch, first in reversed(self.epochs) if first < self.end), NO_EPOCH)
 
     def status(self) -> PartitionStatus:
-        """Return what is stored of this copy."""
+        """Return the status of this partition, as the mirror stores it in its state."""
         ends = self.end, max(self.source_end, 0 if self.is_stopped else self.end)
         return PartitionStatus(
             *ends, self.epochs, self.problem, self.is_stopped, self.diverged_at, self.skipped, self.complete_ms
@@ -210,7 +211,7 @@ class Copier:
             self._waiting[copy] = None
 
     def retry_append(self, copy: PartitionCopy, result: MirroredLog) -> None:
-        """Like ``retry``, after a failed append. That may have changed the log, so its end is read again."""
+        """Call ``retry`` after a failed append. The append may have changed the log, so its end is read again."""
         passes = result.error.retriable or result.error in (ErrorCode.OFFSET_OUT_OF_RANGE, ErrorCode.POLICY_VIOLATION)
         copy.is_end_known = False
         self.retry(copy, f"in this cluster: {result.message or result.error.name}", is_lasting=not passes)
@@ -398,7 +399,7 @@ class _Fetcher:
         # A throttled fetch is empty, may lack the session's id, and does not count in the session.
         is_throttled = response.throttle_time and not response.responses
         self._session_id = response.session_id or (self._session_id if is_throttled else 0)
-        self._session_epoch = self._session_epoch % (2**31 - 1) + 1 if response.session_id and not is_throttled else 0
+        self._session_epoch = next_epoch(self._session_epoch) if response.session_id and not is_throttled else 0
         await asyncio.sleep(response.throttle_time.total_seconds())
         return response.responses
 

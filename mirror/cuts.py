@@ -35,7 +35,7 @@ OPEN_TRANSACTION = "has an open transaction"
 
 
 class IncompleteCut(OttlaError):
-    """Some partitions keep a cut from being complete."""
+    """A cut cannot be completed yet, because some partitions are not copied up to it."""
 
     retriable = True
 
@@ -144,7 +144,7 @@ class CutTaker:
         return {copy: offsets[key] for key, copy in wanted.items() if key in offsets}
 
     async def complete(self, view: SourceView, report: Callable[[str], Awaitable[None]]) -> dict[PartitionCopy, int]:
-        """Wait until the copy has reached a view's ends, and return those of the partitions that are not left out.
+        """Wait until the copy has reached a view's end offsets. Returns them for the partitions that the cut includes.
 
         ``report`` is called from time to time with the reason for the wait.
         """
@@ -261,6 +261,6 @@ def deleted_progress(view: SourceView, previous: Cut | None) -> dict[tuple[str, 
 
 
 def _has_moved_back(before: Collection[GroupPosition], now: Iterable[GroupPosition]) -> bool:
-    """Return whether an offset is lower, or is new and so must replace what the group has here."""
+    """Return whether one of a group's offsets is lower than before, or is new. Either replaces the offset here."""
     offsets = {(each.topic, each.partition): each.offset for each in before}
     return any(each.offset < offsets.get((each.topic, each.partition), each.offset + 1) for each in now)

@@ -2,10 +2,10 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import NamedTuple, TypeVar
 
-from ottla.backup.nodes import Nodes
+from ottla.backup.nodes import Nodes, within_limits
 from ottla.backup.restored_settings import send_change
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError, error_for
@@ -33,6 +33,7 @@ from ottla.protocol.mirrors import (
     TopicOrigin,
     TruncateMirroredRequest,
     Truncation,
+    mirror_in,
 )
 from ottla.protocol.requests import ErrorResponse
 
@@ -45,7 +46,7 @@ REQUEST_BYTES, REQUEST_BATCHES = 4 << 20, 2_000
 """The limits of one append request. They bound the time for which the leader's event loop checks its batches."""
 PARTITIONS_AT_ONCE = 250
 COMMAND_PARTITIONS = 15_000
-"""The origins of so many partitions fit into one command of the quorum."""
+"""The most partitions whose fork offsets go into one command of the quorum."""
 
 
 class LogAppend(NamedTuple):
@@ -63,13 +64,13 @@ class LogAppend(NamedTuple):
 
 
 def writer_of(topic: TopicMetadata) -> str:
-    """Return who may write a mirrored topic, or "" if it is not mirrored."""
+    """Return the id of the only writer that a mirrored topic accepts, or "" if the topic is not mirrored."""
     return topic.configs.get(MIRROR_WRITER, "")
 
 
 def mirror_of(topic: TopicMetadata) -> str:
     """Return the name of the mirror to which a topic belongs, or ""."""
-    return writer_of(topic).partition("/")[0]
+    return mirror_in(topic.configs)
 
 
 def id_of(topic: TopicMetadata) -> TopicId:
@@ -91,21 +92,6 @@ async def origins_of(client: Client, topic_ids: Iterable[TopicId]) -> dict[Topic
             zip(some, (await send_change(client, DescribeOriginsRequest(some), OriginsDescribed)).origins, strict=True)
         )
     return found
-
-
-def _within(items: Iterable[T], *limits: tuple[Callable[[T], int], int]) -> Iterator[list[T]]:
-    """Yield the items in lists, each of which stays within all limits or has only one item."""
-    some: list[T] = []
-    totals = [0] * len(limits)
-    for item in items:
-        amounts = [measure(item) for measure, _ in limits]
-        totals = [total + amount for total, amount in zip(totals, amounts, strict=True)]
-        if some and any(total > limit for total, (_, limit) in zip(totals, limits, strict=True)):
-            yield some
-            some, totals = [], amounts
-        some.append(item)
-    if some:
-        yield some
 
 
 class Destination:
@@ -155,7 +141,7 @@ class Destination:
 
         async def send(leader: BrokerId | None) -> None:
             failure: MirroredLog | None = None  # the others would wait as long in vain
-            for some in _within(
+            for some in within_limits(
                 by_leader[leader],
                 (lambda each: each.size, REQUEST_BYTES),
                 (lambda each: len(each.batches), REQUEST_BATCHES),
@@ -237,7 +223,7 @@ class Destination:
     async def alter_origins(self, changes: Iterable[OriginChange]) -> set[TopicId]:
         """Set writers and origins. Returns the topics that do not exist or have another writer than expected."""
         refused: set[TopicId] = set()
-        for some in _within(
+        for some in within_limits(
             changes,
             (lambda each: len(each.origin.forks) if each.origin else 0, COMMAND_PARTITIONS),
             (lambda _: 1, PIECE),

@@ -134,7 +134,7 @@ def _merged(wanted: list[GroupPosition], present: list[GroupPosition], ends: Map
 
 
 class GroupWriter:
-    """Changes the groups of topics whose writer is ``writer``. Methods raise OttlaError if they should be repeated."""
+    """Writes the groups' offsets in the topics that ``writer`` mirrors. After an OttlaError, repeat the call."""
 
     def __init__(self, destination: Destination, writer: str) -> None:
         self._destination = destination
@@ -183,7 +183,7 @@ class GroupWriter:
         await bounded_gather(CONCURRENCY, (partial(delete, *group) for group in deleted))
 
     async def settle(self, cut: Cut | None, ends: Mapping[Key, int]) -> Unwritten:
-        """Write all progress of a cut, and move every group here back to ``ends`` if it is beyond."""
+        """Write all offsets of a cut, and lower every offset in this cluster that is beyond ``ends``."""
         listed = await _listed(self._destination.client)
         wanted = {(each.group_id, each.group_type == SHARE): list[GroupPosition]() for each in listed}
         wanted |= {} if cut is None else self._wanted(cut, ends)

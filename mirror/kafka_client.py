@@ -222,7 +222,7 @@ def _request(api: str, version: int, values: Mapping[str, Any]) -> Any:
 
 
 class BrokerConnections:
-    """The connections to the brokers of one cluster. Whoever reads its metadata sets ``brokers``."""
+    """The connections to the brokers of one cluster. The caller keeps ``brokers`` up to date from the metadata."""
 
     def __init__(self, settings: MirrorSettings, rng: RandomSource) -> None:
         self.brokers: dict[int, Address] = {}

@@ -1,11 +1,11 @@
-"""Reads through an Ottla source's HTTP port what Kafka lacks: exact cuts, users, queue states, schemas and origins."""
+"""Reads from an Ottla source what the Kafka protocol does not offer: exact cuts, users, queues, schemas, origins."""
 
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
 
-from ottla.backup.create import COMMITS_MS, TRANSACTIONS
+from ottla.backup.create import COMMITS_MS
 from ottla.backup.nodes import Nodes
 from ottla.client.administration.permissions import check_permission
 from ottla.client.client import Client
@@ -39,7 +39,7 @@ class NotHeld(OttlaError):
 
 
 class OttlaSource:
-    """The SDK's view of the source. Methods raise OttlaError."""
+    """The source cluster, accessed with Ottla's own client. Methods raise OttlaError."""
 
     def __init__(self, client: Client) -> None:
         self.client = client
@@ -81,7 +81,7 @@ class OttlaSource:
     async def without_commits(self) -> AsyncIterator[None]:
         """Pause the source's transaction commits during the block. Raises NotHeld if one may have happened anyway."""
         await self.nodes.refresh()
-        coordinators = self._coordinators()
+        coordinators = self.nodes.transaction_coordinators()
         self._failures += 1
         try:
             held = await self._hold(COMMITS_MS[min(self._failures, len(COMMITS_MS)) - 1]) if coordinators else []
@@ -95,13 +95,10 @@ class OttlaSource:
             raise
         held = await self._hold(0) if coordinators else []
         await self.nodes.refresh()
-        if not all(each.commits_waited and each.knows_all for each in held) or self._coordinators() != coordinators:
+        is_whole = all(each.commits_waited and each.knows_all for each in held)
+        if not is_whole or self.nodes.transaction_coordinators() != coordinators:
             raise NotHeld("the source's transaction coordinators did not pause for the cut.")
         self._failures = 0
-
-    def _coordinators(self) -> list[tuple[int | None, int]]:
-        found = (topic for topic in self.nodes.topics.values() if topic.name == TRANSACTIONS)
-        return [(each.leader, each.leader_epoch) for topic in found for each in topic.partitions]
 
     async def _hold(self, commits_ms: int) -> list[HeldForBackup]:
         request = HoldForBackupRequest(0, commits_ms, self._holder)

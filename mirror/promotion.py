@@ -44,7 +44,7 @@ PROCESS_TIMEOUT_S = 15.0
 """The mirror's process counts as not running if it has not stored its state for this long."""
 WAIT_S = 120.0
 TRANSACTION_S = 960.0
-"""By default, Kafka lets a transaction last up to 15 minutes. Flink keeps one open between two checkpoints."""
+"""How long a promotion waits for open transactions. Kafka allows 15 minutes by default, which Flink may use."""
 FORCE = "If the source is lost: ottla mirror promote --force"
 
 

@@ -58,15 +58,16 @@ async def read(url: str) -> RegistryContent:
 async def read_cluster(cluster: Cluster) -> RegistryContent:
     """Return what the registry of an Ottla cluster has. Raises OttlaError."""
 
-    async def get(*path: str, deleted: bool = False) -> Any:
-        try:
-            return await ask_registry(cluster, "GET", *path, query={"deleted": "true"} if deleted else None)
-        except SchemaRefused as refused:
-            if refused.status != 404:
-                raise
-            return None
+    return await _Other(partial(_get_from_cluster, cluster)).read()
 
-    return await _Other(get).read()
+
+async def _get_from_cluster(cluster: Cluster, *path: str, deleted: bool = False) -> Any:
+    try:
+        return await ask_registry(cluster, "GET", *path, query={"deleted": "true"} if deleted else None)
+    except SchemaRefused as refused:
+        if refused.status != 404:
+            raise
+        return None
 
 
 async def _get_over_http(session: aiohttp.ClientSession, url: str, *path: str, deleted: bool = False) -> Any:
@@ -211,12 +212,7 @@ async def set_mode(cluster: Cluster, mode: str) -> None:
 async def set_config(cluster: Cluster, subject: str, settings: dict[str, Any], *, validate_only: bool = False) -> None:
     """Give a subject the settings that it has in the other registry, unless it has them."""
     path = ("config", *filter(None, (subject,)))
-    try:
-        ours = await ask_registry(cluster, "GET", *path)
-    except SchemaRefused as refused:
-        if refused.status != 404:
-            raise
-        ours = {}
+    ours = await _get_from_cluster(cluster, *path)
     if settings and settings != ours:
         new = {("compatibility" if name == "compatibilityLevel" else name): value for name, value in settings.items()}
         await ask_registry(cluster, "PUT", *path, body=new, validate_only=validate_only)

@@ -39,7 +39,7 @@ Keeps = Callable[[RecordBatch], bool]
 
 
 def stamp_of(time_ms: int) -> str:
-    """Return the part of a saved topic's name that tells one removal from another."""
+    """Return the timestamp in the names of a removal's saved topics, such as ``20260101-120000-000``."""
     return f"{datetime.fromtimestamp(time_ms // 1000, UTC):%Y%m%d-%H%M%S}-{time_ms % 1000:03}"
 
 
@@ -172,7 +172,7 @@ class Removal:
         return common
 
     async def replaced_offsets(self, name: str, common: Mapping[int, int]) -> tuple[tuple[int, int], ...]:
-        """Return ``TopicOrigin.replaced`` after a rewind. Unlike the log, the saved topic shows it in every attempt."""
+        """Return ``TopicOrigin.replaced`` after a rewind. It comes from the saved topic, which a retry still finds."""
         if (saved := self._destination.topics.get(saved_name(REMOVED, self._stamp, name))) is None:
             return ()
         logs = await self._destination.nodes.describe_logs(targets := partitions_of(saved))

@@ -20,7 +20,7 @@ SKIP = 'Or leave the schemas out: skip = ["schemas"]'
 
 
 class SchemaFollower:
-    """Imports the source's schemas. ``notices`` has what keeps it from doing so."""
+    """Imports the source's schemas. ``notices`` reports the problems that prevent an import."""
 
     def __init__(
         self,
@@ -39,7 +39,7 @@ class SchemaFollower:
         self._imported_end: int | None = None  # of the registry's topic in the source
 
     async def follow(self, *, is_due: bool) -> None:
-        """Import what is new. Raises OttlaError if it should be repeated.
+        """Import the new schemas. After an OttlaError, repeat the call.
 
         If the registry's topic is visible, its end offset shows each change. Otherwise ``is_due`` triggers an import.
         """

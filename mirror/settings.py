@@ -94,15 +94,12 @@ class MirrorSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def excluded_groups(self, names: Iterable[str]) -> set[str]:
         """Return those of these groups that the mirror leaves out."""
-        return _matching_any(self.exclude_groups, list(names))
+        candidates = list(names)
+        return {name for pattern in _several(self.exclude_groups) for name in matching(pattern, candidates)}
 
 
 def _several(patterns: str | Iterable[str]) -> list[str]:
     return [patterns] if isinstance(patterns, str) else list(patterns)
-
-
-def _matching_any(patterns: str | list[str], names: list[str]) -> set[str]:
-    return {name for pattern in _several(patterns) for name in matching(pattern, names)}
 
 
 def _text_of(path: Path) -> str:

@@ -302,7 +302,7 @@ def _offset_query(topic: SourceTopic, number: int, which: str) -> dict[str, int]
 
 
 def _lasting(error: Any, what: str) -> OttlaError | None:
-    """Return the exception for an error code, if there is one. A retriable one is raised."""
+    """Return the exception for an error code that is not retriable, or None for no error. Raises a retriable one."""
     if error and error.retriable:
         raise refusal(error, what)
     return refusal(error, what) if error else None

@@ -69,6 +69,6 @@ class OwnedState:
 
 
 def _not_copied(status: TopicStatus) -> TopicStatus:
-    """Return the status of a topic that the copier does not have. A notice says why, and whether that is a problem."""
+    """Return the status of a topic that is not being copied, without the problem UNLISTED. A notice has the reason."""
     partitions = (replace(each, problem="") if each.problem == UNLISTED else each for each in status.partitions)
     return replace(status, partitions=tuple(partitions))

@@ -424,7 +424,7 @@ def _divergence_of(copy: PartitionCopy) -> Divergence:
 
 
 def _without_cuts(partitions: Mapping[str, Collection[int]], state: MirrorState) -> MirrorState:
-    """Return the state in which no promotion goes back to an earlier cut of these partitions, nor empties them."""
+    """Return the state without these partitions in its cut, so that a promotion neither truncates nor empties them."""
     if state.cut is None:
         return state
     topics = dict(state.cut.topics)
