@@ -179,7 +179,7 @@ class _Types:
             self._decimals = "precise" if header(record.headers, DECIMALS) is None else "string"
 
     def read(self, name: str, value: Any, embedded: Mapping[str, ColumnEncoding] | None) -> Any:
-        """Return a value as the row format has it."""
+        """Convert a column's value from Debezium's encoding to that of Ottla's row format."""
         if value is None:
             return None
         try:

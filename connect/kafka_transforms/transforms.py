@@ -88,6 +88,15 @@ class KeyOrValue:
             raise Bad(record, f"the {self.name} is no JSON object")
         return found
 
+    def replaced(self, change: ChangeValue) -> Callable[[Record], Record]:
+        """Return a transform that applies ``change`` to the whole key or value, even if that is None."""
+
+        def apply(record: Record) -> Record:
+            setattr(record, self.name, change(self.read(record), record))
+            return record
+
+        return apply
+
     def changed(self, change: ChangeValue) -> Callable[[Record], Record]:
         """Return a transform that applies ``change`` to the fields. A key or value of None is left as it is."""
 
@@ -222,11 +231,7 @@ def hoist_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
     """Wrap the whole key or value in an object with one field."""
     field = options.text("field")
 
-    def apply(record: Record) -> Record:
-        setattr(record, part.name, {field: part.read(record)})
-        return record
-
-    return apply
+    return part.replaced(lambda value, _: {field: value})
 
 
 def extract_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
@@ -283,12 +288,8 @@ def cast(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
         except (ValueError, TypeError, OverflowError) as error:
             raise Bad(record, f"{value!r:.50} is no {kind}") from error
 
-    def apply(record: Record) -> Record:
-        setattr(record, part.name, converted(part.read(record), whole or "", record))
-        return record
-
     if whole:
-        return apply
+        return part.replaced(lambda value, record: converted(value, whole, record))
     return part.changed(
         lambda fields, record: {
             name: converted(value, types[name], record) if name in types else value for name, value in fields.items()
@@ -323,12 +324,8 @@ def timestamp_converter(part: KeyOrValue, options: TransformOptions) -> FieldTra
         numbers = {"unix": round(time_ms / factor), "Date": time_ms - time_ms % DAY_MS, "Time": time_ms % DAY_MS}
         return format_.write(time_ms) if target == "string" else numbers.get(target, time_ms)
 
-    def apply(record: Record) -> Record:
-        setattr(record, part.name, converted(part.read(record), record))
-        return record
-
     if not field:
-        return apply
+        return part.replaced(converted)
     return part.changed(lambda fields, record: fields | {field: converted(fields.get(field), record)})
 
 

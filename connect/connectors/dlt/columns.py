@@ -184,7 +184,7 @@ def _inferred(value: Any) -> str:
 
 
 def _converts(column: DltColumn, value: Any) -> bool:
-    """Whether dlt puts a value into this column, and not into a variant."""
+    """Whether dlt converts a value to this column's type, instead of putting it into an additional variant column."""
     try:
         coerce_value(column["data_type"], py_type_to_sc_type(type(value)), value)
     except (ValueError, SyntaxError):

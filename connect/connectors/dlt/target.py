@@ -93,7 +93,7 @@ def _resource(name: str, rows: dict[int, dict[str, Any]], keys: list[str], hints
 
 
 def _key(value: Any) -> str:
-    """Return a part of a key. 1, 1.0 and "1" are the same one, as they are in a column."""
+    """Return a key field as text, so that 1, 1.0 and "1" are equal, as they are in a column."""
     return str(value).removesuffix(".0") if isinstance(value, float) else str(value)
 
 

@@ -57,7 +57,7 @@ def _widest(*kinds: str) -> str:
 
 @dataclass
 class CellTypes:
-    """The rules for all files of a source. See FileSource. ``warn`` takes a subject and a message."""
+    """The column types of all files of a source. FileSource has the settings. ``warn`` takes a subject and a text."""
 
     null_values: frozenset[str]
     text_columns: frozenset[str]

@@ -67,7 +67,7 @@ class FileOffset(NamedTuple):
         return cls(byte, _digest(file, 0, min(byte, HEAD_BYTES)), _digest(file, byte - tail, tail))
 
     def moved(self, file: BinaryIO, byte: int) -> "FileOffset":
-        """Return the FileOffset at a later byte."""
+        """Return the FileOffset at a later byte, with the checksum extended up to there."""
         begin, crc = (0, 0) if self.crc is None else (self.byte, self.crc)
         return FileOffset.at(file, byte)._replace(crc=_checksum(file, begin, byte, crc))
 
@@ -181,7 +181,7 @@ def _is_export(position: StoredPosition) -> bool:
 
 
 def _is_in_place(position: StoredPosition) -> bool:
-    """Return whether the content that was read still has its name, and so has not been rotated."""
+    """Return whether the file that was read up to a position still has its name and content, and so is not rotated."""
     try:
         stat = os.stat(position["path"])
     except OSError:
@@ -193,7 +193,7 @@ def _is_in_place(position: StoredPosition) -> bool:
 
 
 def _has_copy(position: StoredPosition) -> bool:
-    """Return whether a file with the name of a rotation has the content that was read."""
+    """Return whether a rotation of a position's file exists that begins with the content that was read."""
     files = _listed(os.path.dirname(position["path"]))
     copies = sorted(
         (name for name in files if position["path"] in _origins(name)), key=lambda name: -files[name].st_mtime_ns
@@ -202,7 +202,7 @@ def _has_copy(position: StoredPosition) -> bool:
 
 
 class PendingFile(Exception):
-    """Another unit is still reading the content of this file."""
+    """This file is a copy or rotation of one that is still being read, so its position is not known yet."""
 
 
 class DuplicateFile(Exception):
@@ -362,7 +362,7 @@ class FileFinder:
         return max(positions, key=lambda position: position["time"], default=None)
 
     def _unnamed_position(self, file: BinaryIO) -> StoredPosition | None:
-        """Return the position up to which version 0.1 has read a file before it was compressed."""
+        """Return the furthest position of version 0.1 that fits a file's content. Those positions name no file."""
         usable = (position for position in self._old if "columns" not in position or position["byte"] == size_of(file))
         fitting = (position for position in usable if FileOffset.of(position).fits(file))
         return max(fitting, key=lambda position: position["byte"], default=None)
@@ -374,7 +374,7 @@ class FileFinder:
         return self._paths.get(position["file"]) == position["path"] and _has(position["path"], FileOffset.of(position))
 
     def lost(self, path: str) -> StoredPosition | None:
-        """Return the last position of a log that had this name, if no file continues it. Each is checked once."""
+        """Return the last position of a log that had this name, if no file continues it. Each is returned only once."""
         last = self._last_position(path)
         if last is None or self._checked.get(path) == last["time"]:
             return None

@@ -165,7 +165,7 @@ class FileParser:
                     records = []
 
     def _layout(self, dialect: Dialect) -> int | None:
-        """Put the layout into the state, and return the byte at which the data begins."""
+        """Detect a table's layout and store it in ``state``. Returns the byte where its data begins, if it has any."""
         detected = find_layout(self._text(0), dialect)
         if detected is None:
             return None

@@ -37,7 +37,7 @@ class FileEncoding(NamedTuple):
 
     @property
     def refusal(self) -> str:
-        """The reason for text with invalid bytes."""
+        """The end of an error message about text that is invalid in this encoding, with the remedy."""
         return f'is not {self.name}. Save the file as UTF-8, or set its encoding, such as encoding = "windows-1252"'
 
     def decode(self, data: bytes) -> str:

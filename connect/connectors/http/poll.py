@@ -168,7 +168,7 @@ class HttpPollSource(Source):
         return self.cursor.removeprefix(prefix) if self.cursor.startswith(prefix) else None
 
     def _at_cursor(self, items: list[Any], cursor: str) -> list[str]:
-        """Return the digests of the items that the next page repeats if the API includes the cursor's own value."""
+        """Return the digests of the items that have the cursor's value, which some APIs repeat on the next page."""
         path = self._item_cursor()
         return [] if path is None else _digests([item for item in items if text_at(item, path) == cursor])
 

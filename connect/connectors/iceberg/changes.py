@@ -296,7 +296,7 @@ class _UpsertConversion:
             self._complete_key(name)
 
     def _complete_key(self, name: str) -> None:
-        """Fill a key column from its variants where possible, and mark the records as bad that leave it null."""
+        """Fill a key column from its variants where possible, and mark each record as bad that leaves it null."""
         result, state = self._result, self._result.state
         column, reason = (
             state.column_of(name),
@@ -312,7 +312,7 @@ class _UpsertConversion:
             self._check_given_key(name, reason)
 
     def _forget(self, columns: Sequence[str]) -> None:
-        """Leave new columns out of the table."""
+        """Remove new columns from the rows and the layout, so that the table does not get them."""
         result, layout = self._result, self._result.state.layout
         kept = tuple(column for column in layout.columns if column.name not in columns)
         result.rows, result.state = (

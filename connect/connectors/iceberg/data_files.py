@@ -46,7 +46,7 @@ def marked_uuid(table: Table) -> UUID:
 
 
 def file_mark(table: Table) -> str:
-    """Return the text that the names of the sink's files for this table contain."""
+    """Return the text by which the sink recognizes the names of its own files in this table."""
     return str(marked_uuid(table))[:18]
 
 

@@ -97,7 +97,7 @@ def _expired(table: Table, now_ms: float) -> tuple[list[str], list[int]]:
 
 
 def _retained(table: Table, branch: SnapshotRef, line: list[Snapshot], now_ms: float) -> int:
-    """Return how many of a branch's snapshots stay. ``line`` has them, the newest first."""
+    """Return how many of a branch's snapshots are kept. ``line`` lists them, the newest first."""
     age_ms = _stated(table, branch, _MAX_AGE)
     oldest_ms = now_ms - (age_ms or SNAPSHOT_AGE_S * 1000)
     # The newest snapshot before ``oldest_ms`` was the current one at that time, so time travel needs it.

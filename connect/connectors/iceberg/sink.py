@@ -310,7 +310,7 @@ class IcebergWriter(TypedSink):
         return awaited_copies([self._name(topic) for topic in sorted(self._copying)])
 
     async def _publish_if_complete(self, topic: str) -> None:
-        """Show readers the copy that is being built, if it has all rows. After a conflict, the next call does that."""
+        """Publish the new copy of a topic's table if it has all rows. After a conflict, the next call retries."""
         table, position = await self._current(topic)
         if not isinstance(table, TableCopy) or _is_paused(table):
             return

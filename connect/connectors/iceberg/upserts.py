@@ -125,7 +125,7 @@ class Upsert:
         self.incomplete = 0
 
     def has_filled(self, successor: str, outgoing: str, files: DataFiles | None) -> bool:
-        """Whether, after this batch, no row has a value only in an outgoing column."""
+        """Whether the column ``successor`` is filled after this batch wherever the column ``outgoing`` has a value."""
 
         def unfilled(rows: pa.Table) -> pa.Table:
             return rows.filter(pc.and_(rows[outgoing].is_valid(), rows[successor].is_null()))

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 
 class RecordHash(NamedTuple):
-    """What is kept of a record. ``value`` is None for a tombstone."""
+    """A record's offset, and the hashes of its key and value. ``value`` is None for a tombstone."""
 
     offset: int
     key: int

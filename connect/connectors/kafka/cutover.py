@@ -16,9 +16,9 @@ from typing import Any, NamedTuple
 from confluent_kafka import ConsumerGroupTopicPartitions, KafkaError, KafkaException
 from confluent_kafka.admin import AdminClient
 
-from ottla.client import Client, ConfigError, OttlaError, TopicNotFound
+from ottla.client import Client, ConfigError, OttlaError
 
-from ...tasks.offset_store import config_if_allowed, read_positions
+from ...tasks.offset_store import config_if_allowed, positions_if_any
 from .comparison import LogTails, RecordHash
 from .positions import COPY_ID, RECREATED, PartitionPositions, diverged, is_recreated, scan
 from .source import MIRROR, KafkaSource
@@ -139,7 +139,7 @@ async def planned(
 
 
 class _Planner:
-    """The state of one call of ``planned``."""
+    """Compares the two clusters, and collects the result in a CutoverPlan."""
 
     def __init__(
         self, source: KafkaSource, admin: AdminClient, client: Client, name: str, offsets_topic: str, compares: bool
@@ -192,16 +192,13 @@ class _Planner:
                 self._plan.refusals.setdefault(group, error)
 
     async def _positions(self) -> PartitionPositions:
-        try:
-            positions = await read_positions(self._client, self._name, self._offsets_topic)
-        except TopicNotFound:
-            return {}
+        positions = await positions_if_any(self._client, self._name, self._offsets_topic)
         return dict(positions[0][1]) if positions else {}
 
     # --- groups ------------------------------------------------------------------------------------------------------
 
     async def _committed(self, groups: Iterable[str]) -> dict[str, CommittedOffsets]:
-        """Return the offsets of groups in Kafka. Those that cannot be read are refused."""
+        """Return the committed offsets of groups in Kafka. A group whose offsets cannot be read is refused."""
 
         def ask(names: list[str]) -> dict[str, Any]:
             futures: dict[str, Any] = {}
@@ -274,7 +271,7 @@ class _Planner:
     # --- topics ------------------------------------------------------------------------------------------------------
 
     async def _topics(self, positions: PartitionPositions, only_read: bool) -> dict[str, KafkaTopic]:
-        """Return the topics to check, and name the others."""
+        """Return the copied topics, with ``only_read`` those that the groups read. A note names the uncopied ones."""
         source = self._source
         names = set((await asyncio.to_thread(self._admin.list_topics, timeout=RESPONSE_TIMEOUT_S)).topics)
         if only_read:
@@ -285,7 +282,7 @@ class _Planner:
         return await described(self._admin, sorted(copied))
 
     async def _check_topics(self, topics: dict[str, KafkaTopic], positions: PartitionPositions) -> None:
-        """Make the partitions that have a copy pending, and compare the settings."""
+        """Queue the partitions that have a copy for the checks, report the others, and compare the topics' settings."""
         every = {name: [(name, number) for number in range(topic.partitions)] for name, topic in topics.items()}
         if not positions:
             hint = "Run it first, or name the group of its workers with --workers."

@@ -26,7 +26,7 @@ ID = "id"
 COPY_ID = "copy"
 """The key of the topic id of the copy."""
 RECREATED = "recreated"
-"""Is true if the copy begins with the records of an earlier topic of that name."""
+"""The key of a flag that is true if the copy begins with the records of an earlier topic of that name."""
 LAST = "last"
 """The key of ``[offset, checksum, next offset]`` of each partition's last copied record.
 

@@ -7,7 +7,6 @@ import re
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import suppress
-from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Literal
 from urllib.parse import quote
@@ -34,6 +33,7 @@ from ..parquet.options import (
     Keys,
     ParquetOptions,
     Values,
+    file_name,
     names_from_last,
     refuse_settings,
 )
@@ -225,10 +225,7 @@ class ObjectSink(Sink):
 
     def _line(self, record: Record) -> bytes:
         if self.format == "values":
-            try:
-                return line_of(record)[:-1]
-            except RecursionError:
-                raise Bad(record, "the value has several lines, and is nested too deeply to be compacted") from None
+            return line_of(record)[:-1]
         fields = {"offset": record.offset, "timestamp_ms": record.timestamp_ms} | _text("key", record.key)
         if record.value is None:
             return msgspec.json.encode(fields | {"value": None})
@@ -239,7 +236,7 @@ class ObjectSink(Sink):
         return msgspec.json.encode(fields)
 
     async def _put(self, name: str, data: bytes, origin: str, end: int) -> int:
-        """Write an object. Returns the offset after its last record, or after that of the object that exists."""
+        """Write an object unless it exists. Returns the offset after the last record of whichever object is stored."""
         # Look first, since some stores ignore the condition of a write. If the object is missing, or the lookup is
         # refused, the conditional write decides.
         with suppress(*LIBRARY_ERRORS):
@@ -265,7 +262,7 @@ class ObjectSink(Sink):
         return end
 
     async def _end_of(self, name: str, origin: str) -> int:
-        """Return the offset after the last record of an object. Raises DestinationError if it is a foreign one."""
+        """Return the offset after an object's last record. Raises DestinationError if it is not of this partition."""
         found = await obstore.get_async(self._bucket.client(), name, options={"head": True})
         known = found.attributes.get(self._end_name, "")
         if not known.isdecimal():
@@ -275,17 +272,7 @@ class ObjectSink(Sink):
         return int(known)
 
     def _name(self, topic: str, partition: int, offset: int, time_ms: int) -> str:
-        values = {
-            "{topic}": quote(topic, safe=""),
-            "{partition}": str(partition),
-            "{offset}": f"{offset:019}",
-        }
-        if "{date}" in self.name:
-            values["{date}"] = datetime.fromtimestamp(time_ms // 1000, UTC).date().isoformat()
-        name = self.name
-        for part, value in values.items():
-            name = name.replace(part, value)
-        return name
+        return file_name(self.name, topic, partition, offset, time_ms)
 
     def describe(self, batch: Batch) -> Iterable[str]:
         for record in batch:

@@ -37,7 +37,7 @@ class OutboxTable(ABC):
 
     @abstractmethod
     def _literal(self, text: str) -> str:
-        """Return a text for SQL."""
+        """Return a text as a quoted SQL literal."""
 
     @abstractmethod
     async def close(self) -> None:

@@ -40,7 +40,7 @@ MayWiden = Callable[[FieldType, FieldType], bool]
 
 
 class _Level(NamedTuple):
-    """How deeply some values are nested, and the rule for their columns."""
+    """The nesting depth of the values that are examined, and the destination's rule for widening their columns."""
 
     depth: int
     may_widen: MayWiden | None = None
@@ -49,7 +49,7 @@ class _Level(NamedTuple):
 def with_rows(
     layout: TableLayout, rows: Sequence[Row], declared: FieldType, may_widen: MayWiden | None = None
 ) -> TableLayout:
-    """Return the layout that also holds these rows, whose schema declares a struct or NULL."""
+    """Return a layout that also holds these rows. ``declared`` is the type in their schema, or NULL without one."""
     declared, level = _with_open_decimals(declared), _Level(0, may_widen)
     columns = _evolved_columns(layout.columns, rows, declared, level, COLUMNS_MAX, RECORD_COLUMNS)
     return replace(layout, columns=tuple(columns))
@@ -66,7 +66,7 @@ def _with_open_decimals(declared: FieldType) -> FieldType:
 
 
 def with_keys(layout: TableLayout, keys: Sequence[Any], declared: FieldType) -> TableLayout:
-    """Return the layout that also holds these keys of a schema, if there is one. ``_key`` itself has no variants."""
+    """Return a layout whose ``_key`` column also holds these keys, or the same layout if no such type exists."""
     return replace(layout, key_type=_evolved(layout.key_type, keys, declared, _Level(0)) or layout.key_type)
 
 

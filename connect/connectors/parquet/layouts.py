@@ -39,7 +39,7 @@ from .folder import Folder
 from .options import FileNames, ParquetOptions
 
 UNCHANGED_FIELDS = "_unchanged"
-"""The entry of ``_rest`` that names the columns which a database has left out of an update. It is no misfit."""
+"""The entry of ``_rest`` that names the columns which a database has left out of an update. ``misfits`` skips it."""
 FORM = "text"
 """JSON text and UUIDs are strings. With Parquet's own types, Polars has UUIDs as bytes, and can neither apply string
 functions to JSON nor write it as CSV.
@@ -76,7 +76,7 @@ class SchemaObjects:
             raise DestinationError(f"the schema object {name} is damaged: {error}") from error
 
     async def append(self, topic: str, previous: StoredLayout, layout: TableLayout) -> bool:
-        """Store the layout that follows another. Returns False if another task was first."""
+        """Store a topic's layout as the successor of ``previous``. Returns False if another task has stored one."""
         name = self._names.schema_name(topic, previous.number + 1)
         return await self._folder.create(name, msgspec.json.encode(layout))
 
@@ -202,7 +202,7 @@ def _by_declared_type(
 
 
 def misfits(converted: ConvertedBatch) -> dict[int, list[str]]:
-    """Return the names of the values that are not in their columns, by the offsets of their rows."""
+    """Return the names of the fields that did not fit their columns and went to ``_rest``, by their rows' offsets."""
     return {offset: names for offset, names in converted.unfit.items() if names != [UNCHANGED_FIELDS]}
 
 

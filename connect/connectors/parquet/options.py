@@ -25,7 +25,7 @@ _VARIABLE = re.compile(r"(\{(?:topic|partition|offset|date)\})")
 
 
 class ParquetOptions(NamedTuple):
-    """The settings that both sinks have. See FileSink."""
+    """The settings for Parquet that ``files-sink`` and ``objects-sink`` share. FileSink describes them."""
 
     name: str
     every_s: float
@@ -59,7 +59,7 @@ def refuse_settings(sink: Sink, names: Iterable[str]) -> None:
 
 
 class FileNames:
-    """The names of files by the setting ``name``. Raises ConfigError for an invalid one."""
+    """Builds the names of files from the setting ``name``. Raises ConfigError if that setting is invalid."""
 
     def __init__(self, template: str, bytes_max: int) -> None:
         for part in ("{partition}", "{offset}", "{topic}"):
@@ -75,10 +75,7 @@ class FileNames:
 
     def name(self, topic: str, partition: int, offset: int, time_ms: int) -> str:
         """Return the name of the file whose range begins at an offset, and whose first record has this timestamp."""
-        name = _filled(self._template, topic, partition).replace("{offset}", f"{offset:019}")
-        if self.has_date:
-            return name.replace("{date}", datetime.fromtimestamp(time_ms // 1000, UTC).date().isoformat())
-        return name
+        return file_name(self._template, topic, partition, offset, time_ms)
 
     def is_valid(self, topic: str, partition: int) -> bool:
         """Whether the files and the schema objects of a partition can have names. A transform may give any topic."""
@@ -92,6 +89,14 @@ class FileNames:
         """Return the name of a schema object. It is outside the topic's folder, which so has only Parquet files."""
         name = f"{OWN_FOLDER}/schemas/{quote(topic, safe='')}/{number:010}.json"
         return f"{root}/{name}" if (root := _fixed_folder(self._template)) else name
+
+
+def file_name(template: str, topic: str, partition: int, offset: int, time_ms: int) -> str:
+    """Return the setting ``name`` with its placeholders replaced."""
+    name = _filled(template, topic, partition).replace("{offset}", f"{offset:019}")
+    if "{date}" in template:
+        return name.replace("{date}", datetime.fromtimestamp(time_ms // 1000, UTC).date().isoformat())
+    return name
 
 
 async def names_from_last(

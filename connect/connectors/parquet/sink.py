@@ -49,10 +49,8 @@ class ParquetSink(TypedSink):
     identifies_by_offset = only_appends = applies_truncate = True
     merges_partitions = False
 
-    def __init__(
-        self, options: ParquetOptions, open_folder: Callable[[str], Folder], now_s: Callable[[], float] = time.monotonic
-    ) -> None:
-        self._options, self._open_folder, self._now_s = options, open_folder, now_s
+    def __init__(self, options: ParquetOptions, open_folder: Callable[[str], Folder]) -> None:
+        self._options, self._open_folder = options, open_folder
         self.batch_s, self.batch_records = options.every_s, options.records
         self.batch_bytes = options.megabytes * 1_000_000
         self._ends: dict[TopicPartitionKey, int] = {}  # of the chains, as far as this task knows
@@ -130,7 +128,7 @@ class ParquetSink(TypedSink):
     # --- the chain of a partition -------------------------------------------------------------------------------------
 
     def _origins(self, batch: Batch) -> dict[TopicPartitionKey, CoveredRange]:
-        """Return an empty range for each partition of a batch, which names where its records were read."""
+        """Return for each partition of a batch the partition that its records were read from, as a range with end 0."""
         read = {(each.topic, each.partition): (each.topic, each.partition) for each in batch.columns}
         if batch.read is not None:
             read = {(each.topic, each.partition or 0): each.coordinates[:2] for each in batch}
@@ -139,7 +137,7 @@ class ParquetSink(TypedSink):
         }
 
     async def _append(self, records: Columns, converted: ConvertedBatch, origin: CoveredRange) -> None:
-        """Write the rows that the chain of their partition lacks."""
+        """Write files with the rows that come after the last file of their partition."""
         topic, partition, offsets, times_ms, *_ = records
         assert converted.rows.num_rows == len(offsets)
         start = self._ends.pop((topic, partition), None)  # after an error, the folder is listed again
@@ -224,8 +222,8 @@ class ParquetSink(TypedSink):
     def _report(self, name: str, topic: str, unfit: Sequence[list[str]]) -> None:
         """Count the rows of a new file that have values in ``_rest``, and warn at intervals."""
         self.unfit_records += len(unfit)
-        if unfit and self._now_s() >= self._warned_s.get(topic, -WARN_EVERY_S) + WARN_EVERY_S:
-            self._warned_s[topic] = self._now_s()
+        if unfit and time.monotonic() >= self._warned_s.get(topic, -WARN_EVERY_S) + WARN_EVERY_S:
+            self._warned_s[topic] = time.monotonic()
             fields = Counter(field for each in unfit for field in each).most_common(5)
             log.warning(
                 "%s: rows of %s with values that do not fit their columns: %d (%s). The column _rest has them as JSON.",

@@ -107,7 +107,7 @@ class RedisSource(Source):
     def _counted(
         self, stream: str, info: dict[str, Any], last: str | None, count: int | None, entries: list[Any]
     ) -> int | None:
-        """Return the count after these entries, and report those that were removed before they were read."""
+        """Return how many entries the stream ever got up to the last of ``entries``, if known. Logs the missed ones."""
         added: int | None = info.get("entries-added")  # from Redis 7 on
         before = count  # entries that were read or removed, without these
         if info.get("first-entry") and info["first-entry"][0] == entries[0][0]:  # all that was read is gone

@@ -146,7 +146,7 @@ DeclareStream = Callable[[str, str, list[str]], Awaitable[None]]
 
 
 def stream_declarer(source: Source, settings: Sequence[str], topic: str, *, may_share: bool) -> DeclareStream:
-    """Return the DeclareStream of a source. ``settings`` identify what it reads, and ``topic`` is its setting."""
+    """Return the function that prepares a stream's topic. ``settings`` identify what the source reads."""
     database = hashlib.sha256(JSON.encode(settings)).hexdigest()[:8]  # they may have secrets
     risk = "" if "{stream}" in topic else SHARED
 
@@ -279,7 +279,7 @@ def _record(topic: str, row: dict[str, Any], keys: list[str]) -> Record:
 
 
 def _key_text(value: Any) -> str:
-    """Return a part of a key. 1.50 and 1.5 are the same one."""
+    """Return a key field as text, so that 1.50 and 1.5 are equal."""
     return str(float(value) if isinstance(value, Decimal) and Decimal(repr(float(value))) == value else value)
 
 
@@ -313,7 +313,7 @@ def note_tombstones(sink: Sink, records: Sequence[Record]) -> None:
 
 
 def by_topic(records: Sequence[Record]) -> dict[str, list[Record]]:
-    """Return the records that have a value, in the order in which ``messages`` writes them."""
+    """Return the records that have a value by topic, in the order in which ``messages`` writes them."""
     found: defaultdict[str, list[Record]] = defaultdict(list)
     for record in records:
         if record.value is not None:

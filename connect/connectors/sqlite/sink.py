@@ -479,7 +479,7 @@ def _match(table: DestinationTable, change: KeyChange, preceding: int = 0) -> st
 
 
 def _forms(cell: Cell, kind: str) -> list[Cell]:
-    """Return what a column of this affinity may have for a part of a key, beginning with the part itself."""
+    """Return the values that a column of this affinity may have stored for a key part, first the part itself."""
     if not isinstance(cell, str):
         return [cell]
     if kind != "TEXT" and cell in ("t", "f"):

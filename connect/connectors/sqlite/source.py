@@ -105,7 +105,7 @@ class NewRows:
         ]
 
     def _adopt(self, last: Any) -> None:
-        """Make anchors of the rows that an earlier release has read."""
+        """Create anchors for a position of an earlier release, which has none, from the last rows up to ``last``."""
         found = self._rows(f"{self._cursor_sql} <= ? ORDER BY {self._cursor_sql} DESC LIMIT {RECENT}", last)
         self._add_anchors([(cursor, row) for cursor, _, row in found][::-1])
 
@@ -179,7 +179,7 @@ class NewRows:
         return found[0] if found else -math.inf
 
     def by_column(self, position: Any, *, counts: bool) -> tuple[list[SqliteRow], Any]:
-        """See by_rowid. Several rows may share a value, so the position has the digests of those with the last one."""
+        """Like ``by_rowid``, for a growing column. The position has the digests of the rows that share its value."""
         value, seen = self._resume_point(position, counts=counts)
         since = f"{self._cursor_sql} IS NOT NULL AND ? IS NULL" if value is None else f"{self._cursor_sql} >= ?"
         rows: list[tuple[Any, SqliteRow]] = []
@@ -421,7 +421,7 @@ def _key(row: SqliteRow, keys: list[str]) -> str | None:
 
 
 def _text(data: bytes) -> str | bytes:
-    """Return a text. One that is no UTF-8 becomes base64 in JSON, as a blob does."""
+    """Decode a text value. Invalid UTF-8 stays bytes, which become base64 in JSON, as a blob does."""
     try:
         return data.decode()
     except UnicodeDecodeError:

@@ -25,7 +25,7 @@ class ChangeError(Exception):
 
 
 class Applier:
-    """Applies the changes of one table. ``absent`` collects the partial changes whose rows do not exist.
+    """Applies the changes of one table. ``absent`` collects the identities of partial updates that found no row.
 
     With ``has_spellings`` several changes may belong to one row, whose key they write in different ways.
     """
@@ -78,7 +78,7 @@ class Applier:
         return absent
 
     async def _exchange(self, changes: dict[str, KeyChange]) -> dict[str, KeyChange]:
-        """Apply those changes that only conflict with each other's old rows. Returns the rest."""
+        """Apply the changes that conflict only with each other, as when rows swap unique values. Returns the rest."""
         cycle = {identity: change for identity, change in changes.items() if change.row is not None and change.key}
         for _ in range(ROUNDS):
             if len(cycle) < 2:

@@ -66,7 +66,7 @@ class UnknownOrderError(Exception):
 
 
 class Decoder:
-    """Converts the records of one shape for a table. ``warn`` logs a line once."""
+    """Converts records with equal headers (see RecordShape) to changes of a table. ``warn`` logs a line once."""
 
     def __init__(
         self,
@@ -93,7 +93,7 @@ class Decoder:
         )
 
     def warn_of_numbers_as_text(self) -> None:
-        """Name the text columns that have numbers in the source. Types never narrow, so a migration leaves them."""
+        """Warn about each text column whose source column is numeric. The sink never narrows a column's type."""
         is_sqlite = self._database.dialect == "sqlite"
         for name, declared in self._shape.types.items():
             column = self._table.column(name)
@@ -177,7 +177,7 @@ class Decoder:
         return msgspec.json.encode([text_of(value) for value in key.values()]).decode()
 
     def _layout(self, row: RawRow) -> tuple[tuple[str, ...], dict[str, str]]:
-        """Return the columns that a row with these fields is known to lack, and the field of each key column."""
+        """Return the columns that the source has left out of a row, and the row's field for each key column."""
         fields = tuple(row)
         if fields not in self._layouts:
             present = {column.name: name for name in fields if (column := self._table.column(name))}
@@ -378,7 +378,7 @@ def _merged(earlier: KeyChange, later: KeyChange) -> KeyChange:
 
 
 def grouped(changes: Sequence[KeyChange], by: Callable[[KeyChange], object]) -> list[list[KeyChange]]:
-    """Return the changes that one statement can apply together."""
+    """Group changes by the result of ``by``, so that one statement can apply each group."""
     groups: dict[object, list[KeyChange]] = {}
     for change in changes:
         groups.setdefault(by(change), []).append(change)

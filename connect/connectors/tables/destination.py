@@ -136,7 +136,7 @@ class Database(Protocol):
         """Return the object id of one of the sink's own tables, or None. With a definition it is created if needed."""
 
     async def lock(self, name: TableName, *, is_exclusive: bool) -> None:
-        """Take a lock that all sinks of a table respect, until the transaction ends."""
+        """Take an advisory lock on a table, which other sinks respect, until the transaction ends."""
 
     async def describe(self, name: TableName) -> DestinationTable | None:
         """Return the current definition of a table."""

@@ -33,7 +33,7 @@ _HEADERS = frozenset((KEY, TABLE, NULLS, BLOBS, OBSOLETE, TRUNCATE, UNSET, UNAVA
 
 
 class RecordShape(NamedTuple):
-    """The headers of a record. See table_headers.py."""
+    """What the headers of a record say about its table, key and columns. See table_headers.py."""
 
     key: tuple[str, ...] = ()
     table: TableHeader | None = None
@@ -191,7 +191,7 @@ def text_of(value: msgspec.Raw | bytes) -> str:
 
 
 def key_value(text: str, declared: str) -> msgspec.Raw:
-    """Return a part of a key, which is PostgreSQL's text for a value of this type, as the record's value has it."""
+    """Convert a part of a key, which is PostgreSQL's text for the type ``declared``, to the JSON that rows have."""
     kind = parse_type(declared)
     name = kind.name if kind and not kind.is_array else ""
     if name in JSONS or (name in NUMBERS and text[-1:].isdigit()):

@@ -50,7 +50,7 @@ class TableDefinition:
             facts.put_key(topic, shape.key)
 
     def _renamed(self, run: RecordRun, before: Sequence[str]) -> list[tuple[str, str]]:
-        """Return the old and new names of key columns, if renaming them is all that the key needs."""
+        """Return the old and new names of key columns if renames alone explain the new key, and otherwise nothing."""
         renamed = [(old, new) for old, new in zip(before, run.shape.key, strict=False) if old != new]
         is_renamed = all(old not in run.shape.types and self.table.column(new) is None for old, new in renamed)
         return renamed if is_renamed and len(before) == len(run.shape.key) else []
@@ -111,7 +111,7 @@ class TableDefinition:
             warn(f"{problem} It becomes text, and sorts as text")
 
     async def allow_null(self, name: str) -> None:
-        """Let a column be NULL, for which the source has no value. Raises TableError if that is not allowed."""
+        """Drop NOT NULL from a column for which the source has no value. Raises TableError if that is not allowed."""
         if not self._may_alter or name in self.table.primary_key or not self.table.columns[name].is_not_null:
             raise TableError(
                 f"{self.table.name}.{name} is NOT NULL, and a row of the source has no value for it.",
@@ -137,7 +137,7 @@ def _inferred_type(database: Database, run: RecordRun, name: str, value: bytes, 
 
 
 def inferred_numbers(database: Database, table: DestinationTable, run: RecordRun, names: Iterable[str]) -> list[str]:
-    """Return those columns that have the type that is inferred for numbers, and for which a run declares none."""
+    """Return those of ``names`` whose columns are numeric by inference, since the run declares no type for them."""
     numeric = database.inferred_type(b"0", is_key=True)
     undeclared = (name for name in names if name not in run.shape.types and not run.shape.schema_type(name))
     return [name for name in undeclared if name in table.columns and table.columns[name].type == numeric]

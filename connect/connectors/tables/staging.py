@@ -24,7 +24,7 @@ STAGED_COLUMNS = "destination text, number bigint, awaited text, records text, P
 
 Coordinates = tuple[str, int, int]
 ReadRecords = Mapping[Coordinates, Sequence[Record]]
-"""The records from which transforms have derived others, by the topic, partition and offset of those others."""
+"""The input records of the transforms, by the topic, partition and offset of each record that they produced."""
 _Columns = tuple[str, int, list[int], list[int], list[bytes | None], list[bytes | None], list[Headers]]
 _Record = tuple[str, bytes | None, bytes | None, Headers, int | None, None, int | None, int | None]
 _DECODER = msgspec.msgpack.Decoder(tuple[list[_Columns], list[tuple[Coordinates, list[_Record]]]])
@@ -67,7 +67,7 @@ class StagedBatches:
         return str(rows[0][0])
 
     async def awaited(self) -> AwaitedCopy | None:
-        """Return what the batches wait for, if there are any."""
+        """Return the copy whose end the staged batches wait for, or None if there are no batches."""
         if not self:
             return None
         return msgspec.json.decode(await self._column("awaited", len(self) - 1), type=AwaitedCopy)
@@ -84,7 +84,7 @@ class StagedBatches:
         self._facts.put(Fact.STAGED, self._owner, len(self) + 1)
 
     async def batch(self, number: int) -> tuple[list[RecordRun], ReadRecords]:
-        """Read a batch."""
+        """Return the records of a staged batch, and the input records from which transforms produced them."""
         parts, origins = _DECODER.decode(zlib.decompress(base64.b64decode(await self._column("records", number))))
         runs = [run for part in parts for run in runs_of(Columns(*part))]
         return runs, {each: [Record(*fields) for fields in records] for each, records in origins}

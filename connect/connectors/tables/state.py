@@ -59,7 +59,7 @@ def _listed(*parts: str) -> str:
 
 @dataclass(slots=True)
 class Facts:
-    """The facts about one table."""
+    """What sinks remember about one destination table, as integers by ``Fact`` and subject."""
 
     name: TableName
     known: dict[tuple[int, tuple[str, ...]], int] = field(default_factory=dict)
@@ -67,18 +67,18 @@ class Facts:
 
     @classmethod
     async def load(cls, database: Database, name: TableName) -> "Facts":
-        """Read them."""
+        """Read the facts about a table from the destination."""
         rows = await database.query(f"SELECT number, topic, next FROM {OFFSETS} WHERE sink = ?", _listed(*name))
         return cls(name, {(kind, tuple(msgspec.json.decode(about))): value for kind, about, value in rows})
 
     async def store(self, database: Database) -> None:
-        """Write those that have changed."""
+        """Write the facts that have changed."""
         for kind, about in sorted(self.changed):
             await database.query(_STORE, _listed(*self.name), _listed(*about), int(kind), self.known[kind, about])
         self.changed.clear()
 
     def get(self, kind: Fact, *about: str) -> int | None:
-        """Return a fact."""
+        """Return the value of a fact, or None. ``about`` is its subject, as the comments of ``Fact`` list it."""
         return self.known.get((kind, about))
 
     def put(self, kind: Fact, about: Sequence[str], value: int) -> None:
@@ -107,7 +107,7 @@ class Facts:
 
 
 def advance_generations(facts: Facts, runs: Sequence[RecordRun]) -> list[RecordRun]:
-    """Note the highest generation of each origin. Returns a run for each origin whose earlier rows are replaced."""
+    """Store each source table's highest generation. Returns a run of each one whose earlier rows it replaces."""
     replacing: dict[tuple[str, ...], RecordRun] = {}
     headed = [(run.shape.table, run) for run in runs if run.shape.table is not None]
     for header, run in sorted(headed, key=lambda each: (each[0].generation, each[1].records.timestamps_ms[0])):
@@ -218,7 +218,7 @@ class PendingChanges:
         self._stored: dict[str, str] = {}
 
     async def load(self) -> dict[str, KeyChange]:
-        """Read them."""
+        """Read the pending changes from the destination."""
         if self._facts.get(Fact.PENDING):
             select = f"SELECT id, change FROM {PENDING} WHERE destination = ? ORDER BY id"
             self._stored = dict(await self._database.query(select, self._destination))
@@ -226,7 +226,7 @@ class PendingChanges:
         return {identity: KeyChange(**fields | {"lacks": tuple(fields.get("lacks", ()))}) for identity, fields in found}
 
     async def store(self, changes: Mapping[str, KeyChange]) -> None:
-        """Replace those that were loaded. Raises TableError if there are too many."""
+        """Replace the loaded changes with these. Raises TableError if there are too many."""
         rows = {
             hashlib.blake2b(identity.encode(), digest_size=16).hexdigest(): (
                 identity,

@@ -537,7 +537,7 @@ class _TableWrite:
         return AwaitedCopy.of(header)
 
     async def define(self, run: RecordRun, key: Sequence[str]) -> None:
-        """Give a table that has had no records the columns that a run declares."""
+        """Create or extend a table that has had no records yet, with the columns that a run declares."""
         facts, table = await self._writer.facts(self.name), await self._writer.describe(self.name)
         if any(facts.all(Fact.TABLE_ID).values()):
             return
@@ -573,7 +573,7 @@ class _TableWrite:
         )
 
     def _rows(self, runs: list[RecordRun], table: DestinationTable | None) -> list[RecordRun]:
-        """Return the records in the row format."""
+        """Return the records with Debezium's change events as rows. Raises TableError if ``format`` does not say so."""
         if self._sink.format == "debezium":
             types = {name: column.type for name, column in table.columns.items()} if table else {}
             decimals = None if self._sink.decimals == "auto" else self._sink.decimals
@@ -623,7 +623,7 @@ class _TableWrite:
         return {name: for_text if kind is None else kind for name, kind in later.items()} | types
 
     async def _current(self, runs: list[RecordRun]) -> list[RecordRun]:
-        """Begin new generations, and return the records that are still to be written."""
+        """Empty the table if records begin a new generation, and return those that no later generation supersedes."""
         facts, table = self._facts, self._schema.table
         earlier = {about[0] for about in facts.all(Fact.TABLE_ID)}
         for topic in self._topics(*runs):
@@ -691,14 +691,12 @@ class _TableWrite:
             self._exclusively()
         if runs and await self._copy(runs, keyings):
             return
-        is_empty = not all(keying.order for keying in keyings.values()) and await self._is_empty()
+        knows_order = all(keying.order for keying in keyings.values())
+        is_empty = not knows_order and await self._database.is_empty(self._schema.table)
         changes = TableChanges(self.left)
         for run in runs:
             await self._decode(run, keyings[run.records.topic], changes, is_empty)
         await self._apply(changes, has_spellings=any(run.shape.table is None for run in runs))
-
-    async def _is_empty(self) -> bool:
-        return await self._database.is_empty(self._schema.table)
 
     def _keying(self, topic: str, runs: Sequence[RecordRun]) -> Keying:
         """Return how the records of a topic identify their rows. Raises TableError."""
@@ -739,7 +737,7 @@ class _TableWrite:
         return decoder
 
     async def _copy(self, runs: Sequence[RecordRun], keyings: Mapping[str, Keying]) -> bool:
-        """Try the fast path."""
+        """Write the records with ``Database.copy`` if they allow that. Returns whether they are written."""
         keying, table = keyings[runs[0].records.topic], self._schema.table
         is_uniform = len(keyings) == 1 and all(run.shape == runs[0].shape for run in runs)
         if self.left or not is_uniform or set(keying.names) != set(table.primary_key):
