@@ -233,8 +233,6 @@ def _refusal(response: ErrorResponse) -> OttlaError:
 
 # --- Bounded concurrency ----------------------------------------------------------------------------------------------
 
-T = TypeVar("T")
-
 
 async def bounded_gather(at_once: int, calls: Iterable[Callable[[], Awaitable[T]]]) -> list[T]:
     """Make the calls, ``at_once`` at a time, and return their results in order. The first error cancels the others."""

@@ -26,7 +26,7 @@ from ottla.protocol.mirror_state import MirrorState, Notice
 from ottla.protocol.security import requests
 from ottla.protocol.security.requests import AT_ONCE, AclEntry
 from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS
-from ottla.raft.metadata.image import MetadataImage, Security, User, applies_to
+from ottla.raft.metadata.image import MetadataImage, Security, User
 
 from .configs import accepted
 from .destination import Destination
@@ -125,9 +125,12 @@ class AccessFollower:
 
     def _concerns_moved(self, entry: AclEntry) -> bool:
         """Return whether an entry may apply to clients that have moved here."""
-        if entry.resource_type != "topic":
-            return bool(self._promoted)
-        return any(applies_to(entry, name) for name in self._promoted)
+        promoted = self._promoted
+        if entry.resource_type != "topic" or (entry.name, entry.pattern_type) == ("*", "literal"):
+            return bool(promoted)
+        if entry.pattern_type == "prefixed":
+            return any(name.startswith(entry.name) for name in promoted)
+        return entry.name in promoted
 
     async def _create_acls(self, entries: Iterable[AclEntry], at_once: int = AT_ONCE) -> list[tuple[AclEntry, str]]:
         """Create entries, and return those that this cluster refuses, with the reason."""

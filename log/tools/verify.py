@@ -16,10 +16,11 @@ from ..batch.records import RecordBatch
 from ..batch.validation import check_stored
 from ..environment.storage import Storage
 from ..errors import CorruptBatch
+from ..partition.checkpoint import EPOCHS_FILE
 from ..partition.leader_epochs import LeaderEpochCache, decode_epochs
 from ..segment import index
 from ..segment.producer_snapshot import decode_snapshot
-from .inspect import EPOCHS_FILE, batches, entries_in
+from .inspect import batches, entries_in
 
 PROBLEMS_MAX = 20
 """Number of problems listed for one partition; further ones are only counted."""
