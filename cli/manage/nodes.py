@@ -38,7 +38,6 @@ if TYPE_CHECKING:
 
 
 # --- Warning about other nodes ----------------------------------------------------------------------------------------
-# The warning of `ottla node drain` about other nodes that are not back in service yet.
 
 
 def second_node_warning(

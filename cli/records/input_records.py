@@ -393,7 +393,6 @@ class FileReader:
 
 
 # --- Reading the input ------------------------------------------------------------------------------------------------
-# Reads files and standard input in chunks, without blocking the event loop while a pipe or terminal has no data.
 
 CHUNK_BYTES = 1 << 16
 STANDARD_INPUT = 0

@@ -90,7 +90,6 @@ def breaks(old: Path, new: Path, kind: str) -> list[str]:
 
 
 # --- Avro as Python classes -------------------------------------------------------------------------------------------
-# Prints an Avro schema as the Python classes from which `ottla.Avro` derives it.
 
 _SIMPLE = {
     "null": "None",

@@ -214,7 +214,6 @@ def failure_of(failure: PartitionFailure) -> RequestFailed:
 
 
 # --- log directories --------------------------------------------------------------------------------------------------
-# Describes the log directories of a node, and moves its replicas between them.
 
 ResponseT = TypeVar("ResponseT")
 TargetDirectories = Mapping[tuple[str, int], str | os.PathLike[str] | None]

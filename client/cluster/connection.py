@@ -405,7 +405,6 @@ def _short(error: BaseException) -> str:
 
 
 # --- connection pool --------------------------------------------------------------------------------------------------
-# A client's pool of connections to the cluster's nodes.
 
 FAILURE_REMEMBERED_S = 10.0
 """For this long after a failure, a node is tried only after all others."""

@@ -286,7 +286,6 @@ def _checked(result: OffsetResult) -> OffsetResult | OttlaError:
 
 
 # --- offset lookups ---------------------------------------------------------------------------------------------------
-# Offset lookups (ListOffsets) for partitions that a consumer reads.
 
 
 async def look_up(

@@ -28,7 +28,6 @@ _new_tuple: Callable[..., ConsumerRecord[Any, Any]] = tuple.__new__
 
 
 # --- batch iterator ---------------------------------------------------------------------------------------------------
-# Iterates over the records of one fetched batch.
 
 
 class BatchIterator:

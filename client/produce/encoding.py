@@ -57,7 +57,6 @@ class RecordEncoding(NamedTuple):
 
 
 # --- encoded columns --------------------------------------------------------------------------------------------------
-# The encoding of records that are sent together, as one list for each field.
 
 T = TypeVar("T")
 

@@ -116,7 +116,6 @@ class ProducerOptions:
 
 
 # --- delayed delivery -------------------------------------------------------------------------------------------------
-# No worker of a queue gets such a record before its time.
 
 
 def with_delivery(

@@ -261,7 +261,6 @@ def _no_partition(topic: ProducerTopic, layout: TopicLayout, chosen: int) -> Top
 
 
 # --- schema ids -------------------------------------------------------------------------------------------------------
-# Puts the ids of their schemas in front of records that were encoded before the ids were known.
 
 
 async def framed(record: EncodedRecord | EncodedRecords) -> EncodedRecord | EncodedRecords:
@@ -298,7 +297,6 @@ def _size(content: Sequence[int] | None) -> int:
 
 
 # --- waiting for metadata ---------------------------------------------------------------------------------------------
-# The producer's staging area for records whose topic metadata, or schema, are not known yet.
 
 
 class Staging:

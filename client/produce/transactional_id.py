@@ -283,7 +283,6 @@ async def abort_abandoned(cluster: Cluster, known: ListedTransaction, *, validat
 
 
 # --- open transaction -------------------------------------------------------------------------------------------------
-# The transaction to which a producer's records belong.
 
 _REFUSED_AGAIN = {
     ErrorCode.INVALID_RECORD.stable_code,

@@ -23,7 +23,6 @@ log = logging.getLogger("ottla.client")
 
 
 # --- lock -------------------------------------------------------------------------------------------------------------
-# The name of a job's lock, as text for users and other processes.
 
 
 class Lock(NamedTuple):
@@ -315,7 +314,6 @@ def delay_ms_of(delay_s: Duration | None) -> int | None:
 
 
 # --- acquired jobs ----------------------------------------------------------------------------------------------------
-# Jobs as they arrive from the leader of their partition.
 
 
 class AcquiredJob(NamedTuple):

@@ -23,7 +23,6 @@ from google.protobuf.message_factory import GetMessageClass
 from ..model import InvalidSchema
 
 # --- options ----------------------------------------------------------------------------------------------------------
-# Writes options, also those that a file or its imports define.
 
 
 class OptionPrinter:

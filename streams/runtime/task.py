@@ -176,7 +176,6 @@ def _meet_again(sources: Sequence[Step]) -> bool:
 
 
 # --- batch sizing -----------------------------------------------------------------------------------------------------
-# How many records a task handles before others get a turn.
 
 TURN_S = 0.02
 """How long a turn should take. Heartbeats, commits and other tasks wait for its end."""

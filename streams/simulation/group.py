@@ -266,7 +266,6 @@ class SimulatedGroup:
 
 
 # --- virtual time -----------------------------------------------------------------------------------------------------
-# An event loop on virtual time: instead of waiting, its clock jumps to the next moment with something to do.
 
 THREAD_POLL_S = 0.001
 

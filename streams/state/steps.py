@@ -18,7 +18,6 @@ from .codecs import ExactCodec, plain_key, store_codec
 from .store import StoreSpec
 
 # --- folds ------------------------------------------------------------------------------------------------------------
-# How the values of a key become one result.
 
 
 class Fold(NamedTuple):

@@ -120,7 +120,6 @@ class MemoryEntries:
 
 
 # --- query views ------------------------------------------------------------------------------------------------------
-# How queries see stores with several entries of one key, such as those with windows.
 
 ALWAYS = 0, 1 << 62
 """From the first millisecond to the last."""

@@ -24,7 +24,6 @@ log = logging.getLogger("ottla.streams")
 
 
 # --- counts -----------------------------------------------------------------------------------------------------------
-# The counts of a step, and the log of the records that it drops.
 
 LOG_INTERVAL_S = 60.0
 """Each step logs each reason at most once in this time."""

@@ -19,7 +19,6 @@ log = logging.getLogger("ottla.streams")
 
 
 # --- operations -------------------------------------------------------------------------------------------------------
-# Combines rows with the results of a function for them: the difference between map, filter and the others.
 
 UserFunction = Callable[[Any], Any]
 

@@ -170,7 +170,6 @@ def outputs_by_kind(outputs: Sequence[Step]) -> WindowOutputs:
 
 
 # --- codecs -----------------------------------------------------------------------------------------------------------
-# The codecs of window stores.
 
 LENGTH, SIZE = 4, 8
 _CHANGE = struct.Struct(">qQ")
