@@ -61,6 +61,8 @@ log = structlog.get_logger(__name__)
 
 CLOCK_SLACK_MS = 3_600_000
 """Records that expire within this time may have expired on another node."""
+ATTEMPTS = 3
+"""A comparison of keys begins again if retention deletes a segment meanwhile, since its digest covers all offsets."""
 
 Ask = Callable[[BrokerId, Request, float], Awaitable[Response | str]]
 Facts = Mapping[BrokerId, ReplicaFacts]
@@ -258,7 +260,7 @@ class ReplicaComparison:
         scrub.compared_by = None
         scrub.conclude(scrub.nodes, "unchecked", "it could not be compared with another replica")
 
-    async def _views(self, scrub: _Scrub, way: ComparedBy) -> dict[BrokerId, View]:
+    async def _views(self, scrub: _Scrub, way: ComparedBy, attempts: int = ATTEMPTS) -> dict[BrokerId, View]:
         """Have the replicas compute digests, and return the ``View`` of each. Empty unless at least two succeed."""
         if len(scrub.nodes) < 2 or scrub.replica.leader is not scrub.leader or not scrub.leader.latest_is_known:
             return {}
@@ -272,8 +274,10 @@ class ReplicaComparison:
         # A replica that is left alone reads nothing, and only releases its hold.
         scrub.request = replace(scrub.request, start=start if len(before) > 1 else end, end=end, reach=reach)
         after = await self._step(scrub, way)
-        if len(after) < 2 or (way == "keys" and any(facts.local_start > start for facts in after.values())):
+        if len(after) < 2:
             return {}
+        if way == "keys" and any(facts.local_start > start for facts in after.values()):
+            return await self._views(scrub, way, attempts - 1) if attempts > 1 else {}
         views = views_of(before, after, start, end, retained_from)
         scrub.compared_by, scrub.has_gaps = way, any(facts.has_gaps for facts in before.values())
         scrub.compared_from = min((first for view in views.values() for first, _ in view.digests), default=end)
