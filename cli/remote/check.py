@@ -46,6 +46,7 @@ MISSING, IS_DAMAGED, UNUSED = "missing", "damaged", "unused"
 COLUMNS = ("kind", "topic", "partition", "offsets", "object", "problem")
 PARTITIONS_AT_ONCE, PARTS_AT_ONCE = 8, 2
 ATTEMPTS, PAUSE_S = 8, 0.2
+LOST_INDEX = "its index is lost, so even the intact parts with these offsets are unreadable"
 
 
 class StoreFinding(NamedTuple):
@@ -216,6 +217,10 @@ class _Checker:
                     intact.append(part)
                 elif hides_earlier and newest is not None and precedes(newest, part):  # not its whole group
                     note(replace(part, start_offset=newest.end_offset), problem)
+                elif hides_earlier and part.number > pointer.kept_number:  # nodes cannot rebuild its index
+                    is_newest = part.number == pointer.next_number - 1  # its index leads to all parts
+                    hidden = replace(part, start_offset=pointer.start_offset) if is_newest else part
+                    note(hidden, UnusablePart(f"{problem}; {LOST_INDEX}", is_damaged=problem.is_damaged))
                 else:
                     note(part, problem)
         await bounded_gather(PARTS_AT_ONCE, (partial(verify, part) for part in intact))
