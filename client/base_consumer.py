@@ -100,9 +100,10 @@ class BaseConsumer(ABC, Generic[K, V]):
         Up to ``concurrency`` partitions are handled at once, and the records of each one after the other. A handler
         that is no coroutine function runs in a thread. ``around`` is a hook, as for ``Queue.run``.
 
-        A record is finished only when the handler returns. If it or reading fails, ``run`` logs that, waits for the
-        handlers of other partitions, and raises it. The record is then the next to be read. The same holds after a
-        cancellation, such as that of Ctrl-C, which cancels all handlers.
+        A record is finished when its handler returns, or calls a group consumer's ``commit()``. If the handler or a
+        read fails, ``run`` logs the error, waits for the handlers of other partitions, and raises it. An unfinished
+        record is then the next to be read. The same holds after a cancellation, such as that of Ctrl-C, which cancels
+        all handlers.
 
         SIGTERM calls ``stop``, and a second one raises SystemExit. By default that applies unless the program, or its
         web server, has a handler of its own for the signal.

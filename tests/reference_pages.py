@@ -25,6 +25,8 @@ MODULES = {
     "ottla.connect.testing": ("check_source", "check_sink"),
 }
 """The public modules, with the names that their ``__all__`` lacks."""
+RETURNED = {"ottla.streams": ("ottla.streams.dsl.stream", ("GroupedTable", "Results", "Windowed"))}
+"""By public module, the classes that its methods return but that it does not export, and the module that has them."""
 INTERNAL = {
     "Aggregate": "add merge result packed unpacked bound of choose largest",
     "App": "is_transactional old_records written_topics",
@@ -139,6 +141,10 @@ def api_page():
         lines.append(f"\n## {module}")
         for name in public_names(module):
             lines += _entry(name, getattr(import_module(module), name))
+        home, names = RETURNED.get(module, ("", ()))
+        for name in names:
+            heading, *rest = _entry(name, getattr(import_module(home), name))
+            lines += [heading, f"Methods return this class, which `{module}` does not export.\n", *rest]
     return re.sub(r"\n{3,}", "\n\n", "\n".join(lines)).rstrip() + "\n"
 
 

@@ -72,7 +72,8 @@ class FileSource(Source):
     decimal_comma: list[str] = []  # noqa: RUF012
     """The columns in which ``1.250,50`` becomes ``1250.50``."""
     infer_types: bool | None = None
-    """Whether numeric columns become numbers, and empty cells null. By default true for new connectors."""
+    """Whether numeric columns become numbers, and empty cells null. By default true for new connectors, unless they
+    have ``use_schema``."""
     null_values: list[str] = []  # noqa: RUF012
     """Further cells that become null, such as ``NA``."""
     text_columns: list[str] = []  # noqa: RUF012
