@@ -14,7 +14,8 @@ COMMAND = [sys.executable, "-m", "ottla.cli.main", "consume", "-f", "--servers"]
 
 
 @pytest.mark.long
-@pytest.mark.ottla_cluster(num_partitions=1)
+# A member notices the deletion by its fetch. A heartbeat that comes earlier revokes the partition like any other.
+@pytest.mark.ottla_cluster(num_partitions=1, group_consumer_heartbeat_interval_ms=15_000)
 @pytest.mark.parametrize("read", ["day-1 day-2", "day-1 day-2 -g g", "--pattern day-.*", "--pattern day-.* -g g"])
 def test_the_others_are_read_on(ottla_cluster: LocalCluster, read: str) -> None:
     with sync.connect(ottla_cluster) as client, client.producer() as producer:
