@@ -39,9 +39,9 @@ log = logging.getLogger("ottla.mirror")
 CUT_S = 5.0
 SETTINGS_S = 30.0
 FORKS_S = 60.0
-"""Compaction and uploads here reach only the fork offsets in the metadata, which follow the cuts this often."""
+"""How often the fork offsets in the metadata are advanced to the last cut. Compaction and uploads stop at them."""
 REWRITE_S = 3_600.0
-"""All offsets are committed again this often, or those of idle groups would expire here."""
+"""How often all offsets are committed again, so that those of idle groups do not expire in this cluster."""
 QUIET_S, QUIET_S_MIN = 5.0, 1.0
 """A planned promotion needs QUIET_S without writes in the source, of which QUIET_S_MIN must follow its request."""
 WATCH_S = 0.25
@@ -82,7 +82,7 @@ async def _connect(source: SourceCluster, settings: MirrorSettings, destination:
 
 
 class MirrorProcess:
-    """The parts of one running mirror."""
+    """A running mirror: it copies records in one task, and takes cuts and follows the settings in another."""
 
     def __init__(
         self, settings: MirrorSettings, source: SourceCluster, ottla: OttlaSource | None, destination: Destination
@@ -175,7 +175,7 @@ class MirrorProcess:
             await asyncio.sleep(min(WATCH_S, left_s))
 
     async def _report(self, problem: str) -> None:
-        """Store why there is no new cut. Raises only Replaced, since this cluster may be the cause."""
+        """Store why there is no new cut. A failure to store that is only logged, unless it is Replaced."""
         if problem.partition(" (")[0] != self._problem.partition(" (")[0] and not problem.startswith("the next cut"):
             log.warning("No cut is taken: %s", problem)
         self._problem = problem
@@ -252,7 +252,7 @@ class MirrorProcess:
     # --- cuts --------------------------------------------------------------------------------------------------------
 
     async def _cut(self) -> SourceView:
-        """Take a cut, store it, and bring the groups and the log start offsets to it."""
+        """Take a cut, store it, and advance the groups' offsets and the log start offsets to it."""
         while True:
             try:
                 view = await self._cuts.read(self._stored.state.cut)

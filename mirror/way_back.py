@@ -46,7 +46,7 @@ _ALREADY_SENT = frozenset({"out_of_order_sequence_number", "duplicate_sequence_n
 
 
 class Plan(NamedTuple):
-    """The topics to send, each with its origin, and those that stay here because Kafka has no place for them.
+    """The topics to send, each with its origin, and those that stay here because Kafka has no topic of that name.
 
     ``ends`` has the ends in Kafka of those whose return has not begun. ``foreign`` names records that only Kafka has.
     """
@@ -66,7 +66,7 @@ class Returned(NamedTuple):
 
 
 class WayBack:
-    """The return of one mirror's promoted topics. Methods raise OttlaError."""
+    """Sends one mirror's promoted topics back to Kafka. Methods raise OttlaError."""
 
     def __init__(self, destination: Destination, store: StateStore, kafka: SourceCluster) -> None:
         self._destination = destination
@@ -110,7 +110,7 @@ class WayBack:
         )
 
     async def _check(self, topics: Mapping[str, TopicOrigin]) -> dict[Key, int]:
-        """Return the ends of the topics in Kafka."""
+        """Return the topics' end offsets in Kafka. Raises NotReady if one of them cannot be sent back now."""
         here = self._destination.topics
         if fewer := [name for name in topics if len(self._kafka.topics[name].leaders) != len(here[name].partitions)]:
             raise NotReady(f"{each_of(fewer)} has another number of partitions in Kafka.", hint="Add the missing ones.")
@@ -182,7 +182,7 @@ class WayBack:
         return Returned(sum(each.count for each in senders.values()), len(progress), deleted)
 
     async def _batch_limits(self, topics: list[str]) -> dict[str, int]:
-        """Return the bytes of records in a batch, for the topics whose configs Kafka shows."""
+        """Return the most bytes of records in one batch, for each topic whose configs Kafka shows."""
         return {
             name: min(BATCH_BYTES, int(each.values["max.message.bytes"]) - BATCH_OVERHEAD)
             for name, each in (await self._kafka.configs(TOPIC, topics)).items()
@@ -247,7 +247,7 @@ class _Sender:
         self._sent: int | None = None  # the records that Kafka has; None: unknown
 
     async def send(self, log: DescribedLog, offsets: list[int], batch_bytes: int) -> None:
-        """Send the records, and translate these ascending offsets."""
+        """Send the records. ``translated`` then has the offset in Kafka for each of the ascending ``offsets``."""
         self.translated = {offset: offset for offset in offsets if offset <= self._fork}
         waiting = offsets[len(self.translated) :]
         async for records, codec in self._pieces(log, batch_bytes):

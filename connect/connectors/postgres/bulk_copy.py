@@ -32,7 +32,7 @@ class NotCopyable(Exception):
 
 
 class CopyBatch(NamedTuple):
-    """The work of a batch: it deletes rows with the keys ``gone``, and then writes JSON objects with these fields."""
+    """The changes of a batch: delete the rows with the keys ``gone``, then write ``values``, which have ``fields``."""
 
     gone: list[bytes]
     values: list[bytes]
@@ -53,7 +53,7 @@ class BulkCopy:
 
     @property
     def are_new(self) -> bool:
-        """Whether the next rows are probably new."""
+        """Whether the next rows are probably new, because no recent COPY has met an existing row."""
         return not self._exist
 
     def exist(self) -> None:
@@ -117,7 +117,6 @@ class BulkCopy:
 
 
 def _keys_and_values(runs: Sequence[RecordRun]) -> tuple[list[Any], list[Any]]:
-    """Return the keys and the values of all records, in order."""
     keys: list[Any] = [key for run in runs for key in run.records.keys]
     given: list[Any] = [value for run in runs for value in run.records.values]
     return keys, given

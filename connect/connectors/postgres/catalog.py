@@ -234,7 +234,7 @@ TypesByOid = Mapping[tuple[int, int], TypeInfo]
 
 
 class TypeCache:
-    """The types that were looked up so far."""
+    """A cache of the server's types. ``known`` has those that were loaded, by OID and modifier."""
 
     def __init__(self, session: SourceConnection) -> None:
         self._session = session

@@ -115,7 +115,7 @@ class TableWriter:
         return records
 
     def many(self, rows: EncodedRows) -> list[Item]:
-        """Return rows that are written in the row format already."""
+        """Return the records for rows that are already encoded in the row format."""
         produced: list[Item] = []
         begin, topic = 0, self.schema.topic
         for end in (*sorted(rows.nulls), len(rows.keys)):
@@ -128,7 +128,7 @@ class TableWriter:
         return produced
 
     def copied(self, chunk: SnapshotChunk, lsn: int) -> list[Item]:
-        """Return the rows of a chunk that no change has replaced."""
+        """Return the records for the rows of a snapshot chunk that no later change has replaced."""
         rows = chunk.rows
         if self._format is self.rows:
             return self.many(rows)
@@ -203,7 +203,7 @@ class ChangeDecoder:
 
     @property
     def is_between(self) -> bool:
-        """Whether no transaction is open."""
+        """Whether the stream is between two transactions, and has no stored changes left to skip."""
         return self._begun is None and not self.is_skipping
 
     @property

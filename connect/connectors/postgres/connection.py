@@ -61,7 +61,7 @@ async def connected(url: Secret, options: str | None = None, **parameters: str) 
 
 
 class SourceConnection:
-    """A connection of the source. A statement without a response within ``timeout_s`` ends it."""
+    """A connection of the source, which is aborted if a statement has no response within ``timeout_s``."""
 
     def __init__(self, connection: psycopg.AsyncConnection[Any], timeout_s: float) -> None:
         self.connection = connection
@@ -85,7 +85,7 @@ class SourceConnection:
 
     def _time_out(self) -> None:
         self._has_timed_out = True
-        self.abort()
+        abort(self.connection)
 
     async def row(self, statement: sql.Composable | str, *arguments: Any) -> Any:
         """Return the first row of a query, or None."""
@@ -125,7 +125,8 @@ class SourceConnection:
         """Disconnect."""
         await self.connection.close()
 
-    def abort(self) -> None:
-        """Shut the socket down, so that a waiting statement fails. A cancel request would wait for the server."""
-        with suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(self.connection.fileno())) as copy:
-            copy.shutdown(socket.SHUT_RDWR)
+
+def abort(connection: psycopg.AsyncConnection[Any]) -> None:
+    """Shut the socket down, so that a waiting statement fails. A cancel request would wait for the server."""
+    with suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(connection.fileno())) as copy:
+        copy.shutdown(socket.SHUT_RDWR)

@@ -184,6 +184,6 @@ def as_lsn(position: int) -> str:
 
 
 def position_of(lsn: str) -> int:
-    """Undo ``as_lsn``."""
+    """Parse an LSN in PostgreSQL's format, such as ``16/B374D848``."""
     high, low = lsn.split("/")
     return int(high, 16) << 32 | int(low, 16)

@@ -185,7 +185,7 @@ def complete_copies(position: Mapping[str, Any]) -> Iterator[tuple[str, str, int
 
 
 def origin_of(position: Mapping[str, Any], slot: str) -> SlotIdentity:
-    """Return what a stored position belongs to. ``slot`` is the setting."""
+    """Return the server, slot and publication of a stored position. One of an earlier release gets ``slot``."""
     if "slot" in position:
         return msgspec.convert(position, SlotIdentity)
     return SlotIdentity(slot, slot, upgraded=True)

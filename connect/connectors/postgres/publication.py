@@ -31,7 +31,7 @@ OPERATIONS = "insert", "update", "delete", "truncate"
 
 
 def named_slot(connector: str) -> str:
-    """Return the slot of a connector that cannot have the default one. Different connectors have different ones."""
+    """Return the name of a connector's own slot, which it uses if the default slot ``ottla`` is taken."""
     if re.fullmatch(r"[a-z0-9_]{0,57}", connector):
         return f"{SHARED}_{connector}" if connector else SHARED
     return f"{SHARED}_{re.sub(r'[^a-z0-9]', '_', connector.lower())[:48]}_{zlib.crc32(connector.encode()):08x}"
@@ -130,7 +130,7 @@ async def read_slot(session: SourceConnection, name: str) -> Slot | None:
 
 
 async def free_slot(session: SourceConnection, name: str) -> Slot | None:
-    """Return a slot once the server has noticed that its last connection has ended. Raises OttlaError."""
+    """Wait until no connection reads a slot, and return it, or None if it does not exist. Raises OttlaError."""
     until_s = asyncio.get_running_loop().time() + FREE_S
     while (slot := await read_slot(session, name)) is not None:
         if not slot.is_local:

@@ -11,7 +11,7 @@ import psycopg
 from ottla.client import ConfigError
 
 from ...secrets import Secret
-from .connection import OPTIONS, SourceConnection, connected
+from .connection import OPTIONS, SourceConnection, abort, connected
 from .messages import EPOCH_US, as_lsn, position_of
 from .position import RESET
 
@@ -64,7 +64,7 @@ class Replication:
 
     def abort(self) -> None:
         """End the connection, also while ``receive`` waits, which fails then."""
-        self._session.abort()
+        abort(self._session.connection)
 
     async def identify(self) -> Server:
         """Return the result of IDENTIFY_SYSTEM."""

@@ -155,7 +155,7 @@ def _partitions(
 
 
 def problem_of(table: SourceTable, publication: Publication) -> TableProblem | None:
-    """Return the first reason against a table, or None."""
+    """Return why a table cannot be read, or None. A problem that would break the application's writes comes first."""
     problems = (*_of_definition(table, publication), *_of_rights(table), *_of_publication(table, publication))
     return next((each for each in problems if each.breaks_writes), next(iter(problems), None))
 

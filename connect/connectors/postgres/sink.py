@@ -1,13 +1,9 @@
 """The sink for PostgreSQL: rows are inserted, updated and deleted by their key, exactly once."""
 
 import asyncio
-import os
 import re
-import socket
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
-
-import psycopg
+from contextlib import contextmanager
 
 from ottla.client.captured_tables import CapturedTable
 
@@ -15,7 +11,7 @@ from ...model import Bad, Batch
 from ...secrets import Secret
 from ..tables.destination import TableName
 from ..tables.writer import DatabaseWriter, StagedCopy, TableSink
-from .connection import connected
+from .connection import abort, connected
 from .tables import PostgresTables
 
 SETTINGS = b"SET client_encoding = UTF8; SET extra_float_digits = 1; SET jit = off"
@@ -67,17 +63,16 @@ class PostgresSink(TableSink):
         """
         expired = asyncio.Event()
 
-        def abort() -> None:  # cancelling the statement would wait for the server, too
+        def expire() -> None:
             expired.set()
-            with suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(self._database.fileno())) as duplicate:
-                duplicate.shutdown(socket.SHUT_RDWR)
+            abort(self._database)
 
-        timer = asyncio.get_running_loop().call_later(self.timeout_s, abort)
+        timer = asyncio.get_running_loop().call_later(self.timeout_s, expire)
 
         def restart() -> None:
             nonlocal timer
             timer.cancel()
-            timer = asyncio.get_running_loop().call_later(self.timeout_s, abort)
+            timer = asyncio.get_running_loop().call_later(self.timeout_s, expire)
 
         try:
             yield restart

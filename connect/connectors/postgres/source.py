@@ -186,7 +186,7 @@ class PostgresSource(Source):
             yield context.writer(table, state_of(table)).copied(chunk, 0)
 
     async def read(self, unit: str, position: Any) -> AsyncIterator[Items]:
-        """Check the tables, the rights, the slot and the publication, and only then change anything."""
+        """See Source.read. The server is changed only after the checks of tables, rights, slot and publication."""
         position = position and joined(position, self.stored_positions)
         origin, stored_publication = await self._configured_origin(position)
         context = await self._context(origin)
@@ -195,7 +195,7 @@ class PostgresSource(Source):
         adopts = position is not None and "slot" not in position and origin.publication == stored_publication
         if adopts and catalog_snapshot.publication.comment is None:
             catalog_snapshot = await context.read_catalog(
-                catalog_snapshot.publication._replace(is_ours=True, has_generated=self._is_18)
+                catalog_snapshot.publication._replace(is_ours=True, has_generated=context.session.version >= 180_000)
             )
         self._check(context, catalog_snapshot, start)
         replication = await self._replicate()
@@ -268,10 +268,6 @@ class PostgresSource(Source):
         """The setting ``slot``, or nothing if it has its default."""
         return str(vars(self).get("slot", ""))
 
-    @property
-    def _is_18(self) -> bool:
-        return self._session is not None and self._session.version >= 180_000
-
     async def _connect(self) -> SourceConnection:
         return SourceConnection(
             await connected(self.url, f"{OPTIONS} -c statement_timeout={int(self.timeout_s * 1000)}"), self.timeout_s
@@ -287,7 +283,7 @@ class PostgresSource(Source):
         return origin if is_named or (found.exists and found.is_ours) else None
 
     async def _new_origin(self, session: SourceConnection) -> SlotIdentity:
-        """Return the slot and the publication of a source without a position. After a reset, it has them already."""
+        """Choose the slot and the publication of a source without a position. After a reset, it finds its old ones."""
         if self._given_slot:
             return SlotIdentity(self.slot, self.publication or self.slot)
         named = server.named_slot(self.connector_name)
@@ -592,7 +588,7 @@ async def _topic_ids(client: Client | None, names: Collection[str]) -> dict[str,
 
 
 async def _had_slot(client: Client, offsets: str, connector: str, system: str, slot: str) -> bool:
-    """Whether the newest stored position for a slot is this connector's, which so owned it before a reset."""
+    """Whether the newest stored position for a slot is this connector's, so that the slot was its own until a reset."""
     key, last = unit_key(connector, ""), None
     wanted = b'"slot":"%b"' % slot.encode(), b'"system":"%b"' % system.encode()
     with suppress(TopicNotFound):

@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from ottla.client import ConfigError
+from ottla.common.tasks import cancel_and_wait
 
 from ...model import Bad, CaughtUp, Item, Items, Position, Waiting
 from .catalog import TypeCache, ancestors_of, any_of, read_tables
@@ -97,7 +98,7 @@ class SourceContext(NamedTuple):
         await self.declare([self.writer(table, state_of(table)) for table in catalog_snapshot.usable.values()])
 
     async def read_catalog(self, publication: Publication | None = None) -> CatalogSnapshot:
-        """Read the catalog."""
+        """Return the selected tables with their problems. The publication is read too, unless it is given."""
         publication = publication or await read_publication(self.session, self.publication, self.comment)
         catalog = await read_tables(self.session, any_of(self.selection.patterns), self.publication)
         tables = self.selection.tables(catalog)
@@ -134,7 +135,7 @@ class SourceContext(NamedTuple):
     def reconciled(
         self, catalog_snapshot: CatalogSnapshot, states: Mapping[str, TableState], now_us: int
     ) -> dict[str, TableDecision]:
-        """Return the tables whose states differ from the catalog."""
+        """Return the next state of each table whose definition in the catalog differs from ``states``."""
         decisions = {
             name: reconcile(
                 states.get(name),
@@ -153,7 +154,7 @@ class SourceContext(NamedTuple):
 
 
 class Migration(NamedTuple):
-    """A catalog that differs from the states of the tables, and waits until the changes have reached ``until``."""
+    """A change of table definitions, which is applied once the change stream has reached the LSN ``until``."""
 
     catalog_snapshot: CatalogSnapshot
     until: int
@@ -211,10 +212,7 @@ class ChangeStream:
                 for item in self._progress(has_backlog=bool(received.messages) and not received.reached):
                     yield item
         finally:
-            tasks = [task for task in (watching, self._reading) if task is not None]
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel_and_wait(watching, self._reading)
             self._replication.abort()
 
     async def _watch_for_shutdown(self) -> None:

@@ -400,7 +400,7 @@ class _Rows:
         self.source = f"json_to_recordset({ROWS}) AS r(n int{columns})"
 
     def json(self) -> str:
-        """Return the argument."""
+        """Return the rows as a JSON list, which is the statement's argument. Each has its index as ``n``."""
         form = ('{"n":%d' + "".join(f',"{alias}":%b' for alias in self._aliases.values()) + "}").encode()
         rows = b",".join(form % (number, *row.values()) for number, row in enumerate(self.cells))
         try:
@@ -429,7 +429,7 @@ class _Rows:
         return " AND ".join(conditions)
 
     def by_number(self, names: Sequence[str], found: list[Any]) -> list[Cells]:
-        """Return for each row the texts that a statement has returned after its number, or nothing."""
+        """Return each row's cells from a result whose first column is the row's index. Absent rows have none."""
         cells = {number: dict(zip(names, map(msgspec.json.encode, texts), strict=True)) for number, *texts in found}
         return [dict(cells.get(number, {})) for number in range(len(self.cells))]
 
