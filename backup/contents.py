@@ -19,7 +19,7 @@ from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.image_codec import UnreadableImage, decode_image
 
 FORMAT, FORMAT_WITH_POINTERS = 1, 2
-"""Earlier releases must refuse a manifest whose logs begin in the remote store."""
+"""A manifest whose logs begin in the remote store has the second format, so that earlier releases refuse it."""
 BACKUPS, DATA, DAMAGED = "backups/", "data/", "damaged/"
 SUFFIX = ".json"
 _DIGITS = 16
@@ -33,7 +33,7 @@ _Offset = Annotated[Offset, msgspec.Meta(ge=0)]
 
 
 class BackupDamaged(OttlaError):
-    """A file of a backup is missing, damaged, or not one of a backup."""
+    """A file of a backup is missing or damaged, or its format is unknown."""
 
     code = "OTTLA-BACKUP-DAMAGED"
 

@@ -14,7 +14,7 @@ A backup has these steps:
 5. Make all files durable, and then write the manifest.
 
 A backup into the cluster's own remote store (in_store.py) copies only the records after the pointers in the metadata.
-These are from before the cut, and parts have no open transaction, so the invariants hold for them, too.
+The pointers are from before the cut, and uploaded parts have no open transaction, so the invariants still hold.
 
 Invariants:
 
@@ -90,7 +90,7 @@ class ConsistentCut(NamedTuple):
 
 
 class Interrupted(OttlaError):
-    """A node has restarted, and may have compacted records that the backup needs."""
+    """The backup must start again, for example because a restarted node may have compacted records that it needs."""
 
     code = "OTTLA-BACKUP-INTERRUPTED"
     retriable = True

@@ -204,7 +204,7 @@ async def locations_in(store: RetryingStore) -> dict[StoreLocation, list[str]]:
 async def choose_location(
     store: RetryingStore, cluster_id: str | None, name: str | None = None, *, target_id: str | None = None
 ) -> StoreLocation:
-    """Return the location of the cluster ``cluster_id``, else of the backup ``name``, else of the only other cluster.
+    """Return the location of ``cluster_id``, else of the backup ``name``, else of the only cluster but the target.
 
     ``target_id`` is the cluster into which the backup is restored. Raises NotFound and UsageProblem.
     """

@@ -1,4 +1,4 @@
-"""Where backups are stored, and the files of a directory."""
+"""The interface of a backup location, its implementation for a directory, and functions that find backups in one."""
 
 import asyncio
 import hashlib
@@ -22,7 +22,7 @@ class BackupLocation(Protocol):
     """A directory or bucket with backups. Files are named ``folder/name``, are written whole, and never change."""
 
     async def sizes(self, folder: str) -> dict[str, int | None]:
-        """Return the sizes of all files in a folder by name. None: it is not an ordinary file."""
+        """Return the sizes of all files in a folder by name. The size is None for anything but a regular file."""
 
     async def read(self, name: str) -> bytes:
         """Return the content of a file. Raises BackupDamaged if it is missing or cannot be read."""

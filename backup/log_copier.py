@@ -267,7 +267,7 @@ class LogCopier:
             raise TopicGone
 
     def _replicas(self, log: DescribedLog) -> list[BrokerId]:
-        """Return the nodes that have the log, followers first, since the leader has more to do."""
+        """Return the in-sync followers of the log, and last its leader, which has more to do."""
         topic = self._nodes.topics.get(log.topic_id)
         if topic is None:
             return []

@@ -44,7 +44,10 @@ ResponseT = TypeVar("ResponseT", bound=BackupResponse | MirrorResponse)
 
 
 def within_limits(items: Iterable[T], *limits: tuple[Callable[[T], int], int]) -> Iterator[list[T]]:
-    """Split items into lists. A limit is a measure of an item and its highest sum, which only a single item exceeds."""
+    """Split items into consecutive lists that stay within all ``limits``.
+
+    A limit is a function that measures an item, and the highest sum for one list. A larger item gets a list of its own.
+    """
     some: list[T] = []
     totals = [0] * len(limits)
     for item in items:
@@ -79,16 +82,14 @@ class Nodes:
 
     @property
     def clock(self) -> Clock:
-        """The client's clock."""
         return self._client.cluster.clock
 
     def new_id(self) -> str:
-        """Return a random id."""
         return new_id(self._client.cluster.rng)
 
     @property
     def all(self) -> list[BrokerId]:
-        """All active nodes of the cluster."""
+        """The nodes that are not fenced."""
         return [broker.broker_id for broker in self._client.cluster.brokers.values() if not broker.fenced]
 
     async def ask(

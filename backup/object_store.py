@@ -1,7 +1,7 @@
 """Stores backups in S3, or in another object store that speaks its protocol.
 
-The keys come from a file or from the environment. Without them, the library would ask the machine's cloud for some. So
-it is not called then.
+The keys come from a file or from the environment. Without keys, obstore would ask the cloud's instance metadata
+service for credentials, so missing keys are an error.
 """
 
 import asyncio

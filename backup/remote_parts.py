@@ -1,4 +1,4 @@
-"""Reads the parts of one partition from outside the nodes: their listing, their footers and the index in these."""
+"""Reads the parts of one partition from outside the nodes: their listing, their footers and the footers' index."""
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing

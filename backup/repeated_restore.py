@@ -78,8 +78,9 @@ async def add_later_parts(
     topics: Sequence[RestoreTarget],
     configs: Mapping[str, str],
 ) -> bool:
-    """Give restored topics their later parts and ``configs``. Returns False, changing nothing, for other topics.
+    """Give the topics of an earlier restore their later parts and ``configs``.
 
+    Returns False, and changes nothing, if the topics do not come from a finished restore.
     Raises TopicExists if a partition with later parts has got other records, and OttlaError.
     """
     _, cluster = await nodes.read_metadata()

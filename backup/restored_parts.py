@@ -321,9 +321,10 @@ async def restore_pointers(
     *,
     advances: bool = False,
 ) -> list[RestoreTarget]:
-    """Set the new topics' remote pointers, and return the topics with those in effect. An earlier attempt's stay.
+    """Set the new topics' remote pointers, and return the topics with the pointers that are now in effect.
 
-    With ``advances``, a pointer that ends earlier is replaced, and its log dropped: see repeated_restore.py.
+    A pointer that an earlier attempt has set is kept. With ``advances``, it is replaced if it ends earlier, and its log
+    is dropped: see repeated_restore.py.
     """
     kind = AdvancePointersRequest if advances else RestorePointersRequest
     next_producer_id = image.next_producer_id + PRODUCER_IDS_LEAP  # the old cluster has assigned more since
@@ -362,7 +363,7 @@ async def restored_names(nodes: Nodes, wanted: Collection[str]) -> list[str]:
 
 
 async def take_over(nodes: Nodes, names: Collection[str]) -> OttlaError | None:
-    """Let these topics own the parts that they were restored from. Returns the error for those that were refused."""
+    """Let these topics own the parts that they were restored from. Returns an error if any was refused, else None."""
     _, image = await nodes.read_metadata()
     refused: dict[str, list[str]] = defaultdict(list)
     taken = []

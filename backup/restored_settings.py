@@ -179,8 +179,8 @@ async def restore_group_settings(
 ) -> None:
     """Restore the settings of these groups, and print the changes to existing groups. Raises OttlaError.
 
-    Only the pauses of ``topics``, which were restored, come from the backup. ``existing`` are the cluster's groups
-    before the restore.
+    ``topics`` are the restored topics. Only for them does the backup decide whether a group is paused. ``existing`` are
+    the cluster's groups before the restore.
     """
     if not groups:
         return

@@ -1,7 +1,7 @@
 """Creates and fills the topics into which a backup is restored, and finds out how far an earlier attempt came.
 
 Until everything is restored, the topics have the config ``restore.backup=restoring:NAME`` and take no other records.
-Then it becomes ``restored:NAME`` in all of them, before it is removed. So if one topic has that, all records are there.
+Then it becomes ``restored:NAME`` in all of them, before it is removed. So one ``restored:`` mark proves a full restore.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ from .nodes import LEADER_TIMEOUT_S, PAUSE_S, Nodes, bounded_gather
 
 RESTORING, RESTORED = "restoring:", "restored:"
 REPEATED = "-add"
-"""Follows the backup's name in ``restore.backup`` while a repeated restore adds parts. Its rule allows only a to f."""
+"""The suffix of the backup's name in ``restore.backup`` during a repeated restore. Only letters a to f are valid."""
 OF_OLD_NODES = ("follower.replication.throttled.replicas", "leader.replication.throttled.replicas")
 """Configs that name nodes of the cluster that was backed up."""
 NOT_RESTORED = (*OF_OLD_NODES, MIRROR_WRITER)
@@ -52,7 +52,8 @@ async def begin_topics(
 ) -> dict[str, TopicId] | None:
     """Create the topics and return their new ids by name, or None if an earlier attempt has restored all records.
 
-    All but the registry get ``configs``, also those of an earlier attempt. Groups in their configs get ``prefix``.
+    All topics but the registry get ``configs``, even if an earlier attempt created them. The groups that a topic's
+    retention waits for get ``prefix``.
     Raises TopicExists if another topic has one of the names. Nothing is changed then.
     """
     topics = list(topics)

@@ -62,7 +62,7 @@ def check(settings: Settings) -> None:
 
 
 def _check_message_fields(settings: Settings) -> None:
-    """Check the settings that a node sends to others, since these would refuse the whole message."""
+    """Check the settings that a node sends to others, which would refuse a whole message for one bad value."""
     for field in ("advertise", "rack"):
         if (length := len(getattr(settings, field) or "")) > HOST_MAX:
             raise ConfigError(f"{field} has {length} characters.", hint=f"Use at most {HOST_MAX}.")
@@ -205,7 +205,7 @@ def _check_external(prefix: str, address: tuple[str, int] | None, advertise: str
 
 
 def is_machine_name(text: str) -> bool:
-    """Return whether a machine may have this name. Commands must be able to tell it from a node's, such as n2."""
+    """Return whether a machine may have this name. It must not look like a node's name, such as 2 or n2."""
     return 1 <= len(text) <= HOST_MAX and text.isprintable() and not text.removeprefix("n").isdigit()
 
 
@@ -343,7 +343,7 @@ def _plain(field: str, value: Any) -> Any:
 
 
 def _without_tilde(path: str) -> str:
-    """Replace ``~`` by the home directory, as a shell does, unless there is a directory of this name."""
+    """Replace ``~`` by the home directory, as a shell does, unless the path exists as it is written."""
     return path if os.path.exists(path) else os.path.expanduser(path)
 
 

@@ -1,7 +1,7 @@
 """Validates the records of produced batches, and encodes them as their topic demands, before they are appended.
 
 Every batch is validated if it must be recompressed, or if its topic has a rule for records: compaction needs keys, and
-some topics a schema, recent timestamps, or keys in the right partition. The compiled form also validates every batch
+some topics a schema, recent timestamps, or keys in the right partition. The compiled build also validates every batch
 that is not compressed, since that costs little. RecordSampler selects among the other batches.
 
 A large batch would block the event loop, so it is handled in an executor, one at a time for each partition. Later
@@ -134,7 +134,7 @@ class RecordSampler:
 ON_LOOP_BYTES_MAX = 32 << 10
 """Records of this size, after decompression, are validated and compressed in about a millisecond."""
 WALKED_BYTES_MAX = 2 << 20
-"""The compiled form walks over uncompressed records of this size in about the same time."""
+"""The compiled build validates uncompressed records of this size in about a millisecond."""
 UNRESERVED_BYTES_MAX = 4 << 20
 WAITING_MAX = 10_000
 """Limit of a partition's waiting batches. Above it, producers get a retriable error."""

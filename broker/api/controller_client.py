@@ -138,8 +138,8 @@ class ControllerClient:
 def _refuse_unreadable(body: Body) -> None:
     """Refuse a command with a field out of its limits, as the quorum would.
 
-    Another node's controller cannot read it and ends the control stream. The command would be sent again on the next
-    one, and without heartbeats this broker would be fenced.
+    A controller on another node could not decode it, and would end the control stream. The command would be sent again
+    on each new stream, and without heartbeats this broker would be fenced.
     """
     data = encode_command(Command(0, None, body))
     if len(data) > MAX_COMMAND_BYTES - _REQUESTER_BYTES:

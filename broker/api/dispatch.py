@@ -208,7 +208,7 @@ class Api:
         return pending
 
     def note_unacknowledged(self, source: BatchSource, response: ProduceResponse) -> None:
-        """Log the first refused batch of each connection with acks=0."""
+        """Log a batch with acks=0 that was refused, at most once for each connection."""
         for result in response.partitions:
             if result.error and not source.has_dropped:
                 source.has_dropped = True

@@ -60,7 +60,7 @@ class FeatureLevelsApi:
         return MetadataSaved(str(path), image.index)
 
     async def read(self) -> tuple[int, bytes]:
-        """Return the newest metadata with its index, as the content of such a file. Raises ApiError."""
+        """Return the newest metadata with its index, in the format of a snapshot file. Raises ApiError."""
         await self._controller_client.catch_up()
         image = self._manager.image
         return image.index, await self._encoded(image)

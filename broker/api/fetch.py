@@ -507,7 +507,7 @@ class LongPoll:
         return False
 
     def _waits_for_logs(self) -> bool:
-        """If a partition failed because its log is still being opened, read again after that. Returns whether so."""
+        """If a partition failed because its log is still being opened, read again once it is open, and return True."""
         refused = [result for result, _ in self._reads.values() if result.error]
         keys = (TopicIdPartition(result.topic_id, result.partition) for result in refused)
         if self._has_awaited_logs or not any(map(self._reader.manager.is_opening, keys)):

@@ -135,7 +135,6 @@ class FetchSession:
             entry.replica.unwatch(entry)
 
     def partitions(self) -> list[SessionPartition]:
-        """Return all partitions."""
         return [entry for partitions in self.topics.values() for entry in partitions.values()]
 
     @property

@@ -278,7 +278,7 @@ class GroupsApi:
     ) -> DelayedCommit | None:
         """Begin a non-transactional commit without creating a task. ``on_response`` must not raise.
 
-        Returns None unless this broker coordinates the group; the caller then uses ``handle``, which reports the error.
+        Returns None if this broker cannot serve the group now. The caller then uses ``handle``, which reports why.
         """
         assert request.transaction is None
         clock = self._coordinator.clock

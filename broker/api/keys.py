@@ -116,7 +116,7 @@ class _Pending(NamedTuple):
 
 
 class KeysApi:
-    """The handler of these requests. ``validator`` is set once the API exists."""
+    """The handler of key lookups and conditional appends. The constructor of ``Api`` sets ``validator``."""
 
     def __init__(
         self,
@@ -137,7 +137,6 @@ class KeysApi:
         self._refused_retries: dict[int | None, None] = {}
 
     async def stop(self) -> None:
-        """Cancel the handler's background tasks."""
         await self._tasks.stop()
 
     # --- steps of both requests --------------------------------------------------------------------------------------
@@ -248,7 +247,7 @@ class KeysApi:
         return _Pending(served, result.records[-1].offset + 1 if result.records else 0, result, size)
 
     async def _poll(self, topic_id: TopicId, lookup: KeyLookup, wait_s: float) -> _Pending:
-        """Repeat a lookup whenever its key may have changed, until it has a value."""
+        """Repeat a lookup whenever its key may have changed, until the key has a value or ``wait_s`` has passed."""
         served, end_s = self._served(topic_id, lookup.partition), self._clock.monotonic() + wait_s
         with served.index.watching(lookup.key or b"") as changed:
             while True:

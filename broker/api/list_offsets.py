@@ -1,6 +1,6 @@
 """The request ListOffsets: a partition's earliest and latest offset, or the offset for a time.
 
-Only its leader handles it.
+Only the partition's leader handles it.
 """
 
 import asyncio
@@ -78,7 +78,7 @@ async def first_at_time(
 
 
 async def newest_time(replica: Replica, limit: Offset, run_blocking: RunBlocking) -> TimestampAndOffset | None:
-    """Return the first record with the largest timestamp of the log, or None if it is not below ``limit``.
+    """Return the first record with the log's largest timestamp, or None if there is no such record below ``limit``.
 
     Raises LogError.
     """

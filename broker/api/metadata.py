@@ -21,7 +21,7 @@ from .topics import TopicsApi
 # Topics in metadata responses are encoded once for all clients.
 
 PACKED_BYTES_MAX = 8 << 20
-"""Limit of the kept bytes. A partition takes about 20, so they suffice for more than a cluster may have."""
+"""The size limit of the cache. A partition takes about 20 bytes, so all partitions of the largest cluster fit."""
 
 
 class EncodedTopicCache:

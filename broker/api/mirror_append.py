@@ -44,7 +44,7 @@ async def mirror_append(
 
 
 class _Step:
-    """Counts the work done since other tasks last ran. A cost of 1 is all that one step of the event loop may do."""
+    """Counts the work done since other tasks last ran. A cost of 1 is the budget for one pass of the event loop."""
 
     def __init__(self) -> None:
         self._spent = 0.0
@@ -127,7 +127,7 @@ class _Append:
         self._refuse(ApiError(error, f"{replica.name} has a new leader epoch"))
 
     def stop_waiting(self) -> None:
-        """Let the replica forget this request."""
+        """Stop waiting for the replica's commits and trims."""
         if self._replica is not None:
             self._replica.stop_waiting(self)
             self._replica.unwatch(self)

@@ -19,7 +19,7 @@ from ..replication.replica_manager import ReplicaManager
 WAIT_S = 1.0
 """How long a produce request waits for a topic that this broker does not know."""
 READ_WAIT_S = 0.25
-"""How long other requests wait for it. This is shorter, because clients may keep asking for a deleted topic."""
+"""How long other requests wait for such a topic. It is shorter, because clients may keep asking for a deleted one."""
 OPEN_WAIT_S = 10.0
 """How long a request waits for a log that is being opened."""
 

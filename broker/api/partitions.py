@@ -87,7 +87,7 @@ class PartitionsApi:
         return await self._decide(ElectLeaders(elections, request.unclean, request.leader), ids, request)
 
     async def drain(self, request: DrainBrokerRequest) -> ConfigsAltered:
-        """Drain a broker, so that it leads only partitions without another candidate, or end this.
+        """Drain a broker, so that it leads only partitions without another candidate, or end the draining.
 
         Raises ApiError: BROKER_ID_NOT_REGISTERED.
         """
@@ -98,7 +98,7 @@ class PartitionsApi:
         return ConfigsAltered(index)
 
     def describe(self, request: DescribeReplicasRequest) -> DescribeReplicasResponse:
-        """Return how far the replicas of each requested partition have replicated. Only its leader knows that."""
+        """Return how far the replicas of each requested partition have replicated. Only the leader knows that."""
         return DescribeReplicasResponse(
             tuple(self._describe(*topic_partition) for topic_partition in request.partitions)
         )
@@ -258,7 +258,7 @@ class _Trim:
         self._changed.set()
 
     def refuse(self, error: ErrorCode, message: str) -> None:
-        """Respond with this error, unless there is one already."""
+        """Make this error the result, unless the result is known already."""
         if self.wanted is not None:
             self.wanted, self._result = None, self._refusal(error, message)
 

@@ -9,7 +9,7 @@ Each batch goes through these states:
     appended   it waits for the high watermark (acks=all), or for the leader's flush (acks=1 with flush=ack)
     done       it has a result: its offset, a refusal, a leader change, or the timeout
 
-Otherwise an appended batch is done at once. The response is complete when all batches are done. No task is
+With other settings, an appended batch is done at once. The response is complete when all batches are done. No task is
 involved: it is sent in the call that receives the last acknowledgement.
 
 Invariants:
@@ -88,7 +88,7 @@ class DelayedProduce:
     """One Produce request. Call ``append`` or ``refuse`` for each of its partitions, and then ``when_done``.
 
     Only the options of ``request`` are used, not its partitions. ``allow_unknown_producer``: the producer cannot start
-    again if the broker no longer knows it (decision 18). A node may write the audit log (``by_node``).
+    again if the broker no longer knows it (decision 18). Only ``by_node`` allows writing the audit log.
     """
 
     __slots__ = (
@@ -244,8 +244,8 @@ class DelayedProduce:
     def _validated(self, index: int, replica: Replica, outcome: RecordBatch | ApiError) -> None:
         """Append a batch that has passed validation, or record why it was refused.
 
-        A transactional batch must also pass the TransactionVerifier. This may happen after the request has timed out.
-        The batch is stored then too.
+        A transactional batch must also pass the TransactionVerifier. The batch is stored even if the request has timed
+        out meanwhile.
         """
         transactions = self.context.transactions
         if transactions is not None and isinstance(outcome, RecordBatch) and outcome.is_transactional:

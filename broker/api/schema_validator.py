@@ -120,7 +120,7 @@ class SchemaValidator:
         return None
 
     async def _subjects(self, schema: int | UUID) -> list[str] | None:
-        """Return the subjects in which a schema is registered, or None if the registry does not respond."""
+        """Return the subjects in which a schema is registered, or None if a request to the registry fails."""
         found: list[str] = []
         async for number in self._numbers(schema):
             response = None if number is None else await self._get("schemas", "ids", str(number), "subjects")

@@ -39,7 +39,7 @@ class TransactionVerifier:
         self._tasks = TaskSet()
 
     def admit(self, request: ProduceRequest, replica: Replica, batch: RecordBatch, then: OnVerified) -> None:
-        """Call ``then`` when the batch can be appended, perhaps at once, or with the reason why it never can."""
+        """Call ``then`` when the batch can be appended, perhaps at once, or with the reason why it is refused."""
         producer, epoch = batch.producer_id, batch.producer_epoch
         if producer is None or epoch is None:
             then(None)  # the log refuses it with a better reason
@@ -75,7 +75,7 @@ class TransactionVerifier:
                 )
 
     async def _admit(self, replica: Replica, producer: ProducerId, waiting: _PendingVerification) -> ApiError | None:
-        """Wait until the partition is in the transaction. Returns why not, or None: then append without an await."""
+        """Wait until the partition is in the transaction. Returns an error, or None: then append at once."""
         request = waiting.request
         transaction = TransactionOf(request.transactional_id, producer, waiting.epoch, begins=request.begins)
         join = partial(self._shared.join, replica) if request.begins else self._join

@@ -22,8 +22,8 @@ replicated, the flush may be delayed by ``linger_s``. Invariants:
   everything that was decided before it. A deposed coordinator acknowledges no write: it cannot commit in its epoch.
 * Nothing is rolled back. If a flush fails, the context is closed. A new context gets a new shard and replays the log.
 * A decision that the log may refuse is appended alone, after a flush and before its replay, so that a refusal changes
-  nothing. That is one in a transaction, a large one, one without enough in-sync replicas, and each until the context's
-  first append has succeeded. So a full disk costs one load, not one for each request.
+  nothing. This applies to a decision in a transaction, a large one, one without enough in-sync replicas, and all
+  until the context's first append has succeeded. So a full disk causes one reload, not one for each request.
 
 A response that is not committed in time becomes COORDINATOR_NOT_AVAILABLE; its records may still be committed later.
 """
@@ -225,7 +225,6 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         return True
 
     def report_loaded(self, records: int, seconds: float) -> None:
-        """Log that the state was loaded."""
         log.info(
             "coordinator.loaded",
             partition=str(self.replica.name),
@@ -383,7 +382,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
             raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self.what} has another coordinator now")
 
     def when_committed(self, waiter: AckWaiter) -> None:
-        """Call ``waiter.committed`` when all decisions so far are committed. It is dropped if their flush fails."""
+        """Call ``waiter.committed`` when all decisions so far are committed. A failed flush drops the waiter."""
         if self._batch is None:
             self.replica.when_committed(self.end, waiter)
         else:
@@ -534,7 +533,6 @@ class CoordinatorRuntime(ABC, Generic[ContextT]):
 
     @property
     def clock(self) -> Clock:
-        """The clock that all states use."""
         return self._manager.clock
 
     # --- internal topic ----------------------------------------------------------------------------------------------
@@ -692,7 +690,7 @@ def read_records(
     """Return the records of whole batches with their offsets and timestamps, and the offset of the next batch.
 
     ``parse`` returns None for records of later releases, which are skipped. A bad record is logged as the event ``bad``
-    and skipped, too: a coordinator that did not start because of it would stop everything that it has.
+    and skipped, too: a coordinator that did not start because of it would fail all keys of the partition.
     """
     records: list[tuple[T, Offset, int]] = []
     end = Offset(0)
@@ -756,7 +754,6 @@ class BackupHold:
                     await self._changed.wait()
 
     def backup_completed(self) -> None:
-        """Note that a backup is complete."""
         self._last_backup_s = self._clock.monotonic()
 
     def gauges(self) -> list[tuple[str, str, float]]:

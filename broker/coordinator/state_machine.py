@@ -86,21 +86,18 @@ class Timers(Generic[K]):
         self._count = 0
 
     def __len__(self) -> int:
-        """Return the number of timeouts."""
         return len(self._due)
 
     def __contains__(self, key: K) -> bool:
-        """Return whether ``key`` has a timeout."""
         return key in self._due
 
     def set(self, key: K, due_s: float) -> None:
-        """Set the timeout of ``key`` to ``due_s``, in place of an earlier one."""
+        """Set the timeout of ``key`` to ``due_s``, replacing the one that it has."""
         self._due[key] = due_s
         if key not in self._queued or due_s < self._queued[key]:
             self._push(key, due_s)
 
     def cancel(self, key: K) -> None:
-        """Remove the timeout of ``key``."""
         self._due.pop(key, None)
 
     @property
@@ -109,7 +106,7 @@ class Timers(Generic[K]):
         return self._heap[0][0] if self._heap else None
 
     def expired(self, now_s: float, most: float = inf) -> list[K]:
-        """Remove and return the keys whose time has come, the earliest first. It looks at no more than ``most``."""
+        """Remove and return the keys that are due, the earliest first. At most ``most`` heap entries are examined."""
         keys: list[K] = []
         while self._heap and self._heap[0][0] <= now_s and most > 0:
             most -= 1

@@ -49,7 +49,7 @@ ERRORS: dict[ResourceType, ErrorCode] = {
     "group": ErrorCode.GROUP_AUTHORIZATION_FAILED,
     "transactional-id": ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
 }
-"""The error of a client that lacks a permission for a resource of this type. That for others is the cluster's."""
+"""The error of a client that lacks a permission for a resource of this type. Other types get the cluster's error."""
 NO_TOPIC = ","
 """No topic can have this name. So only a permission for all topics covers it, and as a pattern it matches none."""
 UNKNOWN_ID = "this node does not know a topic with this id"
@@ -75,7 +75,7 @@ class AuthorizedProduce(NamedTuple):
 class RequestAuthorizer:
     """Authorizes the requests of one client.
 
-    ``begin`` handles the allowed ones, and ``image`` returns the newest image.
+    The argument ``begin`` handles the allowed requests, and ``image`` returns the newest metadata.
     """
 
     def __init__(self, caller: Caller, begin: BeginRequest, image: Callable[[], MetadataImage]) -> None:
@@ -168,8 +168,8 @@ class RequestAuthorizer:
     def _is_own_password(self, request: AlterUsersRequest) -> bool:
         """Return whether the request changes only the caller's own password, and the caller has proved the old one.
 
-        A node that sends the request for an HTTP client has checked the old password, unless it is of an earlier
-        release.
+        A node that forwards the request for an HTTP client has checked the old password. Earlier releases did not, so
+        that case needs OWN_PASSWORD_LEVEL.
         """
         if len(request.changes) != 1 or self.caller.principal != f"User:{(change := request.changes[0]).name}":
             return False
@@ -275,7 +275,7 @@ class RequestAuthorizer:
     # --- metadata ----------------------------------------------------------------------------------------------------
 
     async def _metadata(self, request: MetadataRequest) -> Response:
-        """Describe the topics that the client may see. Others get the same error whether they exist or not."""
+        """Describe the topics that the client may see. A hidden topic gets the same error, existing or not."""
         may, named = self.caller.may, request.topics
         seen = None
         if named is not None:

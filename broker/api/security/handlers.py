@@ -213,8 +213,8 @@ class SecurityModeHandler:
     async def set(self, request: SetModeRequest) -> ConfigsAltered:
         """Set the mode.
 
-        Raises ApiError: INVALID_REQUEST if there is no super user, if the nodes prove no secret, or if one cannot
-        accept TLS, which mode ``on`` demands from other machines.
+        Raises ApiError: INVALID_REQUEST if a mode other than ``open`` is requested and the nodes have no secret. Mode
+        ``on`` with TLS also needs a super user, and all nodes must accept TLS.
         """
         if request.mode != "open" and not self._has_secret:
             raise ApiError(ErrorCode.INVALID_REQUEST, NO_SECRET)

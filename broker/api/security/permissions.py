@@ -1,6 +1,6 @@
 """The permissions that each request of the SDK's protocol needs, by analogy with Kafka's requests.
 
-Only clusters in mode ``on`` check this. A request without a row is refused.
+They are enforced only in mode ``on``, where a request without a row is refused.
 """
 
 from collections.abc import Callable, Iterable, Mapping

@@ -4,8 +4,8 @@ A subject has the permissions of a topic: ``orders-value`` and ``orders-key`` th
 those of a topic of its own name, so that a team's prefix covers it. ``__schemas`` stands for the whole registry.
 
 That decides about requests that name a subject. But consumers request a schema by its id, and then for
-the versions that it refers to. Such a request is allowed if one of the schema's *owners* is: a subject that has the
-schema, or one whose schema refers to it, also through others. A hidden id looks like one that does not exist.
+the versions that it refers to. Such a request is allowed if the client may use one of the schema's *owners*: a subject
+that has the schema, or whose schema refers to it, even indirectly. A hidden id looks like one that does not exist.
 
 | owner | who may use it |
 |---|---|
@@ -68,7 +68,7 @@ def _topic_in(subject: str) -> str | None:
 
 
 def _permission(operation: Operation, subject: str) -> tuple[Operation, str]:
-    """Return the operation and the topic that allow this with a subject. An empty subject is the whole registry."""
+    """Return the operation and topic that ``operation`` on a subject needs. An empty subject is the whole registry."""
     if topic := _topic_in(subject):
         return operation, topic
     if name := without_context(subject):  # a producer of a topic with this name does not own the subject
@@ -320,7 +320,7 @@ class SchemaAccess:
             self._require(operation, subject)
 
     def _require(self, operation: Operation, subject: str) -> None:
-        """Raise ApiError with the narrowest permission that can be granted."""
+        """Raise ApiError if the caller lacks the permission. The error names the narrowest one that can be granted."""
         if self._may(operation, subject):
             return
         narrow = _permission(operation, subject)

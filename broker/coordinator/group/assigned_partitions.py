@@ -30,7 +30,6 @@ class AssignedPartitions(Set[TopicIdPartition]):
 
     @classmethod
     def of(cls, partitions: Iterable[TopicIdPartition]) -> "AssignedPartitions":
-        """Return the set of these partitions."""
         if type(partitions) is cls:
             return partitions
         topics: dict[TopicId, list[int]] = {}
@@ -113,7 +112,7 @@ class AssignedPartitions(Set[TopicIdPartition]):
         return ((topic_id, tuple(sorted(self.topics[topic_id]))) for topic_id in sorted(self.topics))
 
     def encode(self) -> bytes:
-        """Return the set as records contain it. The bytes are kept, so that another thread can prepare them."""
+        """Return the set as records contain it. The bytes are cached, so a thread can encode them in advance."""
         if self._encoded is None:
             topics = [topic_id_bytes(topic_id) + _encoded(self.topics[topic_id]) for topic_id in sorted(self.topics)]
             self._encoded = uvarint(len(topics) + 1) + b"".join(topics)

@@ -466,7 +466,6 @@ class ClassicProtocol:
     # --- time --------------------------------------------------------------------------------------------------------
 
     def expire(self, group: ClassicGroup, key: GroupTimerKey, now_s: float, now_ms: int) -> GroupResult:
-        """Handle a timeout of this group."""
         out, (kind, _, member_id) = GroupResult(), key
         if kind == JOIN and group.state is ClassicGroupState.PREPARING:
             self._complete(group, now_s, now_ms, out)

@@ -93,7 +93,6 @@ class ClassicGroup:
         return other
 
     def go(self, state: ClassicGroupState) -> None:
-        """Change to another state."""
         assert state in MAY_FOLLOW[self.state], f"{self.state} to {state}"
         self.state = state
 
@@ -140,7 +139,7 @@ class ClassicGroup:
         return GroupRecord(GroupKey(GROUP, self.group_id), value)
 
     def read_topics(self) -> set[str] | None:
-        """Return the topics to which the members subscribe, or None if they are unknown now."""
+        """Return the topics to which the members subscribe, or None unless all are readable in a stable group."""
         if self.protocol_type != CONSUMERS or self.state is not ClassicGroupState.STABLE:
             return None
         topics: set[str] = set()

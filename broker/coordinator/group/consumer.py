@@ -264,7 +264,7 @@ def _admit(
     owned: AssignedPartitions | None,
     limits: GroupLimits,
 ) -> SubscribedTopics | None:
-    """Add a new member or check the epoch of an existing one. Returns its previous subscription, or None."""
+    """Add a new member or check the epoch of an existing one. Returns its subscription so far; None if new."""
     group = decision.group
     member = group.members.get(member_id)
     if request.member_epoch != JOIN_EPOCH:

@@ -110,7 +110,7 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
             )
 
     async def first_target(self, group_id: str, member_epoch: int) -> bool:
-        """If the group has one member, wait briefly for its target. Returns whether that is newer than the member."""
+        """If the group has one member, wait briefly for its target. Returns whether it is above ``member_epoch``."""
         task, group = self._assigning.get(group_id), self.state.groups.get(group_id)
         if not isinstance(group, ConsumerGroupState | ShareGroupState) or len(group.members) != 1:
             return False
@@ -331,7 +331,7 @@ class ShareStateInitializer:
         return bool(done)
 
     async def stop(self) -> None:
-        """Stop working. Other coordinators continue."""
+        """Cancel all tasks. Each group's next coordinator resumes its pending changes."""
         await cancel_and_wait(*self._running.values())
 
     async def _work(self, shard: GroupCoordinatorContext, group_id: str) -> None:
@@ -353,7 +353,7 @@ class ShareStateInitializer:
             await asyncio.sleep(PAUSE_S)
 
     async def _apply_changes(self, group_id: str, work: StateChanges) -> StateChanges:
-        """Apply the changes, and return those that certainly succeeded. Raises ApiError if none did."""
+        """Apply the changes, and return those that certainly succeeded. Raises ApiError if all failed."""
         results: list[BaseException | None] = []
         changes: list[StateInitialization | StateDeletion] = [*work.make, *work.remove]
         async for some in in_turns(changes, CONCURRENT_MAX):

@@ -80,7 +80,7 @@ GroupResult = state_machine.CoordinatorResult[GroupRecord, GroupResponse]
 class GroupLimits(msgspec.Struct, frozen=True, kw_only=True):
     """Limits and times of groups, from the node's settings. Times are seconds, except ``retention_ms``.
 
-    ``groups_max`` applies to the groups of one broker: to those with members or a generation, and to those with
+    ``groups_max`` limits a broker's groups with members or a generation, and separately its groups that have committed
     offsets. ``upgrade`` allows a classic group with members to become a consumer group, and ``downgrade`` the opposite.
     ``share_start`` is where a share group begins to read a topic; see ``protocol.share_starts``.
     """

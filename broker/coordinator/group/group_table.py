@@ -47,9 +47,9 @@ _LAST = frozenset({CONSUMER_GROUP, share.GROUP, streams.GROUP})
 class GroupTable:
     """The groups of one partition, with their offsets and limits.
 
-    ``find_topic`` looks up a topic in the newest image. The coordinator raises ``topics_version`` when topics are
-    created, deleted or get more partitions. ``changed_names`` has their names for each of the last versions. It raises
-    ``permissions_version`` when ``visibility_of`` may have other results.
+    ``find_topic`` looks up a topic in the newest image. The coordinator increments ``topics_version`` when topics are
+    created, deleted or get more partitions. ``changed_names`` has their names for each of the last versions. The
+    coordinator increments ``permissions_version`` when ``visibility_of`` may have other results.
     """
 
     def __init__(
@@ -164,7 +164,10 @@ class GroupTable:
     # --- whole groups ------------------------------------------------------------------------------------------------
 
     def delete(self, group_id: str, offsets_max: int | None = None) -> list[GroupRecord]:
-        """Return tombstones for a group and its offsets; with over ``offsets_max``, only so many. Raises ApiError."""
+        """Return tombstones for a group and its offsets. Raises ApiError.
+
+        If it has more than ``offsets_max`` offsets, only that many are deleted, and the group stays.
+        """
         group = self.groups.get(group_id)
         if group is None and group_id not in self.offsets:
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {group_id}")
@@ -180,9 +183,9 @@ class GroupTable:
         """Return tombstones for expired data of a group.
 
         These are offsets of deleted topics, and old offsets of topics that no member reads. The group itself expires
-        when it has neither members nor offsets. While a transaction may still commit some, nothing expires. A share
-        group keeps its share state in all topics that exist. With ``among``, only the offsets of these partitions can
-        expire.
+        when it has neither members nor offsets. During an open transaction, only the offsets of deleted topics
+        are removed. A share group keeps its share state in all topics that exist. With ``among``, only the offsets of
+        these partitions can expire.
         """
         group, committed = self.groups.get(group_id), self.offsets.of(group_id)
         if isinstance(group, ShareGroupState):

@@ -13,8 +13,8 @@ from ottla.protocol.topic_patterns import matching
 PATTERNS_MAX = 1_000
 """Limit of the cached patterns."""
 IMAGES_MAX = 16
-"""A pattern that is not used during so many changes of the topics is removed, since each one keeps the topics
-among which it was matched."""
+"""A pattern that is not used during so many changes of the topics is removed, since its entry keeps an old mapping
+of all topics in memory."""
 
 
 class _Matched(NamedTuple):
@@ -29,7 +29,7 @@ class _Matched(NamedTuple):
 
 
 ChangedNames = Callable[[Mapping[str, Any], Mapping[str, Any]], Iterable[str]]
-"""Returns at least the names that only one of two images' topics have."""
+"""Compares two mappings of topics, and returns at least the names that are in only one of them."""
 
 
 class MatchedTopics:

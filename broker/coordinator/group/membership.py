@@ -89,7 +89,7 @@ GroupT = TypeVar("GroupT", bound=ModernGroup[Any, Any])
 
 
 class DecisionBuilder(Generic[GroupT]):
-    """The records of a decision. ``group`` is a copy with these records applied, or without records the original."""
+    """The records of a decision. ``group`` is the original until the first write, then a copy with them applied."""
 
     def __init__(self, group: GroupT) -> None:
         self.group = group
@@ -104,11 +104,9 @@ class DecisionBuilder(Generic[GroupT]):
         self.group.replay(record)
 
     def write_member(self, kind: int, member_id: str, value: GroupRecordValue | None) -> None:
-        """Add a record for a member."""
         self.write(MemberKey(kind, self.group.group_id, member_id), value)
 
     def write_group(self, kind: int, value: GroupRecordValue | None) -> None:
-        """Add a record for the group."""
         self.write(GroupKey(kind, self.group.group_id), value)
 
     def remove_member(self, member_id: str) -> None:
@@ -135,7 +133,7 @@ def check_own_epoch(
 ) -> None:
     """Raise ApiError unless a heartbeat has the member's current epoch, or may still use the previous one.
 
-    The previous epoch is accepted, because the response with the new one may be lost, if the member reports only
+    The response with the new epoch may have been lost. So the previous epoch is accepted if the member reports only
     partitions or tasks that are still assigned to it (``owns_only_its_own``).
     """
     has_lost_response = owns_only_its_own and epoch == current.previous_epoch < current.epoch

@@ -247,7 +247,7 @@ def names_of(group: ConsumerGroupState, topics: TopicLookup) -> dict[TopicId, st
 
 
 def assignment_bytes(partitions: AssignedPartitions, names: Mapping[TopicId, str]) -> bytes:
-    """Encode an assignment for the classic protocol. Topics without a name are deleted or no longer read."""
+    """Encode an assignment for the classic protocol. Topics that ``names`` lacks are left out."""
     return encode_assignment_by_topic(
         sorted((names[each], some) for each, some in partitions.by_topic() if each in names)
     )
@@ -449,7 +449,7 @@ class MixedProtocol:
         self._timers.set((SESSION, group.group_id, member_id), now_s + session_s)
 
     def take_pending(self, group_id: str) -> set[str]:
-        """Return the ids given to members that have not joined, and forget them here."""
+        """Remove and return the ids that were given to members that have not joined."""
         return self.pending.pop(group_id, set())
 
     def forget_pending(self, group_id: str, member_id: str) -> None:
@@ -498,7 +498,7 @@ def _should_join(group: ConsumerGroupState, member_id: str, member: ConsumerGrou
 
 
 def _supports(group: ConsumerGroupState, names: list[str], member_id: str) -> bool:
-    """Return whether the other classic members share one of these assignors.
+    """Return whether one of these assignors is supported by all other classic members.
 
     They will need one if the group becomes classic again.
     """

@@ -211,7 +211,8 @@ def _fetched(
 def _is_of_current(where: TopicPartitionKey, value: CommittedOffset, find_topic: FindTopic) -> bool:
     """Return whether the offset belongs to the topic that has this name now.
 
-    A coordinator knows every topic with commits: it was elected after them, by the same log that created the topic.
+    A missing topic was deleted: this node cannot merely lag, because the metadata log has its election as coordinator
+    after the creation of every topic with earlier commits.
     """
     found = find_topic(where[0])
     return found is not None and value.topic_id in (None, found[0])
@@ -234,7 +235,7 @@ def expired(
     """Return tombstones for offsets that have expired (KIP-211).
 
     An offset expires if no member reads its partition and its commit is older than the retention time. In an empty
-    group, the time counts from when the last member left.
+    group, the time counts from when the last member left, if that is later.
     """
     committed = offsets.of(group_id)
     old = [

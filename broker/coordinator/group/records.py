@@ -36,8 +36,8 @@ from .streams.records import READERS as STREAMS_READERS, StreamsValue, encode_st
 
 OFFSET_COMMIT, GROUP, CONSUMER_GROUP, MEMBER, TARGET, TARGET_MEMBER, CURRENT = 1, 2, 3, 5, 6, 7, 8
 """Versions of keys. 0 is an older OffsetCommit with the same fields. 4, an early record of KIP-848 for topics, is
-ignored. 9, 16 and 18 belong to early share groups and regular expressions, which Ottla does not store. The others up to
-15 are those of share groups, in ``share.records``, and up to 23 those of streams groups, in ``streams.records``."""
+ignored. 9, 16 and 18 belong to early share groups and regular expressions, which Ottla does not store. 10 to 15 belong
+to share groups (``share.records``), and 17 and 19 to 23 to streams groups (``streams.records``)."""
 
 
 class _Struct(msgspec.Struct, frozen=True):

@@ -416,7 +416,6 @@ class GroupCoordinatorShard(GroupTable):
     # --- time --------------------------------------------------------------------------------------------------------
 
     def expire(self, key: GroupTimerKey, now_s: float, now_ms: int) -> GroupResult:
-        """Handle a timeout."""
         kind, group_id, member_id = key
         group = self.groups.get(group_id)
         if key in self.timers:

@@ -14,7 +14,7 @@ SubscribedTopics = tuple[tuple[str, ...], str | None]
 
 
 class ResolvedSubscription(NamedTuple):
-    """Members that subscribe to the same topics. ``is_restricted``: their pattern cannot match every topic."""
+    """Members that subscribe to the same topics. ``is_restricted``: ACLs may hide topics from their pattern."""
 
     named: tuple[str, ...]
     matched: tuple[str, ...]

@@ -27,14 +27,14 @@ from .records import TargetMemberValue, TargetValue
 from .subscribers import ResolvedSubscription, Subscribers
 
 INLINE_SIZE_MAX = 2_500
-"""A group is large if its subscribed topics, their partitions and its weighted members are more than this."""
+"""A group is large if the sum of its topics, their partitions, and MEMBER_SIZE for each member is above this."""
 MEMBER_SIZE = 20
 """A member costs the assignor as much as so many partitions."""
 WAITING_EPOCH = 1
 """The epoch of members that wait for a group's first target. Epoch 0 would mean that they join."""
 
 AssignLater = Callable[[str], None]
-"""Has the target of the group with this id computed in the background."""
+"""Takes a group id, and starts the computation of that group's target in the background."""
 
 
 class AssignedGroup(ModernGroup[MemberT, AssignedPartitions]):
@@ -152,7 +152,8 @@ def _is_large(group: AssignedGroup[Any], topics: TopicLookup) -> bool:
 def write_target(decision: TargetDecision, computed: ComputedTarget) -> bool:
     """Add the records of a computed target. Returns whether it is the target of the group's present epoch.
 
-    It is dropped if another target was written since its input was taken, or if a static member was replaced.
+    It is dropped if another target was written since its input was taken, or if a static member was replaced. If the
+    group has a newer epoch by now, the target is written only if the input's own target was behind its epoch.
     """
     group, given = decision.group, computed.input
     is_newest = group.epoch == given.epoch

@@ -49,7 +49,7 @@ class CheckedSchema(NamedTuple):
 
 
 class RequestedVersion(NamedTuple):
-    """The id and the number that a registration requests."""
+    """The schema id and the version number that a registration requests. None lets the registry choose."""
 
     id: int | None = None
     version: int | None = None
@@ -65,7 +65,7 @@ def find(table: SchemaTable, subject: str, schema: CheckedSchema, *, deleted: bo
 
 
 def look_up(table: SchemaTable, subject: str, found: CompressedVersion | None, *, deleted: bool) -> RegistryResult:
-    """Return the response to a lookup that has ``found`` this version. Raises RegistryError if it is None."""
+    """Return the response to a lookup whose result is ``found``. Raises RegistryError if that is None."""
     existing(table, subject, deleted=deleted)
     if found is None:
         raise RegistryError(40403, f"{subject[:200]} has no version with this schema")
@@ -75,7 +75,7 @@ def look_up(table: SchemaTable, subject: str, found: CompressedVersion | None, *
 def merged(table: SchemaTable, subject: str, schema: CheckedSchema) -> CheckedSchema:
     """Return the schema with the metadata and rules that the settings add.
 
-    Without its own, it inherits those of the previous version.
+    A schema without metadata or rules of its own inherits those of the previous version.
     """
     config = table.config(subject)
     metadata, rules = schema.metadata, schema.rule_set

@@ -30,7 +30,7 @@ from .table import SchemaTable
 CONFIGS = {"cleanup.policy": "compact", "unclean.leader.election.enable": "false", "max.message.bytes": str(16 << 20)}
 COMMIT_TIMEOUT_S = 5.0
 PREPARE_S = 7.0
-"""The limit for all jobs of a request, including their wait for a thread. Other nodes wait a second longer."""
+"""Time limit for the schema checks of a request, with their wait for a thread. A forwarding node waits 1 s more."""
 CONFIRM_S = 5.0
 """A leader that gets no response from the quorum for this long may be deposed, and refuses requests."""
 UNAVAILABLE, TIMED_OUT = 50004, 50002

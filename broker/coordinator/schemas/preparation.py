@@ -20,7 +20,7 @@ from .table import AnyVersion, CompressedVersion, SchemaTable, others_of
 
 DecideSchemaRequest = Callable[[SchemaTable], RegistryResult]
 WHOLE_MAX = 4 * TEXT_MAX
-"""Characters of a schema with all that it refers to."""
+"""The limit of the total characters of all schemas that one schema refers to, directly or indirectly."""
 
 
 class Preparation:

@@ -29,7 +29,7 @@ class RegistryResult(NamedTuple):
 
 
 def read(table: SchemaTable, request: RegistryRequest) -> RegistryResult | None:
-    """Handle a request about schemas, or return None if it is none of these. Raises RegistryError."""
+    """Handle a GET of subjects, schemas or contexts, or return None for any other request. Raises RegistryError."""
     deleted = request.flag("deleted")
     match request.method, *request.path:
         case "GET", "subjects":

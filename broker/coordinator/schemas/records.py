@@ -22,7 +22,6 @@ class RegistryError(Exception):
 
     @property
     def status(self) -> int:
-        """The HTTP status."""
         return self.code // 100 if self.code > 999 else self.code
 
 
@@ -155,7 +154,7 @@ class SchemaVersion(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
 
     @property
     def identity(self) -> str:
-        """The parts that make this schema different from others. Versions with the same identity have the same id."""
+        """The digest of the schema with its metadata and rules, by which a registration finds an existing id."""
         return identity(self.md5, self.metadata, self.rule_set)
 
 

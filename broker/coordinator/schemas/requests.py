@@ -30,7 +30,7 @@ class RegistryRequest(NamedTuple):
         return self.query.get(name, "").lower() == "true"
 
     def number(self, name: str, otherwise: int) -> int:
-        """Return a parameter that is a number."""
+        """Return a parameter as an integer, or ``otherwise`` if it is missing, no integer or too long."""
         text = self.query.get(name, "")
         return int(text) if text.isascii() and text.removeprefix("-").isdecimal() and len(text) < 10 else otherwise
 

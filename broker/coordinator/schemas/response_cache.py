@@ -30,7 +30,7 @@ class ResponseCache:
         return response if until_s > self._now_s() else None
 
     def saw(self, request: SchemasRequest, response: SchemasResponse) -> None:
-        """Cache a response if it cannot change. A change of the registry clears the cache."""
+        """Cache a response if it cannot change. Any method other than GET and POST clears the cache."""
         if request.method not in ("GET", "POST"):
             self._clear()
         elif request.method == "GET" and response.status == 200 and _is_fixed(request):

@@ -60,7 +60,6 @@ class SchemaCompressor:
         return b"\1" + self._compressor.compress(data, zstd.ZstdCompressor.FLUSH_FRAME)
 
     def unpack(self, packed: bytes) -> str:
-        """Return the text."""
         return zstd.decompress(memoryview(packed)[1:], self._dictionary if packed[0] else None).decode()
 
 
@@ -106,7 +105,7 @@ class CompressedVersion(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def schema(self) -> str:
-        """The text."""
+        """The text, which is decompressed at each access."""
         return self.packing.unpack(self.packed)
 
     @property
@@ -319,7 +318,7 @@ def _scopes(subject: str) -> list[str]:
 
 
 def referenced_version(version: AnyVersion, reference: SchemaReference) -> SubjectVersion:
-    """Return the subject and version that a reference in ``version`` names. The default context is the version's."""
+    """Return the subject and version that a reference in ``version`` names. Its context defaults to the version's."""
     return in_context(context_of(version.subject), reference.subject), reference.version
 
 

@@ -10,7 +10,7 @@ from ...peers.coordinator_messages import SharePartitionKey
 class ShareSummary(NamedTuple):
     """The share state of a share group in one partition.
 
-    All jobs below ``start`` are finished, and ``finished`` counts those from there on.
+    All jobs below ``start`` are finished, and ``finished`` counts the finished jobs from ``start`` on.
     """
 
     state_epoch: int

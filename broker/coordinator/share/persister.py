@@ -30,7 +30,7 @@ from .interface import ShareStartPosition, ShareSummary, SinceTimestamp
 from .shard import ShareSnapshot, StateRecord, decode_record, encode_record
 
 CACHED_KEYS_MAX = 10_000
-"""Size of the cache of ``state_partition_of``. Each write calls it here and at the share coordinator."""
+"""Size of the cache of ``state_partition_of``, which both the sender and the coordinator call for each write."""
 OPERATIONS_MAX = 200
 """Operations in one request. The share coordinator decides on them in one step, and writes them in one batch."""
 PAUSES_S = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0)

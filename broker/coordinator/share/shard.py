@@ -252,7 +252,7 @@ ShareResult = state_machine.CoordinatorResult[StateRecord, tuple[StateResult, ..
 
 @dataclass(slots=True)
 class SharePartitionState:
-    """The share state of one share group in one partition. See ``records.ShareSnapshot``."""
+    """The share state of one share group in one partition. See ``ShareSnapshot``."""
 
     snapshot_epoch: int
     state_epoch: int
@@ -420,8 +420,8 @@ class ShareCoordinatorShard:
 def _load(operation: ReadState, state: SharePartitionState) -> tuple[StateResult, StateRecord | None]:
     """Return the state for a leader, and a record that fences all other leaders.
 
-    The record is written even if the epoch is the current one. A deposed coordinator cannot commit it, so the response
-    is the newest state.
+    The record is written even if the epoch is the current one. A deposed coordinator cannot commit it, and so cannot
+    respond with an outdated state.
     """
     if operation.leader_epoch < state.leader_epoch:
         return _fenced(state), None

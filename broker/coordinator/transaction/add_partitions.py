@@ -1,6 +1,6 @@
 """Adds partitions to transactions, in batched requests (Kafka's AddPartitionsToTxnManager).
 
-Each partition must be in the previous transaction its first batch; otherwise no marker would ever end the transaction
+A partition must be in the transaction before it gets the first batch; otherwise no marker would end the transaction
 there. Many producers use the same partitions in every transaction. So a request names all partitions of this broker
 that are waiting, and those that the producer has used in both of its last two transactions.
 """

@@ -37,8 +37,8 @@ Written = asyncio.Future[ErrorCode]
 class MarkerSender:
     """Sends markers to the leaders of partitions, with one message per broker and turn of the event loop.
 
-    ``count`` returns a topic's number of partitions from the quorum. That is 0 if it was deleted, and None without a
-    response.
+    ``count`` asks the quorum for a topic's number of partitions. It returns 0 if the topic was deleted, and None if the
+    quorum does not respond.
     """
 
     def __init__(
@@ -124,7 +124,7 @@ class MarkerSender:
     async def _deleted(self, partitions: Iterable[TopicPartition]) -> set[TopicPartition]:
         """Return the partitions that were deleted with their topic, which may exist again with fewer partitions.
 
-        This node's metadata may only lag, so the quorum is queried.
+        A partition may be missing from this node's metadata only because that lags, so the quorum is queried.
         """
         image = self._image()
         missing = [target for target in partitions if not _exists(image, target)]
@@ -134,7 +134,6 @@ class MarkerSender:
         }
 
     async def stop(self) -> None:
-        """Stop sending."""
         await self._sending.stop()
 
 

@@ -69,7 +69,7 @@ class TransactionMetadata(NamedTuple):
     """The current transaction of one transactional id, or the last one.
 
     ``version`` is 2 if the end of the transaction raises the epoch (KIP-890), and 0 otherwise. ``last_epoch`` is the
-    epoch that a client had when it requested the current one, because it may not have got the response (KIP-360).
+    epoch that a client had when it requested the current one. It is kept in case the response was lost (KIP-360).
     ``next_producer_id`` replaces the producer id, whose epochs are used up, when the transaction has ended.
     """
 

@@ -37,7 +37,7 @@ _EPOCHS = 2**30
 def first_epoch(now_ms: int) -> int:
     """Return a state epoch for new share state.
 
-    It differs from the partition's epochs before the group was deleted, so that a delayed write of that time is fenced.
+    It comes from the clock, so that a delayed write of a deleted group with the same name has another epoch and fails.
     """
     return 1 + now_ms % _EPOCHS
 

@@ -45,7 +45,7 @@ JOIN_S = 2.0
 STATE_WAIT_S = 10.0
 """How long a request waits for the group's share state. The work continues after that."""
 DecideShareRequest = Callable[[GroupCoordinatorContext, Any], GroupResult]
-"""Decides on a request with a shard, for a waiter."""
+"""Decides on a request. Its arguments are the group's shard and the handle that gets the response."""
 
 
 class ShareService:

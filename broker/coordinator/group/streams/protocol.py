@@ -406,7 +406,7 @@ class StreamsProtocol:
     """Decides on the requests to the streams groups of one shard.
 
     ``limits_of`` returns the limits of a group, ``topics_version`` a number that changes with the topics, and ``find``
-    the group that is in the log now.
+    a group's current state by its id.
     """
 
     def __init__(
@@ -497,7 +497,6 @@ class StreamsProtocol:
         return replace(response, endpoint_epoch=epoch, endpoints=None if known else endpoints)
 
     def describe(self, group: StreamsGroupState) -> DescribedStreamsGroup:
-        """Return the group's full description."""
         plan = None if group.topology is None else self.plan_of(group, group.topology)
         return describe(group, plan, self._topics.find)
 
@@ -518,7 +517,6 @@ class StreamsProtocol:
             self._timers.set(key, now_s + member.subscription.rebalance_timeout_ms / 1000)
 
     def expire(self, group: StreamsGroupState, key: GroupTimerKey) -> GroupResult:
-        """Handle a timeout."""
         kind, _, member_id = key
         if kind == START:
             return self._start(group)
@@ -549,8 +547,8 @@ def check_commit(
 ) -> None:
     """Raise ApiError unless the member may commit offsets for these topics and partitions.
 
-    It may do so with an older epoch if it has had their tasks since then. So a transaction does not fail only because
-    the group has changed meanwhile.
+    An older epoch is accepted if the member has had the tasks for all these partitions since that epoch. So a
+    transaction does not fail only because the group has changed meanwhile.
     """
     current = group.member(member_id).current.epoch
     if epoch == current:

@@ -41,7 +41,6 @@ class TasksByRole(msgspec.Struct, frozen=True):
         return TasksByRole(self.active & other.active, self.standby & other.standby, self.warmup & other.warmup)
 
     def __or__(self, other: "TasksByRole") -> "TasksByRole":
-        """Return the tasks of both."""
         return TasksByRole(self.active | other.active, self.standby | other.standby, self.warmup | other.warmup)
 
     def __sub__(self, other: "TasksByRole") -> "TasksByRole":
@@ -53,7 +52,6 @@ class TasksByRole(msgspec.Struct, frozen=True):
         return self & other == self
 
     def __bool__(self) -> bool:
-        """Return whether there is any task."""
         return bool(self.active or self.standby or self.warmup)
 
     def __iter__(self) -> Iterator[TaskId]:

@@ -69,7 +69,6 @@ class StreamsGroupState(ModernGroup[StreamsMember, TasksByRole]):
 
     @property
     def epoch(self) -> int:
-        """The group's epoch."""
         return self.computed_for.epoch
 
     def replay(self, record: GroupRecord) -> None:
