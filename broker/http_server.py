@@ -94,7 +94,7 @@ def _by_the_table(handlers: "UserHandlers") -> Handler:
 
 @web.middleware
 async def _refuse_dry_runs(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Middleware that refuses ``dry_run`` on a route that would ignore it. The REST API's routes check their own."""
+    """Middleware that refuses ``dry_run`` on a route that would ignore it. Routes in REST validate their own query."""
     if request.method not in ("GET", "HEAD") and (resource := request.match_info.route.resource) is not None:
         is_dry = any(value.lower() not in ("false", "0") for value in request.query.getall("dry_run", ()))
         if is_dry and (request.method, resource.canonical) not in REST:
@@ -227,7 +227,7 @@ class HttpServer:
         return await self._listener.open(self._app, host, port)
 
     async def open_external(self, host: str, port: int) -> int:
-        """Listen for the clients of another network, without the routes of nodes. The rest is as for ``open``."""
+        """Listen for the clients of another network, without the routes of nodes. Returns the port, like ``open``."""
         self._external = HttpListener(self._settings, self._budgets, self._note_kafka_client, self._over_quota_s)
         app = self._empty_app(self._external)
         app.middlewares.append(mark_external)
@@ -235,7 +235,7 @@ class HttpServer:
         return await self._external.open(app, host, port)
 
     async def open_registry(self, host: str, port: int) -> int:
-        """Listen on a second port, which has only the schema registry. The rest is as for ``open``."""
+        """Listen on a second port, which has only the schema registry. Returns the port, like ``open``."""
         self._registry = HttpListener(self._settings, self._budgets, over_quota_s=self._over_quota_s)
         app = self._empty_app(self._registry)
         app.router.add_get("/", self._greet)
@@ -248,7 +248,7 @@ class HttpServer:
             listener.accept_tls(context)
 
     def _over_quota_s(self, host: str) -> float:
-        """Return how many seconds a new client of this address must wait. If it need not wait, it is counted."""
+        """Return the seconds until this address's quota allows a connection. If that is 0, count the connection."""
         components = self._node.components
         if components is None or not components.api.meter.is_set:
             return 0.0
@@ -259,7 +259,7 @@ class HttpServer:
         return 0.0
 
     def _note_kafka_client(self, host: str) -> None:
-        """Log where Kafka clients must connect to, since they report only an invalid response. Once a minute."""
+        """Log the Kafka port, at most once a minute. A Kafka client on the HTTP port reports only a bad response."""
         now_s = asyncio.get_running_loop().time()
         if now_s < self._quiet_until_s:
             return
@@ -284,7 +284,6 @@ class HttpServer:
         await self._budgets.memory.idle()
 
     async def close(self) -> None:
-        """Close every connection."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CLOSE_WAIT_S):
                 await self._streams.leave()

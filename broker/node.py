@@ -75,7 +75,8 @@ log = structlog.get_logger(__name__)
 APPLY_WAIT_S = 5.0
 """How long a stopping node waits for logs that are being opened or set aside."""
 FOUNDING_DELAY_S = 2.0
-"""How long a node on a network waits before it founds a cluster. A leader queries silent members every second."""
+"""How long a node on a network waits before it founds a cluster, so that an existing cluster's leader can find it.
+A leader queries silent members every second."""
 
 
 class CannotListen(NodeStopped):
@@ -294,7 +295,6 @@ class Node:
         return () if security is None else unprotected_listeners(self.settings, security)
 
     def _accept_tls(self) -> None:
-        """Accept TLS at all ports."""
         assert self.certificates is not None
         assert self._http is not None
         self._http.accept_tls(self.certificates.context)

@@ -22,15 +22,15 @@ log = structlog.get_logger(__name__)
 
 AT_ONCE = 100
 PAUSE_S = 0.1
-"""Pause after this many lines, so that a flood of them leaves the node time for its clients."""
+"""The pause after a full batch of AT_ONCE lines, so that a flood of lines leaves the node time for its clients."""
 RETRY_S = 5.0
 
 
 class AuditWriter:
     """The writer of the audit log.
 
-    ``create_topic`` creates the topic if it is missing, and ``producer`` returns the node's own. ``has_topic`` returns
-    whether the lines are also written to the topic.
+    ``create_topic`` creates the topic if it is missing, and ``producer`` returns the node's own producer.
+    ``has_topic`` returns whether the lines are also written to the topic.
     """
 
     def __init__(

@@ -91,7 +91,7 @@ TLS_REQUIRED = "OTTLA-TLS-REQUIRED"
 FAILED = "OTTLA-AUTHENTICATION-FAILED"
 NOT_LOGGED_IN = "this cluster serves only clients that log in"
 SDK_HEADER = "Ottla-Client"
-"""The SDK sends it with each stream. Without it, the client is of the first release, which does not know status 401."""
+"""The SDK sends this header with each stream, except in its first release, which cannot handle status 401."""
 
 LOGIN_BYTES_MAX = 64 << 10
 """Limit for the body of a client that has not logged in yet."""
@@ -167,7 +167,6 @@ class AuthMiddleware:
 
     @web.middleware
     async def handle(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Handle one request, as a middleware."""
         resource = request.match_info.route.resource
         if resource is None:  # there is no such path, or no such method
             return await handler(request)
@@ -241,7 +240,7 @@ class AuthMiddleware:
             del self._open[id(request)]
 
     def _when_expired(self, request: web.Request, caller: Caller) -> asyncio.TimerHandle | None:
-        """End a long-running request, such as an event stream, when its token expires."""
+        """Start a timer that aborts a long-running request, such as an event stream, when its token expires."""
         left_s = self._logins.left_s(caller.login)
         if left_s is None or request.path == STREAM_PATH or request.transport is None:
             return None

@@ -1,4 +1,4 @@
-"""Serves the console: `/`, and its files under a path that changes with their content, so that no release mixes."""
+"""Serves the console: `/`, and its files under a path with their hash, so that browsers never mix two releases."""
 
 import gzip
 import hashlib

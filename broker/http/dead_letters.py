@@ -100,6 +100,5 @@ class DeadLetterWriter:
         await self._producer.send(topic, value, key=key, headers=[*own, *headers])
 
     async def close(self) -> None:
-        """Close the producer."""
         if self._producer is not None:
             await self._producer.close(timeout_s=LAST_FLUSH_S)

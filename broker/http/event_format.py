@@ -18,7 +18,7 @@ RETRIABLE_STATUSES = (429, 503, 504)
 
 
 def event(name: str, data: dict[str, Any]) -> bytes:
-    """Return an event with a name."""
+    """Encode a server-sent event of the type ``name``, with ``data`` as JSON."""
     return f"event: {name}\ndata: ".encode() + msgspec.json.encode(data) + b"\n\n"
 
 

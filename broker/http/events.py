@@ -44,7 +44,7 @@ class EventStream:
     """One response with server-sent events.
 
     ``show`` converts a record to JSON types. ``one`` is true if the stream has a single partition. ``states`` is true
-    if event ids may contain leader epochs, because all nodes understand those.
+    if event ids may contain leader epochs, which requires that all nodes can parse such ids.
     """
 
     def __init__(

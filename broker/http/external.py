@@ -22,7 +22,7 @@ _is_external: ContextVar[bool] = ContextVar("is_external", default=False)
 
 @web.middleware
 async def mark_external(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Handle a request of the external listener, as a middleware."""
+    """Middleware of the external listener, which makes ``is_external`` true during each request."""
     token = _is_external.set(True)
     try:
         return await handler(request)

@@ -36,7 +36,7 @@ GROUPS_AT_ONCE = 10
 SendListOffsets = Callable[[BrokerId, ListOffsetsRequest], Awaitable[Sequence[OffsetResult]]]
 """Sends a request to a broker and returns one result per query, or nothing if the broker does not respond."""
 RepartitionLags = Callable[[Mapping[TopicPartitionKey, range]], Awaitable[Mapping[TopicPartitionKey, int]]]
-"""Returns the lag in repartition topics without leading watermark records, given the uncommitted offsets."""
+"""Given the unread offsets in repartition topics, returns the lag without the watermark records at their start."""
 
 
 class GroupLagSample(NamedTuple):
@@ -71,7 +71,7 @@ async def metrics_of_pieces(
     send: SendListOffsets,
     repartition_lags: RepartitionLags | None = None,
 ) -> dict[str, GroupLagSample]:
-    """Return the metrics of all groups, and let other tasks run between the pieces."""
+    """Return the metrics of all groups, which come in batches (``pieces``). Other tasks run between the batches."""
     silent: set[BrokerId] = set()
 
     async def send_unless_silent(leader: BrokerId, request: ListOffsetsRequest) -> Sequence[OffsetResult]:
@@ -200,7 +200,7 @@ COLLECTED_GROUPS_MAX = 1_000
 COLLECTED_OFFSETS_MAX = 20_000
 """Limits of `/metrics`, which keep it small. `/metrics/kafka` and the console have the other groups, too."""
 FRESH_S = 5.0
-"""Metrics are not computed again before this age. It grows with the offsets, up to FRESH_S_MAX."""
+"""The shortest interval between two computations. It grows with the number of offsets, up to FRESH_S_MAX."""
 FRESH_S_PER_OFFSET, FRESH_S_MAX = 0.000_25, 40.0
 KEPT_S = 60.0
 """Older metrics are not shown."""
@@ -285,7 +285,6 @@ class GroupMetrics:
             self._measuring = None
 
     async def stop(self) -> None:
-        """Stop computing."""
         if self._measuring is not None:
             self._measuring.cancel()
             await asyncio.wait({self._measuring})

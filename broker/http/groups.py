@@ -18,7 +18,7 @@ from .problem import json_response, problem
 class GroupHandlers:
     """The handlers of `GET /v1/groups`. The documents equal those of ``ottla group -o json``.
 
-    ``client`` returns this node's own client, which is opened at its first use.
+    ``client`` returns a client that sends requests in the caller's name.
     """
 
     def __init__(self, client: Callable[[], Awaitable[Client]]) -> None:

@@ -43,7 +43,7 @@ NOT_QUERIED = f"it was not queried, which needs feature level {NODE_REQUESTS_LEV
 class KafkaMetrics:
     """The builder of the page.
 
-    ``quorum`` returns this node's view of the quorum, and the unclean elections that it has seen.
+    ``quorum`` returns this node's view of the quorum, and the number of unclean elections that it has seen.
     """
 
     def __init__(
@@ -75,7 +75,7 @@ class KafkaMetrics:
         return page.families, {broker: response for broker, response in responses.items() if isinstance(response, str)}
 
     async def handle(self, sums: bool) -> KafkaMetricsResponse:
-        """Return this node's metrics for another node."""
+        """Return this node's metrics to another node. With ``sums``, only the sums by topic."""
         return KafkaMetricsResponse((await self._built(self._sums if sums else self._own)).families)
 
     async def _built(self, add: Callable[[MetricsPage], Steps]) -> MetricsPage:

@@ -27,13 +27,13 @@ T = TypeVar("T")
 WAIT_S = 20.0
 ON_LOOP_BYTES_MAX = 1 << 20
 FREE_BYTES = 16 << 10
-"""A body or a response of this size needs no reservation."""
+"""A body or a response of up to this size needs no reservation."""
 CHUNK_BYTES = 256 << 10
 RESPONSE_CHUNK_BYTES = 64 << 10
 BODY_COPIES = 6
 """The copies of a body in memory: as bytes, text, documents, values, a batch, and a frame to the leader."""
 OBJECT_BYTES, OBJECTS_MAX = 1500, 20_000
-"""The memory for each JSON object of a body, which becomes Python objects and a task, and how many are counted."""
+"""The memory for each JSON object of a body, which becomes Python objects and a task, and the most objects counted."""
 DECODED_RECORD_BYTES = 200
 STREAM_BYTES = 1 << 20
 """What the consumer of an event stream reads ahead."""
@@ -86,7 +86,7 @@ class RequestMemory:
     def grow(self, size: int) -> None:
         """Enlarge the reservation to ``size`` within ``read``.
 
-        If that must wait, the work restarts, freeing its data.
+        If the memory is not free now, this raises an exception, on which ``read`` waits and restarts the work.
         """
         if size > self.handler.size and not self.handler.try_resize(size):
             raise _NeedsMore(size)
@@ -181,7 +181,7 @@ async def read_body(request: web.Request) -> bytes:
 
 
 async def parse_body(request: web.Request, parse: Callable[[bytes], T]) -> T:
-    """Read the body and parse it. A large one is parsed in a thread, since that would stop the quorum's heartbeats."""
+    """Read the body and parse it. A large one is parsed in a thread, so as not to delay the quorum's heartbeats."""
     body = await read_body(request)
     if len(body) <= ON_LOOP_BYTES_MAX:
         return parse(body)
@@ -261,7 +261,7 @@ class DecodedBatches:
         self.release()
 
     def reserve(self, batch: RecordBatch) -> bool:
-        """Return whether the records of this batch may be decoded now."""
+        """Try to reserve the memory for decoding this batch. If this returns False, call ``wait``."""
         records = min(batch.record_count, PIECE_RECORDS_MAX)
         self._needed = 2 * batch.decompressed_bytes_max() + DECODED_RECORD_BYTES * records
         if self._client is not None:  # otherwise the handler's reservation covers what is fetched

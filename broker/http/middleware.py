@@ -126,7 +126,7 @@ async def within_quota(
 
 
 async def _read(gate: QuotaGate, reply: Callable[[], Awaitable[web.StreamResponse]]) -> web.StreamResponse | None:
-    """Handle a request without side effects. Its response is dropped if the quota does not allow it."""
+    """Handle a request that has no side effects. Returns None, dropping the response, if that exceeds the quota."""
     response = await reply()
     if response.prepared:  # a stream, which has asked for each of its writes
         return response
@@ -139,7 +139,7 @@ async def _read(gate: QuotaGate, reply: Callable[[], Awaitable[web.StreamRespons
 async def _change(
     gate: QuotaGate, request: web.Request, reply: Callable[[], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse | None:
-    """Handle a write or a lease, unless the quota does not allow it. An unknown size is paid for afterwards."""
+    """Handle a write or a lease, or return None if it exceeds the quota. The actual size is charged afterwards."""
     writes = gate.name == PRODUCE
     if not await _reserve(gate, (writes and request.content_length) or gate.advance_bytes() or 0):
         return None

@@ -1,6 +1,6 @@
 """The permission that each path of the HTTP port needs. Only clusters in mode ``on`` check it.
 
-A path without a row is closed.
+A route that is missing from ``ROUTES`` needs the permission ``all`` on the cluster.
 """
 
 from collections.abc import Mapping
@@ -162,4 +162,4 @@ The checks of the other nodes are not enough for this, since the handlers read a
 """
 
 REST = tuple(list(ROUTES)[list(ROUTES).index(("GET", "/openapi.json")) : list(ROUTES).index(("GET", REGISTRY_PATH))])
-"""Requests that the table of the REST API describes (rest/routes.py). It is loaded with the first one."""
+"""The routes of the REST API. Their handlers (rest/routes.py) are imported at the first request to one of them."""

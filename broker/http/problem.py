@@ -84,7 +84,7 @@ def document_for(error: OttlaError) -> dict[str, Any]:
 
 
 def problem_for(error: OttlaError, **more: Any) -> web.Response:
-    """Return the response for an error of the SDK, which some handlers use."""
+    """Return the problem response for an error of the SDK. ``more`` are further fields."""
     return problem(status_for(error), **document_for(error), **more)
 
 

@@ -205,7 +205,7 @@ TIMEOUT_S = 30.0
 
 
 class TransactionWriter:
-    """Writes transactions. ``name`` is the prefix of their transactional ids, and must be this node's own.
+    """Writes transactions. ``name`` is the prefix of their transactional ids, which no other node may use.
 
     ``timeout_s_max`` is the longest timeout that a transaction may have.
     """
@@ -264,7 +264,7 @@ class TransactionWriter:
 
 
 def _first_failure(results: Sequence[RecordMetadata | BaseException]) -> tuple[int, BaseException] | None:
-    """Return the number of the record that made the transaction fail, and its error.
+    """Return the index of the record that made the transaction fail, and its error.
 
     Afterwards, all others that were not stored yet fail with TransactionAborted.
     """
@@ -273,7 +273,7 @@ def _first_failure(results: Sequence[RecordMetadata | BaseException]) -> tuple[i
 
 
 async def _missing_partition(client: Client, records: Sequence[TopicRecord]) -> str | None:
-    """Return what is wrong if a record names a partition that its topic lacks. Topics may be created later."""
+    """Return a message if a record names a partition that its topic lacks. Topics that do not exist yet pass."""
     await client.cluster.refresh({each.topic for each in records})
     for index, topic, record in records:
         known = client.cluster.known_topic(topic)

@@ -47,7 +47,7 @@ class LeaseBody(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class RetriedJob(msgspec.Struct, forbid_unknown_fields=True):
-    """A job that is retried later. Unless this ``counts``, it uses no attempt."""
+    """A job that is retried later. If ``counts`` is false, the failed delivery does not count as an attempt."""
 
     lease: str
     delay_s: DelaySeconds | None = None
@@ -77,8 +77,8 @@ class SettleBody(msgspec.Struct, forbid_unknown_fields=True):
 class QueueHandlers:
     """The handlers of the requests about queues.
 
-    ``client`` returns this node's own client, and ``producer`` its producer. ``level`` returns the cluster's feature
-    level.
+    ``client`` returns a client that acts in the caller's name, and ``producer`` its producer. ``level`` returns the
+    cluster's feature level.
     """
 
     def __init__(

@@ -102,7 +102,7 @@ def _isolation(text: str) -> str:
 
 
 def data_type(text: str | None) -> DataType | None:
-    """Return the parameter ``type``. Raises ValueError."""
+    """Parse the query parameter ``type``, or return None if it is absent. Raises ValueError."""
     if text is not None and text.upper() not in get_args(DataType):
         raise ValueError(f"type is {text[:50]!r}, not JSON, STRING or BINARY")
     return None if text is None else cast("DataType", text.upper())
@@ -186,7 +186,7 @@ def id_of_partition(topic_id: str, partition: int, position: EventPosition, *, s
 def id_of_positions(topic_id: str, positions: Mapping[int, EventPosition], *, states: bool = True) -> str:
     """Return the id of an event in a stream of several partitions.
 
-    ``positions`` contains those that have a position.
+    ``positions`` lacks the partitions whose position is not known.
     """
     count = max(positions, default=-1) + 1
     numbers = [count]

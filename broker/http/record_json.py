@@ -57,7 +57,7 @@ def shorten(record: ConsumerRecord, cut: int | None) -> ConsumerRecord:
 # --- Parsing and formatting -------------------------------------------------------------------------------------------
 
 RECORDS_MAX = 10_000
-"""Records in one request. Each waits for its acknowledgement in the node's memory."""
+"""The most records in one request. Each waits for its acknowledgement in the node's memory."""
 DataType = Literal["JSON", "STRING", "BINARY"]
 
 
@@ -69,16 +69,16 @@ class Data(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class HeaderBody(msgspec.Struct, forbid_unknown_fields=True):
-    """A header of a record. ``value`` is base64, or what a response has."""
+    """A header of a record. ``value`` is base64, or an object with ``type`` and ``data``, as in a response."""
 
     name: Annotated[str, msgspec.Meta(max_length=255)]
     value: str | Data | None = None
 
 
 class RecordBody(msgspec.Struct, forbid_unknown_fields=True):
-    """One record in a request, as in Confluent's REST API v3, or as in a response that has read it.
+    """One record in a request, as in Confluent's REST API v3, or in the form in which a read returns it.
 
-    ``topic`` and ``offset`` are ignored. The request's path names the topic.
+    ``offset`` is ignored. So is ``topic``, except in a transaction: the path of other requests names the topic.
     """
 
     value: Data | None = None

@@ -105,7 +105,6 @@ class RecordHandlers:
         self.writer = RecordWriter(self.client, self.producer, cluster_id)
 
     async def close(self) -> None:
-        """Close the producer and the client."""
         if self._producer is not None:
             await self._producer.close(timeout_s=LAST_FLUSH_S)
         if self._client is not None:
@@ -119,7 +118,7 @@ class RecordHandlers:
             return self._client
 
     async def producer(self) -> Producer:
-        """Return the producer with which this node writes for others."""
+        """Return the producer with which this node writes for HTTP clients. It is started at its first use."""
         client = await self.client()
         async with self._opening:
             if self._producer is None:

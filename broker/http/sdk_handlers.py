@@ -80,7 +80,6 @@ class UserHandlers:
     uses: int = 0
 
     async def close(self) -> None:
-        """Close the client."""
         await self.dead_letters.close()
         await self.records.close()
 
@@ -88,8 +87,8 @@ class UserHandlers:
 class SdkHandlers:
     """The HTTP handlers for records, groups and transactions.
 
-    ``transaction_s_max`` is the longest timeout that a transaction may have. ``dial`` returns how a client connects
-    that sends requests for a principal. ``users_max`` lowers USERS_MAX.
+    ``transaction_s_max`` is the longest timeout that a transaction may have. ``dial`` returns the function that
+    opens connections in a principal's name. ``users_max`` lowers USERS_MAX.
     """
 
     def __init__(
@@ -178,7 +177,6 @@ class SdkHandlers:
             return str(error) or "it did not answer in time"
 
     async def close(self) -> None:
-        """Close all clients."""
         if self._preparing is not None:
             self._preparing.cancel()
             await asyncio.wait({self._preparing})
@@ -196,7 +194,7 @@ class SdkHandlers:
             return self._open[who]
 
     async def _evict_idle_user(self) -> None:
-        """Close the client of the user who has sent nothing for the longest time, if there are too many."""
+        """At the limit of users, close the client that has been idle longest. Raises OttlaError if none is idle."""
         if len(self._open) < min(self._users_max, USERS_MAX):
             return
         for who, handlers in self._open.items():
@@ -249,7 +247,6 @@ class SdkHandlers:
 
 
 def _load() -> None:
-    """Import the modules."""
     from . import (
         connect_topics,  # noqa: F401
         dead_letters,  # noqa: F401

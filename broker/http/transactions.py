@@ -19,7 +19,7 @@ from .produce import TransactionWriter, refuse_other_types
 class TransactionHandlers:
     """The handlers of the requests about transactions.
 
-    ``client`` returns this node's own client. ``writer`` handles the requests that write a transaction.
+    ``client`` returns a client that acts in the caller's name. ``writer`` handles requests that write a transaction.
     """
 
     def __init__(self, client: Callable[[], Awaitable[Client]], writer: TransactionWriter, clock: Clock) -> None:

@@ -180,7 +180,7 @@ def _refusal(caller: Caller, group: str) -> web.Response | None:
 
 
 async def _validate_names(wanted: Iterable[str], caller: Caller, nodes: NodeNames) -> tuple[list[str], dict[str, str]]:
-    """Return the names for the certificate, and for each other wanted name the reason."""
+    """Return the names for the certificate, and the reason for each wanted name that is refused."""
     source, requested = canonical(caller.host), set(map(canonical, wanted))
     is_admin = caller.principal != ANONYMOUS and caller.is_allowed("alter", "cluster", CLUSTER, caller.host)
     names = sorted({*LOOPBACK, source, *requested})

@@ -38,8 +38,8 @@ class SaslAuthenticator:
     """Logs clients in. ``image`` returns the newest metadata.
 
     ``secret`` is that of the cluster, so that all nodes derive the same decoy credentials for an unknown user. A
-    session ends after ``session_ms_max``, unless that is 0. ``issued`` checks the tokens of another issuer, if there is
-    one.
+    session ends after ``session_ms_max``, unless that is 0. ``issued`` checks the tokens of an external issuer, if
+    there is one.
     """
 
     def __init__(
@@ -187,7 +187,7 @@ class SaslAuthenticator:
         return SaslStep(b"", await self._passwords.check(read_plain(message)))
 
     def _finish(self, caller: KafkaClient, sasl: SaslSession, login: Authentication) -> int:
-        """Log the client in. Returns how long the session may be, or 0. Raises LoginFailed."""
+        """Log the client in. Returns the session's lifetime in ms, or 0 if it has no limit. Raises LoginFailed."""
         if not self._accounts.is_valid(login):
             raise LoginFailed(login.user, "the user changed during the login")
         now_s, now_ms = self._clock.monotonic(), self._clock.now_ms()

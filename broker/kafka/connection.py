@@ -68,7 +68,7 @@ log = structlog.get_logger(__name__)
 
 JOINED_BYTES_MAX = 16 << 10
 WRITE_BUFFER_BYTES = 16 << 10
-"""Unsent bytes up to this size are not counted."""
+"""The transport's high-water mark. Unsent bytes up to this size do not count against the memory budget."""
 
 
 class ResponseWriter:
@@ -77,7 +77,7 @@ class ResponseWriter:
     ``unread_bytes`` is the size of a response that has filled the transport's buffer. While ``unread_bytes`` is not 0,
     the connection must write no other response. ``count_unsent`` gets each change of ``unread_bytes``. ``on_stuck`` is
     called if the client reads nothing of such a response for ``timeout_s``, and ``on_drained`` when the transport has
-    drained. What such a response has in memory counts against ``memory``.
+    drained. The parts of such a response that are in memory, not in files, count against ``memory``.
     """
 
     def __init__(
@@ -213,7 +213,7 @@ class _Request(RequestTiming):
 
 
 class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
-    """One client's connection. The listener closes it at ``deadline_s``, which every request moves."""
+    """One client's connection. The listener closes it at ``deadline_s``, which every request postpones."""
 
     _writer: ResponseWriter  # once the connection is made
     _arriving: ArrivingMessage  # the same
@@ -258,7 +258,6 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
     # --- called by the transport -------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Register the connection with the listener."""
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is not a subclass of asyncio's
         server, timeout_s = self._server, self._limits.frame_timeout_s
         self._writer = ResponseWriter(
@@ -273,7 +272,6 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
         self._limit_requests()
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Release everything that belongs to the connection."""
         was_closing, self._closing = self._closing, True
         self._cancel_quota_wait()
         self._server.closed(self)
@@ -290,7 +288,6 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
         self._advance()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Return the buffer for the next bytes."""
         return self._reader.buffer()
 
     def buffer_updated(self, nbytes: int) -> None:
@@ -332,7 +329,6 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
         self._writer.pause()
 
     def resume_writing(self) -> None:
-        """Continue to send responses."""
         self._writer.resume()
 
     def _drained(self) -> None:
@@ -377,7 +373,6 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
         self._reader.bytes_min = 0 if sasl is not None and sasl.has_bare_tokens else SMALLEST_REQUEST
 
     def _receive(self, frame: Buffer, received_s: float) -> None:
-        """Queue a request."""
         caller, size = self.caller, len(frame)
         header = BARE_TOKEN if caller.sasl is not None and caller.sasl.has_bare_tokens else read_header(frame)
         key = header.key
@@ -680,7 +675,7 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
             self._transport.abort()
 
     def disconnect(self) -> None:
-        """Close the connection. Open requests get no response."""
+        """Abort the connection. Pending requests get no response."""
         with contextlib.suppress(RuntimeError):
             self._abort()
 

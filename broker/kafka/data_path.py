@@ -1,7 +1,7 @@
 """Begins the requests of the data path without a task: Produce, Fetch and OffsetCommit.
 
 Every request of a connection comes here first, when its turn has come. So this is the one place that checks its login,
-and it charges its own CPU time to the client's quota. It admits the bytes of a Produce. Handlers check ACLs.
+and it charges its CPU time, and the bytes of a Produce, to the client's quotas. Handlers check ACLs.
 
 docs/internals/data-path.md follows a batch from here to its consumer.
 """

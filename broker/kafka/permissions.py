@@ -35,10 +35,10 @@ class PerRequest(NamedTuple):
 
 
 class PerElement(NamedTuple):
-    """Each element of an array needs the permission. The others are handled.
+    """Each element of an array needs the permission. Those without it get an error, and the rest are handled.
 
-    ``request_array`` and ``response_array`` are the arrays of the request and the response. ``field`` has the name in
-    an element. Who may do the same with the cluster needs no permission for the element if ``or_cluster`` is set.
+    ``request_array`` and ``response_array`` are the arrays of the request and the response. ``field`` is the field of
+    an element that names the resource. With ``or_cluster``, the same permission on the cluster is enough.
     """
 
     operation: Operation

@@ -232,7 +232,7 @@ class ShareSessions:
         return session
 
     def use(self, caller: KafkaClient, name: ShareSessionKey, epoch: int) -> ShareSession:
-        """Return the session of a later request, and close it if that is the last one.
+        """Return the open session of a request, and advance its epoch. The epoch FINAL closes the session.
 
         Raises ApiError: SHARE_SESSION_NOT_FOUND, INVALID_SHARE_SESSION_EPOCH.
         """
@@ -303,7 +303,6 @@ class BrokerView:
 
     @property
     def image(self) -> MetadataImage:
-        """The newest metadata image."""
         return self._image()
 
     def partition_count(self) -> int:
@@ -368,7 +367,7 @@ KafkaHandler = Callable[[BrokerView, KafkaClient, RequestHeader, KafkaMessage], 
 def advertised_host(caller: KafkaClient, local: BrokerId, broker_id: BrokerId, advertised: str, http_host: str) -> str:
     """Return the host at which this client reaches the Kafka listener of a broker, fenced or not.
 
-    ``advertised`` is "" if the listener has all addresses of its machine. The broker ``local`` is then found where this
+    ``advertised`` is "" if the listener is bound to a wildcard address. The broker ``local`` is then found where this
     client reached it, and another one at the host of its HTTP address. If that is a loopback address, both are on one
     machine.
     """
@@ -419,10 +418,10 @@ def failed(refused: ApiError) -> tuple[ErrorCode, str | None]:
 
 @dataclass(frozen=True, slots=True)
 class ConnectionLimits:
-    """Limits of one connection, and the ``http_port`` that a client who sends HTTP should use. 0 means unknown.
+    """Limits of one connection. ``http_port`` is the port to suggest to a client that sends HTTP, or 0 if unknown.
 
-    The connection is not read while ``requests`` or ``request_bytes`` are in flight. ``first_s`` is the time until the
-    first request. ``frame_timeout_s`` is the time for a request to be complete, and for a client to read on.
+    The connection is not read while ``requests`` or ``request_bytes`` are in flight. ``first_s`` is the time limit for
+    the first request. ``frame_timeout_s`` limits the arrival of a request, and a client's pause in reading a response.
     """
 
     requests: int

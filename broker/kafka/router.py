@@ -43,7 +43,7 @@ async def read_body(
 async def handle_too_large(
     caller: KafkaClient, header: RequestHeader, frame: memoryview, reason: TooLarge, run_in_executor: RunInExecutor
 ) -> ResponseBuffers:
-    """Return a response with an error. Raises Malformed if the response has no field for one."""
+    """Refuse an oversized request with INVALID_REQUEST. Raises Malformed if its response cannot carry an error."""
     body = await run_in_executor(partial(_refuse_large, header, frame[header.body_at :]))
     if body is None:
         raise Malformed(f"{header.key.name}: {reason}") from reason
@@ -71,7 +71,7 @@ def _prepare(key: ApiKey, version: int) -> None:
 async def handle_uncached(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage, run_in_executor: RunInExecutor
 ) -> ResponseBuffers:
-    """Return the whole response. Raises CloseConnection."""
+    """Run a request's handler, and encode the response. Raises CloseConnection if it has no field for a refusal."""
     try:
         response = await _handlers()[header.key](view, caller, header, request)
     except ApiError as refused:

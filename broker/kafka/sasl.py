@@ -50,7 +50,7 @@ REACTIONS: Mapping[SaslState, Mapping[ApiKey | None, SaslAction]] = {
         None: SaslAction.SERVE,
     },
 }
-"""The reaction to each request. None stands for all others; without one, the connection is closed."""
+"""The action for each request. The key None stands for all others. If no entry applies, the connection is closed."""
 
 
 class SaslSession:

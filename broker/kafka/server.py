@@ -15,7 +15,7 @@ busy. So a connection needs no timer of its own for these limits.
 
 A Kafka client asks for metadata where it is connected, so an isolated node would keep its clients for minutes. Such a
 node closes each connection that has fetched no records for ISOLATED_S: the client then asks another broker, and learns
-the new leaders. If there is no majority, it returns. Clients that still read are not disturbed.
+the new leaders. If the cluster has no majority, the client comes back. Clients that still read are not disturbed.
 
 Invariants:
 
@@ -83,7 +83,7 @@ ISOLATED_S = 3.0
 """An isolated node closes a connection that has fetched no records for this long. A client can find its partitions and
 begin to read in this time, and try several brokers in 30 s."""
 REJECT_DELAY_S_MAX = 1.0
-"""A connection above the quota of its address is closed after this time, since many clients try again at once."""
+"""A connection over its address's quota is closed only after up to this time, since many clients retry at once."""
 CLOSE_WAIT_S = 1.0
 """How long a stopping node waits until clients have read their last responses and closed."""
 
@@ -176,7 +176,6 @@ class KafkaServer:
             port.accept_tls(context)
 
     def serve(self, components: KafkaComponents) -> None:
-        """Start to serve clients."""
         assert self._ports
         self._components, self.disk_has_capacity = components, components.has_capacity
         self._metadata = MetadataHandler(components.view)
@@ -313,7 +312,6 @@ class KafkaServer:
     # --- called by connections ---------------------------------------------------------------------------------------
 
     def opened(self, connection: KafkaConnection) -> bool:
-        """Register a new connection. Returns False if it must be closed."""
         if self._components is None or self._polls.ended:
             return False  # the node is not ready yet, or is stopping
         if self._logins is not None and self._logins.refuses(connection.caller):
@@ -332,7 +330,6 @@ class KafkaServer:
         return True
 
     def closed(self, connection: KafkaConnection) -> None:
-        """Remove a closed connection."""
         self._connections.pop(connection, None)
         if self._components is not None and connection.caller.share_sessions:
             self._components.view.close_share_sessions(connection.caller)
@@ -345,15 +342,12 @@ class KafkaServer:
             self._last_closed.set_result(None)
 
     def count_partial(self, change: int) -> None:
-        """Count bytes of incomplete requests."""
         self._partial_bytes += change
 
     def count_unsent(self, change: int) -> None:
-        """Count bytes of responses that clients have not read yet."""
         self._unsent_bytes += change
 
     async def wait_for_capacity(self) -> None:
-        """Wait until there is capacity for another request."""
         assert self._components is not None
         await self.memory.wait()
         with contextlib.suppress(LogError):  # each produce request reports a failed disk
@@ -398,7 +392,7 @@ class KafkaServer:
             return await handle_too_large(caller, header, frame, reason, self._offload)
 
     def _elements_max(self, view: BrokerView, header: RequestHeader, size: int) -> int:
-        """Return the limit of the elements of a request of ``size`` bytes. Raises TooLarge if these are too many."""
+        """Return how many array elements a request may have. Raises TooLarge if its ``size`` in bytes is too large."""
         is_small = size <= min(ELEMENTS_MAX, self._small_bytes_max)  # each element has at least one byte
         partitions = 0 if is_small else view.partition_count()
         if size > self._small_bytes_max + BYTES_PER_PARTITION * partitions and header.key not in OF_WHOLE_GROUPS:
@@ -408,7 +402,7 @@ class KafkaServer:
     async def _offload(self, call: Callable[[], T]) -> T:
         """Run ``call`` in the listener's own thread.
 
-        Large requests block neither the event loop nor disk work there.
+        So a large request delays neither the event loop nor the threads that do disk work.
         """
         with waiting_as("local"):
             return await asyncio.get_running_loop().run_in_executor(self._worker, call)

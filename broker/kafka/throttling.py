@@ -24,9 +24,9 @@ from .versions import ApiKey
 T = TypeVar("T")
 
 PAUSE_S_MAX, GROUP_PAUSE_S_MAX = 10.0, 2.0
-"""The longest pauses.
+"""The longest throttle times: of any connection, and of one that a group member uses.
 
-Requests would time out in a longer one, and on connections with heartbeats, groups would lose their members.
+In a longer pause, requests would time out, or a member would miss its heartbeats and be removed from its group.
 """
 OF_MEMBERS = frozenset(
     {
@@ -48,7 +48,7 @@ _KNOW_THE_ERROR: Mapping[ApiKey, int] = {
 
 
 def charge(view: BrokerView, caller: KafkaClient, name: str, amount: float) -> int:
-    """Count what a client uses. Returns the milliseconds that it must pause, and has its connection pause."""
+    """Charge ``amount`` to the quota ``name``. Pauses the connection if it is over, and returns the pause in ms."""
     meter = view.api.meter
     if not meter.is_set:
         return 0
@@ -109,7 +109,7 @@ class ProduceWait:
     """The wait of a connection's next Produce for its gate. ``on_end`` gets whether the request may be begun.
 
     The wait ends before the client's timeout, since a node does not notice that the client of an unread connection has
-    left, and would store the batches besides their retry. If there is no room for ``size`` bytes, ``is_kept`` is false.
+    left, and would store the batches and their retry. If there is no room for ``size`` bytes, ``is_kept`` is false.
     """
 
     def __init__(

@@ -9,8 +9,8 @@ have removed it. ``lookups.py`` checks that.
 
 | event                               | effect                                                                   |
 |-------------------------------------|--------------------------------------------------------------------------|
-| the log is truncated, or is opened  | the tail goes, and so do the runs whose last leader epoch it has not     |
-| a run is damaged                    | it goes with all that follows, and these records are indexed again       |
+| the log is truncated, or is opened  | the tail is dropped, as are runs whose last leader epoch the log lacks   |
+| a run is damaged                    | it and all later runs are dropped, and their records are indexed again   |
 | retention or compaction halve a log | a new index is built beside this one, and then replaces it               |
 | the log moves, or the topic grew    | everything is indexed again                                              |
 
@@ -75,7 +75,7 @@ READ_BYTES = 128 << 10
 RECORDS_PER_TURN = 5_000
 """The records that all indexes of a node decode in one turn of the event loop. Each takes about two microseconds."""
 BATCH_COST = 10
-"""A batch counts as so many records."""
+"""The overhead of a batch, counted as this many records against RECORDS_PER_TURN."""
 TAIL_ENTRIES, ALL_TAILS_ENTRIES = 16_384, 500_000
 TAIL_LOG_BYTES, ALL_TAILS_LOG_BYTES = 32 << 20, 512 << 20
 """A tail is also written if its records have this size, because a node reads them again after a restart."""
@@ -90,7 +90,7 @@ WAIT_S_MIN, RETRY_S, LONG_S = 0.001, 1.0, 86_400.0
 
 @dataclass(slots=True)
 class IndexContext:
-    """What the indexes of a node share. ``count`` is their number, which divides the memory."""
+    """What the indexes of a node share. ``count`` is the number of indexes, among which the memory is divided."""
 
     storage: Storage
     clock: Clock
@@ -176,7 +176,7 @@ class KeyIndex:
         return Offset(offset) if offset >= self.replica.log.log_start_offset else None
 
     def close(self, *, removes: bool) -> None:
-        """End its work. Lookups that wait fail."""
+        """Cancel the background work, and make waiting lookups fail. With ``removes``, also delete the files."""
         self._is_closed = True
         for task in self._work.values():
             task.cancel()
@@ -410,7 +410,7 @@ class KeyIndex:
             self._wake(self._waiters.keys() & {entry[:DIGEST_BYTES] for entry in entries})
 
     def add_appended(self, digest: bytes, entry: IndexEntry, size: int) -> None:
-        """Index the batch of one record that was just appended, so that the next condition need not read it."""
+        """Index the batch of one record that was just appended, so the next conditional append need not read it."""
         if entry.offset == self.end and not self._waiters and self._tail_share() < 1:
             self._tail += ENTRY.pack(digest, *entry)
             self.end, self._tail_log_bytes = Offset(self.end + 1), self._tail_log_bytes + size
@@ -506,10 +506,10 @@ class KeyIndex:
             self._begin("merge", self._merge)
 
     def _mergeable(self) -> list[KeyRun]:
-        """Return the runs to merge: the longest suffix whose first run has at most a third of its entries.
+        """Return the longest suffix of MERGED_MIN or more runs whose first has at most a third of their entries.
 
         So the number of runs, and how often an entry is written, grow with the logarithm of the entries. Uncommitted
-        records are left out, since their truncation would cost the whole result.
+        records are left out, since their truncation would invalidate the whole merged run.
         """
         runs = [run for run in self._runs if run.extent.end <= self.replica.high_watermark]
         sizes = [run.extent.entries + 1 for run in runs]

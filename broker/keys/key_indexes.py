@@ -106,7 +106,6 @@ class KeyIndexes:
         yield "ottla_key_index_misplaced", "Indexed replicas that have keys of other partitions", misplaced
 
     async def stop(self) -> None:
-        """Close all indexes, and end their work."""
         self._manager.on_configured = lambda replica: None
         for replica in list(self._indexes):
             self._close(replica, removes=False)

@@ -48,7 +48,7 @@ class HistoryPage(NamedTuple):
 
 
 def size_of(record: KeyRecord) -> int:
-    """Return about the bytes of a record in a response."""
+    """Return the approximate size of a record in a response, in bytes."""
     return 32 + len(record.value or b"") + sum(len(name) + len(value or b"") for name, value in record.headers)
 
 
@@ -77,8 +77,8 @@ class KeyFinder:
     async def history(self, start: int, limit: int, bytes_max: int) -> HistoryPage:
         """Return the first visible records from an offset on.
 
-        The records of an open transaction would appear between others. Whoever had read those would never get them, and
-        its next conditional append would ignore them. So no record is returned that follows one of these.
+        If a visible record follows one of an open transaction, this raises a retriable error. A reader that got the
+        later record would never get the transaction's, and its next conditional append would ignore that record.
         """
         end, records, size, is_behind_open = self._replica.log.log_end_offset, list[KeyRecord](), 0, False
         entries = await self._index.between(self.digest, range(start, end), HISTORY_PAGE_MAX, self._until_s)
@@ -103,7 +103,7 @@ class KeyFinder:
         return HistoryPage(records, size, None)
 
     async def last(self) -> IndexEntry | None:
-        """Return the key's last entry that is not aborted, for a conditional append before the caller's next await.
+        """Return the key's last entry that is not aborted, for a conditional append. It holds until the next await.
 
         While a transaction with the key is open, its outcome could make each decision wrong, so this raises a retriable
         error.

@@ -147,7 +147,7 @@ class OpenConnection(NamedTuple):
 
 
 class ConnectedClients:
-    """The clients that are connected to this node. ``ports`` return the open connections of each listener."""
+    """The clients that are connected to this node. Each function in ``ports`` returns a listener's connections."""
 
     def __init__(self, meter: QuotaManager, now_s: Callable[[], float]) -> None:
         self._meter = meter

@@ -18,14 +18,14 @@ from .request_timing import quantile_s
 from .topic_traffic import TopicStats
 
 SERIES_MAX = 200_000
-"""Further lines are left out, and counted."""
+"""The most lines of a page. Further lines are left out, and counted in ``ottla_series_dropped``."""
 PIECE_LINES = 100
 """This many lines are encoded in some 20 microseconds."""
 
 QUANTILES = ("0.50", "0.75", "0.95", "0.98", "0.99", "0.999")
-"""Those of Kafka's histograms, as the JMX exporter's common rules spell them."""
+"""The quantiles of Kafka's histograms, as the JMX exporter's common rules spell them."""
 WINDOW_S = 60.0
-"""Quantiles are those of the requests since a scrape that is at least this old."""
+"""Quantiles cover only recent requests: those since an earlier scrape that is at least this old."""
 _REQUESTS = "kafka_network_requestmetrics"
 _PHASE_NAMES = {
     "queue": "requestqueuetimems",
@@ -160,7 +160,7 @@ class PartitionGauges(NamedTuple):
 
 
 Steps = Generator[None, None, None]
-"""Adds lines a few at a time, so that its caller can let others run in between."""
+"""Adds lines a few at a time, so that its caller can let other tasks run in between."""
 
 
 class MetricsPage:
@@ -198,7 +198,6 @@ class MetricsPage:
                 families[family] = {labels: value}
 
     def encode(self) -> bytes:
-        """Return the page."""
         return "".join(self.pieces()).encode()
 
     def pieces(self) -> Iterator[str]:
@@ -243,7 +242,7 @@ def add_partitions(
 def add_sums(
     page: MetricsPage, node: str, logs: Mapping[str, Sequence[int]], traffic: Mapping[str, TopicStats]
 ) -> Steps:
-    """Add a node's sums by topic. ``logs`` has the size of its replicas, and the end and start offsets of leaders."""
+    """Add a node's sums by topic. ``logs`` sums the replicas' sizes, and the led replicas' end and start offsets."""
     for topic, (size, end, start) in logs.items():
         yield
         values = {

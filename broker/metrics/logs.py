@@ -40,7 +40,7 @@ _USER_IN_URL = re.compile(r"(?<=://)[^/\s@]*@")
 def without_secrets(
     logger: structlog.types.WrappedLogger, method: str, event: structlog.types.EventDict
 ) -> structlog.types.EventDict:
-    """Hide values with the names of secrets, and the user in URLs, so that a careless line leaks no credentials."""
+    """Hide fields that are named like secrets, and the user in URLs, so that a careless line leaks no credentials."""
     for name, value in event.items():
         if name.lower() in _SECRETS:
             event[name] = HIDDEN
@@ -52,7 +52,7 @@ def without_secrets(
 def draw_traceback(line: TextIO, failure: structlog.types.ExcInfo) -> None:
     """Add a traceback with colours and local variables to a line for a terminal, as structlog does if it has rich.
 
-    A node loads rich only now. If it cannot open the files, the traceback is plain.
+    rich is imported only here. If that fails, or a file cannot be opened, the traceback is plain.
     """
     try:
         from rich.console import Console
@@ -148,7 +148,7 @@ class TlsFailures:
         self._quiet_until_s = 0.0
 
     def note(self, host: str, error: Exception) -> None:
-        """Log one failure. A client that only disconnects is not one."""
+        """Log a TLS error, unless one was logged recently. Other errors, such as a disconnect, are ignored."""
         now_s = asyncio.get_running_loop().time()
         if not isinstance(error, ssl.SSLError) or now_s < self._quiet_until_s:
             return

@@ -85,7 +85,7 @@ class Metrics:
         self._sources.append(source)
 
     def collect(self) -> Iterable[Metric]:
-        """Yield all metrics that are not counters of the library. The registry calls this at every scrape."""
+        """Yield the metrics that are kept in plain numbers here. The registry calls this at every scrape."""
         self.by_request.flush()
         yield CounterMetricFamily("ottla_produce_bytes", "Bytes of batches received", value=self.bytes_in)
         validated = CounterMetricFamily(
@@ -127,7 +127,7 @@ class Metrics:
         return b"".join(self._pieces())
 
     async def exposition_in_turns(self) -> bytes:
-        """Return the same page, and let other tasks run meanwhile. The lag of groups may have 20,000 samples."""
+        """Return ``exposition()``, letting other tasks run meanwhile. The lag of groups may have 20,000 samples."""
         return b"".join([piece async for pieces in in_slices(self._pieces()) for piece in pieces])
 
     def _pieces(self) -> Iterator[bytes]:
@@ -233,8 +233,8 @@ TOKENS_MAX = 200
 class ExpiryCollector:
     """A collector for Prometheus.
 
-    ``expires_ms`` returns the end of the node's certificate, or None if it has none. ``directories`` returns those to
-    which the node writes. ``tokens`` returns those of the cluster by their digests.
+    ``expires_ms`` returns when the node's certificate expires, or None if it has none. ``directories`` returns the
+    directories to which the node writes. ``tokens`` returns the cluster's tokens by their digests.
     """
 
     def __init__(
@@ -291,7 +291,7 @@ T = TypeVar("T")
 
 
 def timing_syncs(run_blocking: RunBlocking, clock: Clock, taken: LatencyHistogram) -> RunBlocking:
-    """Return ``run_blocking``, which also counts each sync of the quorum's log in ``taken``.
+    """Wrap ``run_blocking`` so that it records the duration of each sync of the quorum's log in ``taken``.
 
     The same thread writes snapshots. They take longer on a healthy disk, and are not counted.
     """

@@ -68,7 +68,6 @@ class LatencyHistogram:
         self.sum_s = 0.0
 
     def observe(self, seconds: float) -> None:
-        """Count one duration."""
         self.buckets[bisect_left(BUCKETS_S, seconds)] += 1
         self.sum_s += seconds
 
@@ -197,7 +196,7 @@ class ApiMetrics:
     def count_errors(self, errors: Iterable[int | str]) -> None:
         """Count error codes or their names.
 
-        Not those of protocol ``node``: the node that sent the request reports the result to its own client.
+        Errors of the protocol ``node`` are not counted: the sending node reports the result to its own client.
         """
         if self.protocol != "node":
             for error, count in Counter(errors).items():
@@ -244,7 +243,7 @@ class RequestTiming:
         self.received_s += seconds
 
     def run(self, work: Awaitable[T]) -> Awaitable[T]:
-        """Await the handler ``work``. The time until now was spent in the queue."""
+        """Wrap the handler ``work`` so that its steps are timed. The time until it starts counts as queue time."""
         return _Steps(self._timed(work))
 
     def _timed(self, work: Awaitable[T]) -> Generator[Any, Any, T]:

@@ -69,7 +69,7 @@ class TopicStats:
 
 
 class RingBuffers:
-    """Time series of equal length. ``weight`` measures the traffic in them."""
+    """Time series of equal length. ``weight`` is a moving average of a topic's traffic, for choosing one to evict."""
 
     __slots__ = ("series", "weight")
 
@@ -86,8 +86,8 @@ OF_NODE = (*OF_TOPIC, "requests", "produce_p99_ms", "cpu", "under_replicated", "
 class MetricsHistory:
     """The metrics of the last 15 minutes. ``traffic`` has the counters of each topic.
 
-    ``under_replicated`` and ``lag`` return the current metrics, or None if they were not computed recently. The
-    node's series sum the topics for which ``is_in_totals`` is true.
+    ``under_replicated`` and ``lag`` return the current values; ``lag`` returns None if it was not computed recently.
+    The node's series sum the topics for which ``is_in_totals`` is true.
     """
 
     def __init__(
@@ -112,7 +112,7 @@ class MetricsHistory:
     async def run(self) -> None:
         """Take a sample at each step until cancelled.
 
-        The same timer measures the loop's lag, so that this needs no other one.
+        The same timer also measures the event loop's lag, which saves a second timer.
         """
         loop = asyncio.get_running_loop()
         before_s = loop.time()

@@ -138,8 +138,8 @@ class ConnectionLimiter:
     def _ensure_capacity(self) -> bool:
         """Return whether there is capacity for another connection. If necessary, evict pending ones.
 
-        They are the oldest ones of the address that has the most. So a client that opens many disturbs no node at
-        another address, and a node at the same address has time to authenticate.
+        It evicts the oldest of the address with the most pending connections. So a client that opens many disturbs no
+        node at another address, and a node at the same address has time to authenticate.
         """
         connections = self._forget_closed()
         if len(connections) - len(self._nodes) < self._connections_max + RESERVED_FOR_NODES:
@@ -200,7 +200,7 @@ class ConnectionLimiter:
 
 
 class HttpPortLimits(ClientPortLimits):
-    """Applies the budgets to an HTTP port, which must accept other nodes even if clients have all their files."""
+    """Applies the budgets to an HTTP port, which must accept nodes even if clients have used up their descriptors."""
 
     def __init__(self, budgets: Budgets, guard: Callable[[], ConnectionLimiter | None]) -> None:
         super().__init__(budgets)
@@ -286,7 +286,7 @@ def limiter_middleware(guard: Callable[[], ConnectionLimiter | None]) -> Middlew
 HEADER_BYTES_MAX = 32 << 10
 """Limit for one header. A token with the 200 groups that Entra puts into one has more than aiohttp's 8 KB."""
 UNREAD_BODY_BYTES = 8 << 10
-"""aiohttp stops reading a body when it has twice as much that the handler has not read."""
+"""aiohttp stops reading a body when it has buffered twice this size that the handler has not read."""
 
 
 class HttpListener:
@@ -344,6 +344,5 @@ class HttpListener:
         self._port.close()
 
     async def close(self) -> None:
-        """Close every connection."""
         if self._runner is not None:
             await self._runner.cleanup()

@@ -320,7 +320,7 @@ class InternalStreams:
         return response
 
     async def _serve_coordinator(self, stream: WebSocketStream, broker: BrokerId) -> None:
-        """Serve this stream instead of the broker's older one, whose requests it has given up or sends again.
+        """Serve this stream, and close the broker's older one, whose requests the broker has abandoned or sends again.
 
         Without KIP-890, a marker that arrived after its retry would end the producer's next transaction.
         """
@@ -339,7 +339,7 @@ class InternalStreams:
     async def client(
         self, request: web.Request, message_bytes_max: int
     ) -> tuple[web.StreamResponse, WebSocketStream | None]:
-        """Accept a stream on which another node sends requests of the SDK. The caller must close it."""
+        """Accept a node's stream for SDK requests, which the caller must close. It is None if the handshake fails."""
         response, stream, peer = await self._accept(request, "client", message_bytes_max)
         self._open.pop(stream, None)
         return response, None if peer is None else stream

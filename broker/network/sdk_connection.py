@@ -112,10 +112,10 @@ class StreamBudget:
 # --- connection -------------------------------------------------------------------------------------------------------
 
 AWAITED_MAX = 20_000
-"""Limit of the new partitions that one stream waits for in its life."""
+"""The most partitions for whose creation a stream's requests with acks=0 wait, over the life of the stream."""
 
 WRITE_BUFFER_BYTES = 16 << 10
-"""Unsent bytes up to this size are not counted."""
+"""Unsent bytes up to this size do not count against the memory budget."""
 UNCOUNTED_TASKS, TASK_BYTES = 4, 4 << 10
 """Each of a stream's tasks beyond the first UNCOUNTED_TASKS counts as TASK_BYTES of memory."""
 
@@ -151,7 +151,7 @@ def _respond_completed(
     complete: Callable[[ProduceResponse], ProduceResponse],
     response: ProduceResponse,
 ) -> None:
-    """Report a response together with the partitions that the client may not write to."""
+    """Pass a response to ``on_done``, after ``complete`` has added the errors of unauthorized partitions."""
     on_done(complete(response))
 
 
@@ -229,7 +229,7 @@ class SdkConnection:
     def end(self, reason: str, error: ErrorCode = ErrorCode.INVALID_REQUEST, kind: type | None = None) -> None:
         """Send the client the reason why it is not served any more, and close the stream.
 
-        ``kind`` is the refused request's.
+        ``kind`` is the type of the refused request, under which the error is counted.
         """
         if not self._is_over:
             self._metrics[kind].count_errors([error])

@@ -31,7 +31,7 @@ from ..security.quotas import CpuTime
 WAIT_S_MAX = 10.0
 """A request other than Produce waits at most for so long."""
 TAKE_WAIT_S_MAX = 1.0
-"""The longest wait of a request for jobs. It is short, because a worker cannot end it as it ends a long poll."""
+"""The longest wait of a request for jobs. It is short because, unlike a long poll, a worker cannot cancel it."""
 PRODUCE_WAIT_S_MAX, PRODUCE_WAIT_SHARE = 20.0, 2 / 3
 """A Produce waits at most for so long, and for this share of its timeout."""
 _MUTATING = frozenset({CreateTopicRequest, DeleteTopicRequest, CreatePartitionsRequest})
@@ -46,7 +46,7 @@ def over_quota(user: str, name: str) -> ErrorResponse:
 
 
 class ClientQuota:
-    """The quotas of one client. Other nodes are exempt, and HTTP requests count where they arrive."""
+    """The quotas of one client. Other nodes are exempt, and HTTP requests are charged on the node that gets them."""
 
     def __init__(self, api: Api, caller: Caller | None) -> None:
         self._api = api
@@ -182,8 +182,8 @@ class _Waiting(NamedTuple):
 class WaitingProduces:
     """The Produce requests of one stream that wait for the quota, in their order.
 
-    They are refused together, since the sequence numbers of each one follow those of the ones before. A request without
-    room in memory is refused only when its retry would pass, so that the client does not send it again and again.
+    They are refused together, since the sequence numbers of each one follow those of the ones before. A request that
+    does not fit in memory is refused only once the quota would admit its retry, which avoids repeated retries.
     """
 
     def __init__(self, gates: QuotaGates, user: str) -> None:

@@ -71,8 +71,8 @@ controller that hangs does not cost a broker its session with the next controlle
 COMMANDS_MAX = 1_000
 """Limit of unresolved commands with a timeout, including those whose callers gave up."""
 BARRIERS_MAX = 64
-"""Limit of concurrent barrier requests; more of them wait here. With the commands they stay below the limit of a
-control stream."""
+"""Limit of concurrent barrier requests; more of them wait here. Together with the RESULT_WINDOW commands that
+may be in flight, they stay below the requests that a control stream accepts at once."""
 
 RETRY_S = 0.05
 """Pause between attempts while there is no controller."""
@@ -318,7 +318,7 @@ class ControllerChannel:
     async def report_logs(self, ends: Sequence[LogEnd]) -> None:
         """Report the ends of logs to the controller.
 
-        If that fails, its next response to a heartbeat requests them again.
+        If that fails, the controller requests them again in its next heartbeat response.
         """
         link, epoch = self._link, self._broker_epoch
         if link is None or epoch is None:

@@ -101,7 +101,7 @@ class ReadState(msgspec.Struct, frozen=True, tag="load"):
 
 
 class WriteState(msgspec.Struct, frozen=True, tag="write"):
-    """Stores what has changed. ``number`` rises with each new write, and a repeated one has the same."""
+    """Stores what has changed. ``number`` rises with each new write, and stays the same in a retry."""
 
     key: SharePartitionKey
     state_epoch: int
@@ -182,7 +182,7 @@ class FindEndResponse(msgspec.Struct, frozen=True, tag="end_found"):
 class UnloadPartitionRequest(msgspec.Struct, frozen=True, tag="forget_jobs"):
     """Makes a partition's leader unload states below ``state_epoch``.
 
-    They were deleted or reset. A leader with a lower ``leader_epoch`` than this one refuses, because it was replaced.
+    They were deleted or reset. A leader whose epoch is below ``leader_epoch`` refuses, because it was replaced.
     """
 
     key: SharePartitionKey

@@ -34,7 +34,7 @@ RequestT = TypeVar("RequestT")
 ResponseT = TypeVar("ResponseT")
 
 RESPONSE_TIMEOUT_S = 6.0
-"""A stream without a response for this long is given up. This is longer than a proposal may take."""
+"""A request without a response for this long fails with LinkLost. This is longer than a proposal may take."""
 
 
 class RpcChannel(Generic[RequestT, ResponseT]):
@@ -150,7 +150,7 @@ class Dialer:
     ) -> WebSocketStream:
         """Return an authenticated stream to ``node_id``, or to any node if that is None.
 
-        ``ping_s`` is how long the other node may be silent until it is pinged, and then until it must respond. Raises
+        The other node is pinged after ``ping_s`` of silence, and must respond within another ``ping_s``. Raises
         LinkLost with the reason.
         """
         path = PATHS[purpose]

@@ -57,7 +57,7 @@ GRACE_MS = OBJECTION_MS = 3 * DAY_MS
 CHECK_S, HELD_S = 1.0, 300.0
 """The pause between checks of the metadata, and between reads of the notes while one is held or has failed."""
 LATE_MS = 120_000
-"""The notes are read again so long after a failed write. One that appears even later waits for the daily read."""
+"""The notes are read again this long after a failed write. A note that appears even later waits for the daily read."""
 DELAY = "file.delete.delay.ms"
 
 
@@ -364,7 +364,7 @@ class DelayedDeletions:
         return {name: size for name, size in parts.items() if await is_unused(name)}
 
     async def _user(self, objects: Collection[str], folders: Collection[str]) -> str:
-        """Return a topic of this cluster that uses one of these parts, or has one of these folders as its own."""
+        """Return the name of a topic that uses one of these parts, or whose own folder is listed. Empty if none."""
         image, by_folder = self._manager.image, dict[str, list[PartName]]()
         for name in objects:
             by_folder.setdefault(_folder_of(name), []).extend(filter(None, [PartName.parse(name)]))

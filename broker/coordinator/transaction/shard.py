@@ -191,7 +191,7 @@ def _end_and_raise(
 
 
 def _identity_after(current: TransactionMetadata, commits: bool) -> ProducerIdentity:
-    """Answer a repeated commit or abort with the producer's next identity. Raises ApiError if it ended otherwise."""
+    """Return the producer's next identity for a retried commit or abort. Raises ApiError if the outcomes differ."""
     if current.state in (TransactionState.EMPTY, TransactionState.ONGOING):
         raise ApiError(ErrorCode.PRODUCER_FENCED, "another producer has taken over this transactional id")
     committed = current.state in (TransactionState.PREPARE_COMMIT, TransactionState.COMPLETE_COMMIT)
@@ -270,7 +270,7 @@ def _needed(new_id: ProducerId | None) -> ProducerId:
 
 
 def _checked(current: TransactionMetadata | None, requester: ProducerIdentity) -> TransactionMetadata:
-    """Return the state if ``requester`` is the current producer and no end is under way. Raises ApiError."""
+    """Return the state if ``requester`` is the current producer and no markers are pending. Raises ApiError."""
     if current is None:
         raise ApiError(ErrorCode.INVALID_PRODUCER_ID_MAPPING, "this transactional id has no producer")
     if current.state.is_decided and requester in (identity_of(current), next_identity(current)):
@@ -327,7 +327,7 @@ TransactionResult = state_machine.CoordinatorResult[TransactionRecord, Transacti
 
 
 class TransactionLimits(NamedTuple):
-    """The longest transaction that a producer may request, and how long an id without one is remembered."""
+    """The longest transaction that a producer may request, and how long an idle transactional id is kept."""
 
     timeout_max_ms: int = 15 * 60_000
     retention_ms: int = 7 * 24 * 3_600_000
@@ -336,7 +336,7 @@ class TransactionLimits(NamedTuple):
 class TransactionShard:
     """Decides on the requests to all transactional ids of one partition.
 
-    ``spare_id`` is an unused producer id. Its owner replaces it after it was used.
+    ``spare_id`` is an unused producer id. It becomes None once a record uses it, and the coordinator then sets another.
     """
 
     def __init__(self, limits: TransactionLimits) -> None:
@@ -369,7 +369,7 @@ class TransactionShard:
             self._watch(name, transaction, now_s, now_ms)
 
     def expire(self, key: str, now_s: float, now_ms: int) -> TransactionResult:
-        """Abort a transaction that took too long. Raises ApiError if that is impossible now."""
+        """Abort a transaction that has timed out. Raises ApiError if that needs ``spare_id``, and there is none."""
         transaction = self.transactions.get(key)
         if transaction is None or transaction.state is not TransactionState.ONGOING:
             return TransactionResult()
@@ -391,7 +391,7 @@ class TransactionShard:
         """Complete a transaction whose markers are committed, and decide on the requests that waited for this.
 
         Only one record is written, which has the state after all of them. If a request ends the next transaction, it
-        and those behind it get no response yet.
+        and all later requests get no response yet.
         """
         current = completed(self.decided[name], now_ms)
         replies: list[tuple[ResponseHandle, TransactionResponse]] = []

@@ -18,7 +18,7 @@ from .dead_letters import waiting_dead_letters
 class ApplicationRow(msgspec.Struct, kw_only=True):
     """An application in the list. ``state`` is running, loading (a task still reads its stores) or stopped.
 
-    ``lag`` is the number of records that it has still to read. ``dead_letters`` are those that a step could not handle.
+    ``lag`` is the number of records that it has still to read. ``dead_letters`` counts the failed records.
     """
 
     application: str
@@ -102,7 +102,7 @@ CONCURRENCY = 8
 
 
 async def all_applications(context: RestContext) -> list[ApplicationState]:
-    """Return all applications that the caller may see. A topic with such a name may be something else."""
+    """Return all applications that the caller may see. Topics that are only named like a registry are skipped."""
     names = application_names(context.around.image().topics)
     visible = [
         name

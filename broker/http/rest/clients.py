@@ -95,7 +95,7 @@ def _row(connection_key: ConnectionKey, client: ConnectedClient, rate: TrafficSa
 
 
 class ReportingRow(msgspec.Struct, kw_only=True):
-    """A client that has reported ``count`` metrics to ``node``, ``age_s`` ago. It chooses their names itself."""
+    """A client that has reported ``count`` metrics to ``node``, ``age_s`` ago. The client chooses the metric names."""
 
     instance: str
     client: str

@@ -238,7 +238,7 @@ def _number(text: str) -> int:
 
 STEPS_A_MINUTE = 12
 HIGHEST = frozenset({"produce_p99_ms", "cpu", "under_replicated"})
-"""Of these, the highest value of all nodes is shown. All others are summed."""
+"""The metrics for which the highest value of all nodes is shown. All other metrics are summed."""
 
 
 class HistoryQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):

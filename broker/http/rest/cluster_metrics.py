@@ -13,7 +13,7 @@ from ottla.common.scheduling import in_turns
 
 FRESH_S = 1.8
 FRESH_S_PER_TOPIC, FRESH_S_MAX = 0.000_5, 60.0
-"""A sample takes about 30 microseconds of CPU for each topic. So with many topics, it is kept longer."""
+"""A sample takes about 30 microseconds of CPU for each topic. So with many topics, a sample is reused for longer."""
 LABELS_AT_ONCE = 2_000
 Families = Mapping[str, Mapping[str, int]]
 """Values by the name of the metric, and by its encoded labels."""

@@ -71,7 +71,7 @@ class ConnectorTask(msgspec.Struct, kw_only=True):
 class ConnectorState(msgspec.Struct, kw_only=True):
     """A connector. The fields are those of `ottla connect show -o json`, and the dead letters.
 
-    In ``config``, settings that have a secret instead of a reference are hidden.
+    In ``config``, secrets that are written out, rather than given by a reference, are hidden.
     """
 
     connector: str
@@ -212,7 +212,7 @@ def _workers(each: ConnectorOverview) -> list[str]:
 
 
 def _lag(context: RestContext, now: ClusterSample, each: ConnectorOverview) -> int | None:
-    """Return the lag of a sink, or None. The caller must be allowed to see its group, whatever its name suggests."""
+    """Return the lag of a sink. None for a source, an unknown lag, or a caller who may not see the sink's group."""
     group = f"connect-{each.name}"
     return now.lag_of(group) if management.type_of(each) == "sink" and context.may_see("group", group) else None
 

@@ -107,7 +107,7 @@ class NodeContext(NamedTuple):
 
 
 class RestContext:
-    """The context of one request.
+    """The context of the handlers, which all requests of one caller share.
 
     ``client`` returns a client that sends requests in the caller's name, so that the nodes check permissions.
     ``new_client`` creates another one of this kind, which must be closed after its use.
@@ -126,11 +126,9 @@ class RestContext:
         self._followed = FollowedTopics()
 
     async def admin(self) -> Admin:
-        """Return the caller's admin client."""
         return (await self._client()).admin
 
     async def client(self) -> Client:
-        """Return the caller's client."""
         return await self._client()
 
     async def follow(
@@ -146,7 +144,7 @@ class RestContext:
 
     @staticmethod
     def may_see(resource: ResourceType, name: str, operation: Operation = "describe") -> bool:
-        """Return whether the caller may see this in a list."""
+        """Return whether the caller has this permission on a resource, which decides whether lists show it."""
         return current_caller().may(operation, resource, name)
 
 
@@ -160,7 +158,7 @@ ResponseT = TypeVar("ResponseT", bound=Response)
 async def query_all_nodes(
     context: RestContext, request: Request, response: type[ResponseT], only: BrokerId | None = None
 ) -> tuple[dict[BrokerId, ResponseT], list[Unanswered]]:
-    """Return the response of each node, or with ``only`` that of this one, and the nodes that did not respond.
+    """Return the response of each unfenced node, or just of the node ``only``, and the nodes that did not respond.
 
     Raises NotAuthorized if the caller lacks the permission, and RequestFailed if the feature level is too low.
     """

@@ -44,7 +44,7 @@ class QuorumState(msgspec.Struct):
 
 
 class NodeRow(msgspec.Struct, kw_only=True):
-    """A node. ``state`` is "silent" if it does not respond. ``machine`` is null unless it shares one with others.
+    """A node. ``state`` is "silent" if it does not respond. ``machine`` is null unless other nodes share it.
 
     ``replaced_by`` is the node that runs at its address with another disk. ``settled`` is as for /health/settled.
     """
@@ -101,8 +101,8 @@ class BalanceState(msgspec.Struct, kw_only=True):
 class ClusterState(msgspec.Struct, kw_only=True):
     """The state of the cluster. Rates are per second, and null until there are two measurements.
 
-    They leave out the internal topics of the cluster and of Streams applications. ``problems`` has the first 50 of
-    ``problem_count``.
+    The rates leave out the internal topics of the cluster and of Streams applications. ``problems`` has the first 50
+    of ``problem_count``.
     """
 
     cluster_id: str
@@ -140,7 +140,7 @@ class GroupLags(msgspec.Struct):
 
 
 class TopicRow(msgspec.Struct, kw_only=True):
-    """A topic in the list. ``bytes`` has all replicas.
+    """A topic in the list. ``bytes`` is the size of all its replicas together.
 
     ``application`` is the Streams application whose repartition topic or changelog this is, or null.
     """
@@ -176,7 +176,7 @@ class RemoteOffsets(msgspec.Struct, kw_only=True):
 
 
 class PartitionRow(msgspec.Struct, kw_only=True):
-    """A partition of a topic. ``move`` is the reason if the cluster moves it by itself, which a pin prevents."""
+    """A partition of a topic. ``move`` is the reason for a running automatic move. ``pinned`` prevents such moves."""
 
     partition: int
     leader: int | None
@@ -204,7 +204,7 @@ class Setting(msgspec.Struct, kw_only=True):
 
 
 class TopicState(msgspec.Struct, kw_only=True):
-    """A topic with its partitions and settings. Those are hidden from callers without ``describe-configs``."""
+    """A topic with its partitions and settings. The settings are hidden from callers without ``describe-configs``."""
 
     topic: str
     topic_id: str
@@ -236,7 +236,7 @@ class SettingChanges(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Done(msgspec.Struct):
-    """A change was made, or with ``dry_run`` would be accepted."""
+    """The result of an accepted change. ``done`` is false with ``dry_run``, which only validates the change."""
 
     done: bool
 

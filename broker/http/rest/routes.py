@@ -155,7 +155,7 @@ KEY_ROUTES = (
     Route("DELETE", KEY_PATH, KeyHandlers.delete_key, KeyWriteQuery, None, RecordPosition),
     Route("GET", f"{KEY_PATH}/history", KeyHandlers.key_history, KeyHistoryQuery, None, KeyHistory),
 )
-"""These are only described here. Their handlers need the headers, and so get the whole request."""
+"""Routes that are listed only for the OpenAPI document. Their handlers need the headers, so they bypass ``handle``."""
 _CONDITIONS = [{"name": name, "in": "header", "schema": {"type": "string"}} for name in ("If-Match", "If-None-Match")]
 
 
@@ -232,7 +232,7 @@ async def handle(context: RestContext, request: web.Request) -> web.Response:
 
 
 def _json(request: web.Request, body: bytes) -> web.Response:
-    """Return a response. If the client has it already, it is not sent again, and long ones are compressed."""
+    """Return a JSON response. A read gets an ETag, status 304 if that matches, and compression if the body is long."""
     headers = {"Cache-Control": "no-store"}
     is_read = request.method in ("GET", "HEAD")
     if is_read:

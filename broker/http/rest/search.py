@@ -51,7 +51,6 @@ class TextTerm:
         self._plain = text.lower().encode() if _PLAIN_TEXT.fullmatch(text) else None
 
     def is_in(self, data: bytes) -> bool:
-        """Return whether the data has this text."""
         if self._plain is not None:  # the fast path
             return self._plain in data.lower()
         text = data.decode(errors="surrogateescape")
@@ -173,7 +172,7 @@ CHUNK_BYTES = 1 << 18
 WINDOW_BYTES = 8 << 20
 WINDOW_RECORDS = 64
 WINDOW_DECODING_S = 0.1
-"""The time for decoding that a window should need. One that needs three times as much is read again in smaller ones."""
+"""The target decoding time of a window of records. A window that takes three times as long is retried smaller."""
 READING: dict[str, Any] = {
     "max_wait_ms": 20,
     "fetch_bytes": 1 << 20,
@@ -209,7 +208,7 @@ class Found(msgspec.Struct):
 
     ``more`` continues the search. It is null at the beginning of the topic. ``unreadable`` counts skipped records.
     ``undecoded`` counts records that were searched only as stored bytes, and ``undecoded_example`` is one of them.
-    ``by_index`` means that the key index has let it skip the records of other keys.
+    ``by_index`` means that the key index has let the search skip the records of other keys.
     """
 
     records: list[dict[str, Any]]
@@ -279,7 +278,7 @@ class _Result:
 
     @property
     def is_full(self) -> bool:
-        """Whether the matches have too many headers to keep further ones. Truncating values does not limit those."""
+        """Whether the matches have so many headers that the search must stop. ``cut`` does not limit their number."""
         return self.headers > RECORD_HEADERS_MAX
 
     def reach(self, timestamp_ms: int | None) -> None:
@@ -340,7 +339,7 @@ class _Search:
     async def _look_up(self, key: bytes, span: int) -> None:
         """Search the key's records in the ``span`` offsets before ``ends``.
 
-        If they exceed a page, only halve the span.
+        If the records exceed one page, search nothing, and halve the span for the next call.
         """
         number = key_partition(key, self._partitions)
         end = self.ends.get(number, 0)

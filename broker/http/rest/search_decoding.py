@@ -22,7 +22,7 @@ UNKNOWN_IDS_MAX = 100
 
 
 def has_schema_id(contents: Iterable[bytes | None]) -> bool:
-    """Return whether any of these keys or values begins with a schema id. 0 is none: small integers begin like that."""
+    """Return whether any of these keys or values begins with a schema id. Id 0, as in small integers, is ignored."""
     present = list(filter(None, contents))
     return bool(present) and min(present)[0] == MAGIC and any(map(id_in, present))
 

@@ -95,7 +95,7 @@ class AclQuery(PartQuery, kw_only=True, forbid_unknown_fields=True):
 
 
 class Revoked(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """The entries to remove, named as for a grant. Without ``operations``, these are all entries for the user."""
+    """The entries to remove, named as for a grant. Without ``operations``, all entries of the user are removed."""
 
     user: str
     operations: str = ""
@@ -130,7 +130,7 @@ def _rows(entries: Iterable[AclEntry]) -> list[AclRow]:
 
 
 def _acl_text(row: AclRow) -> str:
-    """Return an entry as text, which sorts what one user may do with one resource together."""
+    """Return an entry as text. Sorting by it groups the entries by user, then by resource."""
     return f"{row.principal} {row.resource} {row.host} {row.permission} {row.operation}"
 
 

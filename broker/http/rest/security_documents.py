@@ -47,7 +47,7 @@ class RefusedClient(msgspec.Struct, kw_only=True):
 
 
 class RefusalList(msgspec.Struct, kw_only=True):
-    """The clients that mode "on" would refuse. ``left_out`` further requests have no client in the list."""
+    """The clients that mode "on" would refuse. ``left_out`` counts the requests of clients that are not listed."""
 
     refusals: list[RefusedClient]
     left_out: int
@@ -145,7 +145,7 @@ class AclList(msgspec.Struct):
 class NewAcls(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
     """Permissions of a user: to "produce", "consume" or "manage" with topics and groups, or for single operations.
 
-    Single operations, such as "read,describe", need resources such as "topic:orders". With ``deny``, it is denied.
+    Single operations, such as "read,describe", need resources such as "topic:orders". ``deny`` denies them instead.
     """
 
     user: str

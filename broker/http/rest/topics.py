@@ -52,7 +52,7 @@ _FIELDS: dict[str, Callable[[RestContext, SamplePair, Topic], Any]] = {
         each.lag for each in _groups(context, samples.now.topics.get(topic.name))
     ),
 }
-"""What the list of topics can be sorted by. All but the lag of all groups are also the fields of a row."""
+"""The sort keys of the list of topics. All but ``lag``, which is summed over the groups, are also fields of a row."""
 
 
 class DryRun(msgspec.Struct, forbid_unknown_fields=True):

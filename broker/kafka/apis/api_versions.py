@@ -63,7 +63,7 @@ _KEY = struct.Struct(">hhh")
 def handle_api_versions(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, frame: memoryview
 ) -> ResponseBuffers:
-    """Return the whole response."""
+    """Handle ApiVersions, and note the client's software in ``caller``. Returns the response with its header."""
     if header.is_supported and not caller.software:
         caller.software = _software(header, frame)
         log.debug("kafka.client", software=caller.software, client=caller.client_id, host=caller.host)

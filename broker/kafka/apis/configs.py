@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from ..codec import requests, responses
 
 CHANGES_AT_ONCE = 50
-"""Changes that run together share the writes of the quorum's log and of checkpoints, and new assignments of groups."""
+"""The changes that run concurrently, so that they share metadata log writes, checkpoints and group reassignments."""
 
 # --- config synonyms --------------------------------------------------------------------------------------------------
 # What Kafka's DescribeConfigs shows beyond the SDK's: synonyms (KIP-226), and broker configs that only Kafka has.
@@ -109,8 +109,8 @@ def _dynamic(image: MetadataImage, broker: str, name: str, default: str) -> list
 def only_in_kafka(broker: str, advertised: Mapping[str, str], configs: Sequence[ConfigEntry]) -> list[ConfigEntry]:
     """Return the read-only configs that Kafka's tools expect of a broker, and that a node has no setting for.
 
-    ``advertised`` has the broker's addresses by listener. ``listeners`` is added only if ``configs`` has those
-    settings.
+    ``advertised`` has the broker's addresses by listener. The config ``listeners`` is added only if ``configs``
+    has the settings with the addresses at which the node listens.
     """
     values = {config.name: config.value for config in configs}
     rows = [

@@ -38,14 +38,14 @@ T = TypeVar("T")
 
 
 class _DryRun:
-    """Adds up the topics of a request that is only validated, because the quorum sees each of them by itself."""
+    """Sums the new partitions of a validate-only request, because the quorum checks each topic alone against limits."""
 
     def __init__(self, view: BrokerView) -> None:
         self._api = view.api
         self._partitions = self._replicas = 0
 
     def add(self, partitions: int, replication_factor: int) -> None:
-        """Count the new partitions of a topic. Raises ApiError if they do not fit beside the earlier ones."""
+        """Count the new partitions of a topic. Raises ApiError if the request's total exceeds the limits."""
         total, replicas = self._partitions + partitions, self._replicas + partitions * replication_factor
         if self._partitions:
             self._api.topics.check_sum(total, replicas)

@@ -45,7 +45,7 @@ T = TypeVar("T")
 async def call_for_groups(
     view: BrokerView, ids: Sequence[str], request: Callable[..., Request], reply: type[Any], result: Callable[..., T]
 ) -> list[T]:
-    """Send a ``request`` for each piece of these group ids. Returns a ``result`` for each group, also if refused."""
+    """Send a ``request`` per chunk of ids, and return each group's entry. After a refusal, ``result`` builds it."""
     groups: list[T] = []
     for some in pieces(ids, FEW_MAX):
         try:
@@ -86,7 +86,7 @@ async def describe_groups(
 
 
 def group_operations(wanted: bool) -> int:
-    """Return the operations that a client may do with a group, as Kafka's bits, if it wants to know them."""
+    """Return all group operations as Kafka's bit set if ``wanted``, or else the value for "not requested"."""
     return ALL_GROUP_OPERATIONS if wanted else UNKNOWN_OPERATIONS
 
 

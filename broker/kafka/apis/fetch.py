@@ -14,7 +14,7 @@
                      tags: 0 diverging epoch (12+), 1 current leader (12+) | | tags | | tags: 0 node endpoints (16+) |
 
 A connection has at most one fetch session (KIP-227), which ends with it. A client that opens none, such as librdkafka,
-has one all the same, with the id 0. It remembers the bytes of each partition in the last request and in the last
+has one all the same, with the id 0. A session remembers the bytes of each partition in the last request and in the last
 response. So an unchanged partition is found in a dict and copied, and is neither decoded, read nor encoded.
 
 A *label* is a topic as the client has named it, in the encoding of request and response.
@@ -87,7 +87,7 @@ _PARTITION = {
     **dict.fromkeys(range(12, SUPPORTED_VERSIONS[ApiKey.FETCH].newest + 1), _PARTITION_12),
 }
 CACHED_BYTES_MAX = 512
-"""The topics of a request up to this size are decoded once. Consumers that keep up send the same ones."""
+"""The decoded topics of a request up to this size are cached. Idle consumers send the same bytes each time."""
 
 
 class DecodedFetch(msgspec.Struct):
@@ -128,7 +128,7 @@ def decode_fetch(frame: Buffer, position: int, version: int, elements_max: int =
 def _decode_topics(
     data: Buffer, version: int, elements_max: int
 ) -> tuple[list[tuple[bytes, Sequence[bytes]]], list[tuple[bytes, Sequence[int]]], str]:
-    """Return the topics, the forgotten topics and the rack. Callers do not change them."""
+    """Return the topics, the forgotten topics and the rack. Callers must not change them, as they are cached."""
     flexible, cursor = version >= _FLEXIBLE_SINCE, Cursor(data, 0, elements_max)
     topics: list[tuple[bytes, Sequence[bytes]]] = []
     for _ in range(cursor.counted(flexible) or 0):
@@ -596,7 +596,7 @@ def _aborted(transactions: Sequence[AbortedRange], flexible: bool) -> bytes:
 
 
 def _named(error: ErrorCode, version: int) -> ErrorCode:
-    """Return the error for clients that name topics and do not know topic ids."""
+    """Replace UNKNOWN_TOPIC_ID with UNKNOWN_TOPIC_OR_PARTITION in versions without topic ids."""
     unknown = error is ErrorCode.UNKNOWN_TOPIC_ID and version < TOPIC_IDS_SINCE
     return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if unknown else error
 

@@ -198,7 +198,7 @@ async def leave_group(
 async def consumer_group_heartbeat(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ConsumerGroupHeartbeat
 ) -> responses.ConsumerGroupHeartbeat:
-    """Handle ConsumerGroupHeartbeat. A missing pattern means no change, and an empty one means no pattern."""
+    """Handle ConsumerGroupHeartbeat. A null topic regex means no change, and an empty one means no regex."""
     timeout_ms = milliseconds(request.rebalance_timeout)
     owned = request.topic_partitions
     beat = ConsumerGroupHeartbeatRequest(

@@ -120,7 +120,7 @@ def permitted_topics(
 ) -> tuple[tuple[str, ...], UnauthorizedTopics]:
     """Return the names of the topics to describe, and the hidden ones that the client has requested.
 
-    A missing topic is only created for a client that may do this.
+    A topic that the request would auto-create counts as hidden unless the client may create it.
     """
     if decoded.topics is None:
         return tuple(name for name in sorted(image.topics) if caller.may("describe", "topic", name)), NOTHING_HIDDEN

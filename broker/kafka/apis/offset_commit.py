@@ -45,14 +45,14 @@ if TYPE_CHECKING:
     from ..codec import requests, responses
 
 NAMED_MAX = 1_000
-"""If a client names more partitions, all offsets of the group are fetched. Usually there are fewer."""
+"""If a client names more partitions, all offsets of the group are fetched instead, which are usually fewer."""
 
 CommitErrors = dict[tuple[str, int], ErrorCode]
 """Outcomes by topic and partition."""
 
 
 class _ResolvedTopic(NamedTuple):
-    """A topic of the request, with its present name, or None if no topic has this id."""
+    """A requested topic. ``name`` is None for an unknown id. ``label`` has the field that names it in the response."""
 
     name: str | None
     label: ResponseFields
@@ -89,7 +89,7 @@ async def commit_all(
 ) -> responses.OffsetCommit:
     """Commit the offsets of ``topics``. An invalid partition is refused alone.
 
-    ``known`` returns an error that the client's version knows.
+    ``known`` translates an error to one that the client's version knows.
     """
     partitions = sum(len(topic.partitions) for topic in topics)
     at_once = max(1, AT_ONCE * len(topics) // max(1, partitions, len(topics)))
@@ -361,7 +361,7 @@ async def txn_offset_commit(
 
 
 def _known(error: ErrorCode, version: int) -> ErrorCode:
-    """Return an error that a transactional producer handles correctly. It does not know those of consumer groups."""
+    """Translate an error to one that a producer of this version knows. Producers know no errors of KIP-848 groups."""
     if error in (ErrorCode.STALE_MEMBER_EPOCH, ErrorCode.GROUP_ID_NOT_FOUND):
         return ErrorCode.ILLEGAL_GENERATION
     if error is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS and version < LOADING_SINCE:

@@ -48,7 +48,7 @@ CODEC_AT = 22
 """Position of the low byte of a batch's attributes. Its lowest three bits are the compression codec."""
 ZSTD = 4
 TRANSACTIONAL = 16
-"""A bit of the attributes."""
+"""The bit of a batch's attributes that marks it as transactional."""
 ZSTD_SINCE = 7
 ABORTABLE_SINCE = 11
 """First version whose clients know TRANSACTION_ABORTABLE."""
@@ -103,7 +103,8 @@ def _merged(topics: ProducedTopics) -> ProducedTopics:
 def _decode_partitions(frame: Buffer, cursor: Cursor, flexible: bool) -> list[tuple[int, Buffer | None]]:
     """Decode the partitions of one topic.
 
-    Small batches take one step each. The cursor reads all others, and those that are null, tagged or malformed.
+    The common case is decoded inline, for speed. The cursor reads entries that are null, tagged or malformed, and
+    flexible ones whose length needs more than two bytes.
     """
     partitions: list[tuple[int, Buffer | None]] = []
     number = cursor.counted(flexible) or 0
@@ -139,7 +140,7 @@ def is_unacknowledged(header: RequestHeader, frame: Buffer) -> bool:
 
 
 def acks_and_timeout(header: RequestHeader, frame: Buffer) -> tuple[int, int]:
-    """Return acks and the timeout in ms of a Produce request, or -1 and 0 for one that will be refused."""
+    """Return acks and the timeout in ms of a Produce request, or -1 and 0 if it is too old or they cannot be read."""
     if header.version < _OLDEST:
         return -1, 0
     cursor = Cursor(frame, header.body_at)

@@ -47,7 +47,7 @@ ProtobufValue = int | memoryview
 
 
 class _Reader:
-    """A reader of protobuf fields. The limit applies to a message and all nested ones together."""
+    """A reader of protobuf fields. FIELDS_MAX applies to a message and all nested ones together."""
 
     def __init__(self) -> None:
         self._left = FIELDS_MAX
@@ -77,7 +77,7 @@ class _Reader:
 
 
 def _varint(data: memoryview, position: int) -> tuple[int, int]:
-    """Return a number of at most 64 bits, and the position after it."""
+    """Return a varint of at most ten bytes, and the position after it. Raises Malformed."""
     value = 0
     for shift in range(0, 70, 7):
         if position >= len(data):

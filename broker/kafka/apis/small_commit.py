@@ -1,6 +1,6 @@
 """The codec of a small, valid OffsetCommit, which needs no task. The group coordinator decides, as for any commit.
 
-offset_commit.py handles all others, and has the errors of requests that do not reach a coordinator.
+offset_commit.py handles all other commits, including those that are refused before they reach a coordinator.
 
 request    | group id | generation: i32 | member id | instance id (7+) | topics: array of | name, or id (10+) |
              partitions: array of | index: i32 | offset: i64 | leader epoch: i32 | metadata | tags | | tags | | tags |
@@ -39,9 +39,9 @@ CommittedTopics: TypeAlias = list[tuple[str, Buffer, int]]
 def begin_commit(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, frame: Buffer, respond: Respond
 ) -> DelayedCommit | None:
-    """Begin a permitted commit to existing partitions, if this broker coordinates its group.
+    """Begin a small, valid and permitted commit of version 6 or later, if this broker coordinates its group.
 
-    Otherwise nothing happens, and the result is None.
+    Otherwise it returns None without any effect, and the general handler must take the request.
     """
     if header.version < _OLDEST or len(frame) > LARGE_REQUEST_BYTES:
         return None

@@ -212,9 +212,9 @@ async def list_transactions(
 async def init_producer_id(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.InitProducerId
 ) -> responses.InitProducerId:
-    """Handle InitProducerId with a new id and epoch 0.
+    """Handle InitProducerId. A producer without a transactional id always gets a new producer id, with epoch 0.
 
-    Producers without transactions raise the epoch of a known id themselves (KIP-360).
+    Such producers raise the epoch of their id themselves (KIP-360).
     """
     if request.transactional_id is not None:
         return await _init_transactional(view, header, request.transactional_id, request)

@@ -26,11 +26,11 @@ SLICED_BYTES_MAX = 16 << 10
 """A larger request is passed on as a memoryview, so that its batches are not copied again."""
 _LENGTH_BYTES = INT32.size
 SMALLEST_REQUEST = 10
-"""Api key, version, correlation id and the length of the client id."""
+"""The bytes of a header's fixed fields: api key, version, correlation id and the length of the client id."""
 
 
 class HttpRequestDetected(Malformed):
-    """The client sent HTTP to the Kafka port. It can get an HTTP error."""
+    """The client sent HTTP to the Kafka port, so the connection responds with an HTTP error."""
 
 
 class RequestFrameReader:

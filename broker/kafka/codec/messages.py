@@ -46,11 +46,11 @@ from ..versions import OF_WHOLE_GROUPS, ApiKey
 # partitions of the cluster, each in its own topic. So the limits grow with the number of these partitions.
 
 GROUP_ELEMENTS_MAX = 300_000
-"""The limit for a request that can name all members of a group, or all groups."""
+"""The limit of elements for a request that can name all members of a group, or all groups."""
 ELEMENTS_PER_PARTITION = 6
-"""A reassignment has the most: the topic, the partition and its replicas."""
+"""The elements that a request may have per partition. A reassignment needs most: topic, partition and replicas."""
 BYTES_PER_PARTITION = 320
-"""The longest name of a topic, and the fields of a partition."""
+"""The bytes that a request may have per partition: enough for the longest topic name and a partition's fields."""
 
 
 def elements_max_of(key: ApiKey, partitions: int) -> int:
@@ -474,7 +474,7 @@ def _writer(key: ApiKey, version: int) -> FieldWriter:
 
 LARGE_REQUEST_BYTES = 8 << 10
 LARGE_RESPONSE_ELEMENTS = 500
-"""Larger requests or responses take more than a few milliseconds."""
+"""Above these limits, decoding a request or encoding a response takes more than a few milliseconds."""
 
 
 class RunInExecutor(Protocol):

@@ -16,7 +16,7 @@ from ottla.protocol.primitives import INT32, Malformed, size
 from ..versions import SUPPORTED_VERSIONS, ApiKey
 
 REQUEST_BYTES_MAX = 1 << 30
-"""A larger length is not that of a Kafka request: no client allows such a one."""
+"""A larger length field cannot belong to a Kafka request, since no client sends requests of that size."""
 FIELDS_MAX = 200_000
 """Limits the work for one request. It suffices for 20,000 partitions."""
 PLACEHOLDER = struct.Struct(">qi")
