@@ -180,15 +180,16 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     log_cleaner_dedupe_buffer_size: _Bytes = 128 << 20  # memory for the keys of one compaction
 
     def offsets_partitions(self, brokers: int) -> int:
-        """Return the partitions of a new ``__consumer_offsets``, whose number can never change.
+        """Return the number of partitions of a new ``__consumer_offsets``, which can never change.
 
-        Every node coordinates groups until the cluster has doubled. With more, fewer commits would share a batch.
+        The default of two per broker lets every node coordinate groups until the cluster has doubled. With more
+        partitions than that, fewer offset commits would share a batch.
         """
         return self.offsets_topic_num_partitions or min(max(6, 2 * brokers), 1_000)
 
     @property
     def replica_fetch_bytes(self) -> int:
-        """``replica.fetch.max.bytes`` for a request. A single node accepts more, and others may join it later."""
+        """``replica.fetch.max.bytes``, limited to the 32 bits of a fetch request. The setting itself may be larger."""
         return min(self.replica_fetch_max_bytes, INT32_MAX)
 
     @property

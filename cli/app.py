@@ -133,7 +133,6 @@ def _add_topics(app: typer.Typer) -> None:
 
 
 def _add_security(app: typer.Typer) -> None:
-    """Add the commands for users and their permissions."""
     app.add_typer(user_app(), name="user")
     app.add_typer(acl_app(), name="acl")
     app.add_typer(token_app(), name="token")
@@ -405,7 +404,7 @@ OPTIONS = {
     "-o": ("--property", "--format"),
     "--yes": ("--force", "--execute"),
 }
-"""By Ottla's option, those of the same tools."""
+"""By Ottla's option, the options of kafka-*.sh, rpk and nats that mean the same."""
 
 _REWORDINGS = (
     (r"\s+", " "),

@@ -258,7 +258,7 @@ class LeaderJobs:
         expired = await self._expired(pointer.kept_number, spares_taken=False)
         names = [name for each in expired.values() for name in each]
         await self._context.store.verify()
-        # Below feature level 4 the start has moved to the end. The first footer then tells where the parts begin.
+        # Below feature level 4 the pointer's start was moved to its end. The first footer tells where the parts begin.
         await self._give_up(
             "turned off", names, pointer if pointer.is_detached else replace(pointer, start_offset=Offset(0))
         )
@@ -335,7 +335,7 @@ class LeaderJobs:
         return same, []
 
     async def _last_of_other_history(self, names: Sequence[PartName], sizes: Mapping[PartName, int]) -> Footer | None:
-        """Return the last part with records that the log lacks. Leftovers of this log may have higher numbers."""
+        """Return the footer of the last part with records that the log lacks. Later parts may be mere leftovers."""
         for name in reversed(names):
             footer = await self._listed_footer(name, sizes[name])
             if footer is not None and not await self._has_batches_of(footer):

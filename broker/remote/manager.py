@@ -86,7 +86,7 @@ CACHE_BYTES_MAX, CACHE_FRACTION, FOOTERS_FRACTION = 128 << 20, 4, 8
 
 
 _Slot = tuple[Replica, bool]
-"""The key of a running job: its replica, and whether it deletes expired parts. So one job of each sort can run."""
+"""The key of a running job: its replica, and whether it deletes expired parts. So a deletion runs beside other jobs."""
 
 
 class _DelayedSweep(NamedTuple):
@@ -369,7 +369,7 @@ class RemoteLogManager:
             state.waiting_s = now_s
 
     def _is_ready(self, replica: Replica, offset: Offset) -> bool:
-        """Return whether a part could be uploaded, were it not for an open transaction or a failure."""
+        """Return whether the records from ``offset`` on, committed or not, fill a part or reach a segment's end."""
         local, fork = replica.log, self._manager.fork_of(replica.log)
         end = local.log_end_offset if fork is None else min(fork, local.log_end_offset)
         if any(offset < segment.base_offset <= end for segment in local.segments):

@@ -140,7 +140,7 @@ class BackupScheduler:
 
 
 class BackupJob(msgspec.Struct, frozen=True):
-    """The input of the process. It connects to ``address``, and trusts the certificates that this node trusts."""
+    """The input of the backup process, which connects to ``address`` and trusts the same certificates as this node."""
 
     settings: Settings
     address: str

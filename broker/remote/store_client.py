@@ -233,7 +233,6 @@ class StoreClient:
     # --- requests ----------------------------------------------------------------------------------------------------
 
     async def read(self, name: str, position: int = 0, size: int | None = None) -> bytes:
-        """See RemoteStore."""
         data = await self._request("read", name, partial(self._require().read, name, position, size), size or 0)
         self.downloaded_bytes += len(data)
         return data
@@ -263,7 +262,6 @@ class StoreClient:
             raise RemoteUnavailable(f"the remote store cannot be read: {error}") from error
 
     async def create(self, name: str, parts: Sequence[Buffer]) -> None:
-        """See RemoteStore."""
         size = sum(map(len, parts))
         if not _is_control_object(name):
             await self._copy.acquire(size)
@@ -271,11 +269,9 @@ class StoreClient:
         self.uploaded_bytes += size
 
     async def list(self, folder: str, after: str = "", limit: int = PAGE) -> Sequence[StoredObject]:
-        """See RemoteStore."""
         return await self._request("list", folder, partial(self._require().list, folder, after, limit))
 
     async def delete(self, names: Sequence[str]) -> None:
-        """See RemoteStore."""
         for first in range(0, len(names), PAGE):
             await self._request("delete", names[first], partial(self._require().delete, names[first : first + PAGE]))
 
@@ -338,5 +334,5 @@ class StoreClient:
 
 
 def _is_control_object(name: str) -> bool:
-    """Return whether an object is the store's id, an owner file or a note. These are small, and may be absent."""
+    """Return whether an object is the store's id, an owner file or a deletion note: small, and possibly absent."""
     return name == STORE_ID or is_ownership_file(name) or name.startswith(NOTES)

@@ -43,7 +43,7 @@ class AbsentReplicas:
         yield "ottla_log_fresh_starts", "Logs copied again because compaction had outrun them", self.fresh_starts
 
     def has_notices(self) -> bool:
-        """Return whether all nodes know notices, and the file in which a log stores its removals."""
+        """Return whether the feature level has ``RemovalNotice``, and the file in which a log stores its removals."""
         return level_to_use(self._image()) >= REMOVAL_NOTICE_LEVEL
 
     def awaited(self, partition_log: PartitionLog) -> list[BrokerId]:
@@ -82,7 +82,7 @@ class AbsentReplicas:
 def may_keep(replica: Replica, notice: RemovalNotice) -> bool:
     """Return whether no record of a follower's log can depend on what its leader has removed.
 
-    That is so if it has copied only from logs that were compacted at least that far, and awaits no marker. So a long
-    copy survives a new leader.
+    That is so if the follower has copied only from logs that were compacted up to ``notice.below``, and has no open
+    transaction. So a long copy need not begin again after a change of the leader.
     """
     return replica.copied_clean_below >= notice.below and not replica.log.open_transactions()

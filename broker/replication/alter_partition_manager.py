@@ -51,7 +51,7 @@ CHECKS_IN_LAG = 10
 CHECKED_AT_ONCE = 1_000
 """Number of partitions that are checked in each interval. Thousands at once would block the node."""
 CHANGES_LOGGED = 20
-"""A command with more changes gets one line in the log, since a line for each would block the node."""
+"""A command with more ISR changes than this is logged in one line, since a line for each would block the node."""
 IDLE_S = 1.0
 """The longest pause between two checks, also on a broker that leads nothing. ``roles_changed`` ends it."""
 STALL_S = 0.25
@@ -225,7 +225,7 @@ class OfflineReporter:
         self._wake = asyncio.Event()
 
     def noticed(self) -> None:
-        """Check for offline replicas that were not reported yet."""
+        """Wake ``run``, which reports the offline replicas that it has not reported yet."""
         self._wake.set()
 
     async def run(self, epoch: BrokerEpoch) -> None:

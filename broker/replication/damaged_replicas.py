@@ -42,7 +42,7 @@ CHECK_INTERVAL_S = 1.0
 SUBMIT_S = 10.0
 ASK_S = 2.0
 TIMES_MAX = 3
-"""With so many damaged logs in a day, an operator must inspect the disk. No log is copied to it more often in a day."""
+"""How often a day one log may be copied again. A directory with so many damaged logs a day is logged as unreliable."""
 DAY_S = 86_400.0
 
 Ask = Callable[[BrokerId, Request, float], Awaitable[Response | None]]
@@ -52,7 +52,7 @@ class DamagedReplicas:
     """Brings this broker's damaged replicas back, one at a time."""
 
     def __init__(self, manager: ReplicaManager, channel: ControllerChannel, ask: Ask) -> None:
-        """``ask`` sends a request to another node, and returns None if that does not respond in so many seconds."""
+        """``ask(node, request, timeout_s)`` returns the response of another node, or None if there is none in time."""
         self._ask = ask
         self._manager = manager
         self._channel = channel
@@ -137,7 +137,7 @@ class DamagedReplicas:
     def _may_set_aside(self, name: TopicPartition) -> bool:
         """Return whether a damaged log may be set aside and copied again: at most TIMES_MAX times a day. Counts it.
 
-        One mistake or failure often damages many logs, so the limit is for each of them.
+        The limit is per log and not per directory, because one mistake or failure often damages many logs.
         """
         path, now_s = self._manager.logs.path_of(name), self._manager.clock.monotonic()
         if path is None:

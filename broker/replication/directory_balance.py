@@ -1,7 +1,7 @@
 """Moves replicas off a full disk to another log directory of the same broker, and keeps new replicas away from it.
 
-The controller sees a broker's disks as one sum, so the broker evens them out itself. One move runs at a time. It leaves
-its target DISK_MARGIN below the limit at which replicas leave, so moves end.
+The controller sees a broker's disks as one sum, so the broker evens them out itself. One move runs at a time. A move
+keeps its target at least DISK_MARGIN below the limit at which replicas leave, so no replica moves back and forth.
 """
 
 import asyncio
@@ -48,8 +48,9 @@ def next_directory_move(
 ) -> tuple[R, Path] | None:
     """Return a replica that leaves a directory above the share ``limit``, and its target. None if none can or must.
 
-    ``sizes`` has the replicas that may move, by directory. The smallest one that is enough moves, or else the largest
-    one that fits. Directories of one file system are equally full, so nothing moves between them.
+    ``sizes`` has the replicas that may move, by directory. The smallest one that brings its directory down to
+    ``limit`` moves, or else the largest one that fits. Directories of one file system are equally full, so nothing
+    moves between them.
     """
     room = {path: min(space.room_bytes, -space.bytes_above(limit - DISK_MARGIN)) for path, space in spaces.items()}
     most = max(room.values(), default=0)
@@ -92,7 +93,6 @@ class DirectoryBalancer:
             self._checking = asyncio.create_task(self._check(status), name="balance-directories")
 
     async def stop(self) -> None:
-        """Cancel a check."""
         if self._checking is not None:
             self._checking.cancel()
             await asyncio.wait([self._checking])
@@ -124,7 +124,7 @@ class DirectoryBalancer:
             self._is_blocked = any(self._logs.home_of(replica.name) in self._logs.full for replica in replicas)
 
     def _measure(self, directories: Sequence[LogManager], strays: Collection[Path]) -> dict[Path, DirectorySpace]:
-        """Return the space of each directory. A recent replacement may be a bare mount point: no room. Blocks."""
+        """Return each directory's space. Blocks. A newly replaced one gets no room: it may be a bare mount point."""
         devices = {each.path: self._storage.disk_space(each.path).device for each in directories}
         spaces = {}
         for each in directories:

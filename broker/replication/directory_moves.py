@@ -25,7 +25,7 @@ from .replica_manager import ReplicaManager
 log = structlog.get_logger(__name__)
 
 RETRY_S = 0.1
-"""Pause after a switch that the log has prevented by its changes."""
+"""Pause before another attempt to switch to the copy, if changes of the log have prevented the last one."""
 
 
 @dataclass(slots=True, eq=False)

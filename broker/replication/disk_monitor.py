@@ -50,7 +50,6 @@ class DiskMonitor:
             self._measuring = asyncio.create_task(self._measure(with_sizes), name="measure-disks")
 
     async def stop(self) -> None:
-        """Cancel a measurement."""
         if self._measuring is not None:
             self._measuring.cancel()
             await asyncio.wait([self._measuring])

@@ -51,7 +51,6 @@ class GroupSync:
         self._tasks.begin(self._drive(replica), f"sync-{replica.name}")
 
     async def stop(self) -> None:
-        """Cancel all timers and syncs."""
         for timer in self._timers.values():
             timer.cancel()
         await self._tasks.stop()

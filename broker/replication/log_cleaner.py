@@ -33,7 +33,7 @@ from ottla.log.segment.segment import Segment
 log = structlog.get_logger(__name__)
 
 OFFLOAD_SHARE = 0.8
-"""On a fuller disk, uploaded segments are deleted whatever the local retention is."""
+"""If more than this share of a disk is used, uploaded segments are deleted whatever the local retention is."""
 SEGMENTS_AT_ONCE = 64
 """Limit of segments that one step removes from a log."""
 _END = object()
@@ -412,7 +412,7 @@ class LogCleaner:
     async def _replace(
         self, partition_log: PartitionLog, group: Sequence[Segment], rules: CompactionRules, stats: CleaningStats
     ) -> bool:
-        """Compact adjacent segments into one. Returns False if the log has changed meanwhile or disk space is short."""
+        """Compact adjacent segments into one. Returns False if disk space is short, or the swap must be given up."""
         needed = sum(segment.size_bytes for segment in group)
         if await self._run_blocking(self._logs.usable_bytes) < needed:
             log.warning("cleaning.no_room", partition=str(partition_log.topic_partition), needed_bytes=needed)
@@ -474,7 +474,7 @@ class LogCleaner:
             await self._run_blocking(lambda: removals.store(directory))
 
     async def _sync_swap(self, partition_log: PartitionLog, new: Segment) -> None:
-        """Make a prepared swap durable, or else abandon it: a log cannot move while it has one. Raises OSError."""
+        """Make a prepared swap durable. On OSError it is abandoned, since a log with a pending swap cannot move."""
         try:
             await self._run_blocking(lambda: self._storage.sync_directory(partition_log.directory))
         except OSError:

@@ -57,7 +57,7 @@ class LogOpener:
     async def _work(self) -> None:
         try:
             while self._wanted:
-                # At a start each log may take long to recover, so a few of them are shared out evenly.
+                # At a start each log may take long to recover, so a short queue is divided evenly among the calls.
                 count = min(OPENS_PER_CALL, -(-len(self._wanted) // OPENING_MAX))
                 await self._open([self._wanted.popleft() for _ in range(count)])
         finally:

@@ -135,7 +135,7 @@ class MirrorTruncations:
             replica.truncated_epoch = epoch
 
     async def _cut(self, replica: Replica) -> LeaderEpoch | None:
-        """Truncate the log, and return the epoch of the last truncation that this applies. None: there is none."""
+        """Truncate the log, and return the last applied truncation's epoch. None: none is due, or the replica left."""
         own = replica.log
         try:
             while self._exists(replica) and (unapplied := self._unapplied(replica)):

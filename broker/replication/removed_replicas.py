@@ -19,9 +19,9 @@ log = structlog.get_logger(__name__)
 class RemovedReplicas:
     """Deletes the directories that were set aside, once ``file.delete.delay.ms`` has passed.
 
-    For directories that an earlier run set aside, the delay begins at the start. Such a directory stays if the metadata
-    assigns the partition to this broker: only an operator can know why there are two then. If this run has seen how the
-    partition was moved away, it may be back already, and the old files are deleted nevertheless.
+    For directories that an earlier run set aside, the delay begins when this run starts. Such a directory stays if the
+    metadata assigns the partition to this broker: only an operator can know why it has two directories. A directory
+    that this run has set aside is deleted even if its partition has been moved back meanwhile.
     """
 
     def __init__(

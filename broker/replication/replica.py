@@ -64,7 +64,6 @@ class ProducePurgatory:
         self._waiters: list[AckWaiter] = []
 
     def __len__(self) -> int:
-        """Return the number of waiting requests."""
         return len(self._waiters)
 
     def add(self, required: Offset, waiter: AckWaiter) -> None:
@@ -293,7 +292,7 @@ class Replica:
     def restore(self, offset: Offset, start: Offset, batches: bytes) -> Offset:
         """Append batches of a backup, and return the new end of the log. Raises ApiError.
 
-        The log must end at ``offset``. It begins at ``start``: with the batch that contains this offset, or in a gap.
+        The log must end at ``offset``. ``start`` is the backup's log start offset, which may be in a batch or a gap.
         """
         leader, log = self.require_leader(), self.log
         if not log.config.is_restoring:
@@ -316,8 +315,8 @@ class Replica:
     def append_mirrored(self, offset: int | None, start: Offset, batches: Buffer) -> Offset:
         """Append a piece from ``copied_pieces``, and return the new end of the log. Raises ApiError and LogError.
 
-        The log must end at ``offset``, unless that is None. If it ends at 0, it begins with the first batch, or without
-        one at ``start``.
+        The log must end at ``offset``, unless that is None. A log that ends at 0 begins with the first batch, or at
+        ``start`` if there are no batches.
         """
         leader, end = self.require_leader(), self.log.log_end_offset
         first = RecordBatch.parse_header(batches).base_offset if batches else end or start
@@ -617,7 +616,6 @@ class Replica:
         self._trims[reader] = None
 
     def unwatch(self, reader: DelayedFetch) -> None:
-        """Do not wake ``reader`` any more."""
         self._readers.pop(reader, None)
         self._next_change.pop(reader, None)
         self._trims.pop(reader, None)
@@ -673,7 +671,7 @@ def check_epoch(replica: Replica, epoch: LeaderEpoch | None) -> PartitionLeader:
 
 
 def is_in_newest_epoch(log: PartitionLog, offset: int, last_epoch: LeaderEpoch | None) -> bool:
-    """Return whether a reader is within this log, and in its newest epoch as far as it says.
+    """Return whether ``offset`` is within this log, and ``last_epoch`` is None or the log's newest leader epoch.
 
     Then ``check_position`` has nothing to search in the epochs.
     """
@@ -780,7 +778,7 @@ def _read_files(
 
 
 def failed_read(replica: Replica, fetch: FetchPartition, error: LogError | OSError) -> FetchResult:
-    """Return the response after an error of the log or its disk. Damage has the log checked."""
+    """Return the response after an error of the log or its disk. CorruptLog also triggers a check of the log."""
     if not isinstance(error, LogError):
         return refusal(replica, fetch, ErrorCode.KAFKA_STORAGE_ERROR, f"{replica.name} cannot be read: {error}")
     if isinstance(error, CorruptLog):

@@ -83,7 +83,8 @@ def views_of(
 ) -> dict[BrokerId, View]:
     """Return the views of replicas from their facts before and after their digests of the offsets ``start`` to ``end``.
 
-    No replica may have deleted the record at ``retained_from``. Ranges that any has deleted meanwhile are left out.
+    A replica whose log starts above ``retained_from`` lacks records that retention keeps. Ranges that any replica has
+    deleted meanwhile are left out.
     """
     kept_from = max(facts.local_start for facts in after.values())
     # A replica has reached the others' earlier log ends, and so all markers that they had then.
@@ -106,7 +107,7 @@ def views_of(
 
 
 def majority_of(views: Mapping[BrokerId, View], replica_count: int) -> list[BrokerId]:
-    """Return the replicas that agree, if they are more than half of all. Those that lack records outvote nobody."""
+    """Return the replicas that agree, if they are more than half of all and lack no retained records; else []."""
     [(common, count)] = Counter(views.values()).most_common(1)
     is_majority = 2 * count > replica_count and common.lacks_below is None
     return [node for node, view in views.items() if view == common] if is_majority else []
@@ -200,7 +201,7 @@ class ReplicaComparison:
         return level_to_use(self._manager.image) >= REPLICA_COMPARISON_LEVEL
 
     async def scrub(self, replica: Replica, *, checks_files: bool) -> PartitionScrub:
-        """Scrub a partition. Raises ApiError if this broker does not lead it, or not to the end."""
+        """Scrub a partition. Raises ApiError if this broker does not lead it, or stops leading it meanwhile."""
         leader = replica.require_leader()
         await wait_until(lambda: replica.leader is not leader or _has_heard_all(leader))
         state = self._state(replica, leader)

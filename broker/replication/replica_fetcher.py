@@ -2,8 +2,8 @@
 
 One ``ReplicaFetcher`` for each leader broker fetches all partitions that follow it, over one stream. The stream is an
 incremental fetch session (KIP-227; the leader's side is replica_session.py): a request names only partitions that have
-changed, in a short form if only their offsets have. A new stream names all partitions again. Thousands
-are named in several requests, one after the other.
+changed, in a short form if only their offsets have. A new stream names all partitions again. More than
+NAMED_AT_ONCE partitions are named in several requests, one after the other.
 
 | partition | meaning                                    | next state                                          |
 |-----------|--------------------------------------------|-----------------------------------------------------|
@@ -73,7 +73,7 @@ NAMED_AT_ONCE = min(250, MAX_REQUEST_PARTITIONS)
 RETRY_S = 0.05
 """Pause before a partition that failed is fetched again."""
 RETRIES_PER_S, RETRY_S_MAX = 1_000, 2.0
-"""The pause is longer if many have failed, as when their leader is still opening its logs."""
+"""The pause grows with the number of failed partitions, as when their leader is still opening its logs."""
 DAMAGED_RETRY_S = 1.0
 """Pause before a partition is fetched again whose data was damaged on two streams. The leader checks its log
 meanwhile."""
@@ -115,7 +115,7 @@ class ReplicaLink:
         self._send(encode_frame(self._number, request))
 
     def send_short(self, positions: list[ShortPosition]) -> None:
-        """Continue to fetch these partitions. Raises LinkLost."""
+        """Send a fetch in the short form, which has only partition numbers and offsets. Raises LinkLost."""
         self._send(encode_short_request(positions))
 
     def _send(self, message: bytes) -> None:
@@ -129,7 +129,6 @@ class ReplicaLink:
         self._stream.abort()
 
     async def close(self) -> None:
-        """Close the stream."""
         await self._stream.close()
 
 
@@ -183,7 +182,6 @@ class ReplicaFetcher:
         return len(self._replicas)
 
     def follow(self, replica: Replica) -> None:
-        """Fetch for ``replica`` from now on."""
         key = TopicIdPartition(replica.topic_id, replica.partition)
         self._replicas[key] = replica
         self._name(key)
@@ -649,9 +647,9 @@ def _is_below_segments(replica: Replica, batches: Buffer) -> bool:
 
 
 def _is_empty_ahead(replica: Replica, result: FetchResult) -> bool:
-    """Return whether this empty log begins above the leader's end. Without epochs, it shows no divergence.
+    """Return whether the log is empty, and begins above the leader's end. It has no epochs to show that divergence.
 
-    An earlier leader began its empty log at that offset, and the present one had not learned that.
+    That happens if an earlier leader had moved the start of its empty log, and the present one had not learned it.
     """
     own, start = replica.log, result.log_start_offset
     is_refused = result.error is ErrorCode.OFFSET_OUT_OF_RANGE and result.leader_epoch == replica.leader_epoch
@@ -662,7 +660,7 @@ def _is_empty_ahead(replica: Replica, result: FetchResult) -> bool:
 def _cuts_into_compacted(replica: Replica, offset: Offset) -> bool:
     """Return whether a truncation may remove records for whose keys compaction has removed the older ones.
 
-    Only an unclean election truncates committed records. The new leader still has the older ones.
+    Only an unclean election truncates committed records. The new leader still has the older records of these keys.
     """
     own = replica.log
     committed = max(replica.high_watermark, own.first_dirty_offset)
@@ -692,7 +690,6 @@ class ReplicaFetcherManager:
         self._ending: set[asyncio.Task[None]] = set()
 
     def follow(self, replica: Replica) -> None:
-        """Fetch for ``replica`` from its leader."""
         assert replica.follower is not None
         leader = replica.follower.leader
         fetcher = self._fetchers.get(leader)
@@ -701,7 +698,6 @@ class ReplicaFetcherManager:
         fetcher.follow(replica)
 
     def unfollow(self, replica: Replica) -> None:
-        """Fetch for ``replica`` no more."""
         assert replica.follower is not None
         leader = replica.follower.leader
         fetcher = self._fetchers.get(leader)
@@ -715,6 +711,5 @@ class ReplicaFetcherManager:
             task.add_done_callback(self._ending.discard)
 
     async def stop(self) -> None:
-        """Stop all fetchers."""
         fetchers, self._fetchers = list(self._fetchers.values()), {}
         await asyncio.gather(*(fetcher.stop() for fetcher in fetchers), *self._ending, return_exceptions=True)

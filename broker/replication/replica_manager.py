@@ -90,7 +90,7 @@ log = structlog.get_logger(__name__)
 
 
 class NamedPartition(NamedTuple):
-    """A partition by the name of its topic, which may be another topic in a newer image."""
+    """A partition by the name of its topic. In a newer image, that name may belong to a recreated topic."""
 
     topic: str
     partition: int
@@ -140,7 +140,6 @@ class UnappliedPartitions:
         return waited
 
     def clear(self) -> None:
-        """Remove all partitions."""
         self._partitions.clear()
 
 
@@ -507,7 +506,7 @@ class ReplicaManager:
     def _throttle(self, replica: Replica, topic: Topic, state: Partition) -> None:
         """Apply the topic's lists of throttled replicas. Without them, a reassignment's new replicas are throttled.
 
-        Those of an automatic move always are, because a list that was written before the move cannot name them.
+        The new replicas of an automatic move are always throttled, because an earlier list cannot name them.
         """
         follower_list = throttled_partitions(topic.configs, FOLLOWER_REPLICAS, self.local)
         is_listed = follower_list is not None and replica.partition in follower_list
@@ -597,7 +596,7 @@ class ReplicaManager:
         await self.run_blocking(self.logs.checkpoint_log_starts)
 
     def _report(self, replica: Replica) -> None:
-        """Let the leader know what changed in a follower's log. One with missing segments must not join the ISR."""
+        """Make a follower fetch, so that its leader learns the log's state. A log with missing segments does not."""
         if replica.follower is not None and self.fetchers is not None and replica.log.missing_from is None:
             self.fetchers.follow(replica)
 
@@ -805,8 +804,8 @@ class ReplicaManager:
 def _as_ours(error: LogError | OSError, *, is_registered: bool) -> LogError:
     """Convert an error of opening a log to a LogError. After StorageFull, the log is opened again later.
 
-    A lack of file descriptors counts as StorageFull only after the registration, which would otherwise report the
-    unchecked log as damaged. So at the start, such a log stays offline until the next start.
+    A lack of file descriptors counts as StorageFull only once the broker is registered, since the registration would
+    report the unchecked log as damaged. Before that it is StorageFailed: the log stays offline until the next start.
     """
     if isinstance(error, LogError):
         return error

@@ -61,8 +61,8 @@ class InSyncReplicas:
     def commit(self, members: frozenset[BrokerId], partition_epoch: PartitionEpoch) -> None:
         """Apply ``members``, which the quorum committed at ``partition_epoch``.
 
-        The pending set stays, since only its own response shows its outcome. Both orders of the two messages agree: the
-        quorum refuses a pending change whose partition epoch is no longer the newest (compare-and-set).
+        The pending set stays, since only its own response shows its outcome. The image may come before or after that
+        response: the quorum refuses a pending change whose partition epoch is no longer the newest (compare-and-set).
         """
         assert partition_epoch >= self.partition_epoch
         self.committed = members
@@ -202,7 +202,10 @@ class PartitionLeader:
         return [(replica, follower.log_start) for replica, follower in self.followers.items()]
 
     def all_start_at(self, offset: Offset) -> bool:
-        """Return whether the logs of enough replicas, and of all in the maximal ISR, start at ``offset`` or above."""
+        """Return whether ``enough_replicas`` holds and all followers in the maximal ISR start at ``offset`` or above.
+
+        For offset 0 it is always true.
+        """
         starts = (self.followers[replica].log_start for replica in self.isr.maximal if replica != self.local)
         return not offset or (self.enough_replicas() and all(start >= offset for start in starts))
 

@@ -84,7 +84,7 @@ class CachedPartition:
         self.sent_high_watermark = self.sent_log_start = -1
 
     def result(self, size: int) -> ShortResult:
-        """Return its part of a response with ``size`` bytes of batches, and note the offsets as sent."""
+        """Return the partition's part of a response with ``size`` bytes of batches, and note the offsets as sent."""
         self.sent_high_watermark = high_watermark = self.leader.high_watermark
         self.sent_log_start = log_start = self.replica.log.log_start_offset
         return self.number, self.leader.leader_epoch, size, high_watermark, log_start
@@ -294,7 +294,7 @@ class ReplicaSession:
         return data
 
     def _sends_notice(self, entry: CachedPartition) -> bool:
-        """Refuse a follower that must acknowledge removals before it reads. Any read may follow a new removal."""
+        """Queue a ``RemovalNotice`` instead of data if the follower must acknowledge one. Returns whether it must."""
         replica, fetch = entry.replica, entry.fetch
         notice = None if self._absent is None else self._absent.notice_for(replica, self.follower, fetch.removals)
         if notice is not None:

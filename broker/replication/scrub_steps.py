@@ -27,7 +27,7 @@ log = structlog.get_logger(__name__)
 POLL_S = 1.0
 """A request for work that has not ended gets its response after this long."""
 ABANDONED_S = 30.0
-"""Work and holds end if their sender has been silent for this long."""
+"""Work, and holds on compaction, end if their requester has been silent for this long."""
 WAIT_S = 10.0
 """Limit of each wait for replication or for the metadata."""
 
@@ -66,7 +66,6 @@ class PolledWork(Generic[T]):
         return task.result()
 
     async def stop(self) -> None:
-        """Cancel all work."""
         tasks = [task for task, _ in self._running.values()]
         for key in list(self._running):
             self._drop(key)
@@ -90,7 +89,7 @@ class ScrubSteps:
         self._storage = storage
         self._memory_bytes = memory_bytes
         self._keys_lock = asyncio.Lock()  # one digest at a time has that memory
-        self._holds: dict[tuple[str, Replica], tuple[LeaderEpoch, float]] = {}  # each ends with its epoch, or then
+        self._holds: dict[tuple[str, Replica], tuple[LeaderEpoch, float]] = {}  # leader epoch and deadline
         self._differing: dict[TopicIdPartition, Replica] = {}
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
@@ -201,7 +200,7 @@ class ScrubSteps:
         return self._facts(replica, read_bytes=read_bytes, digests=digest.result())
 
     async def _read(self, replica: Replica, digest: Digest) -> int:
-        """Add the log to the digest as often as that needs. Returns the size of the segments."""
+        """Feed the log to the digest, in as many passes as the digest needs. Returns the size of the segments."""
         segments = [each for each in replica.log.segments if each.next_offset > digest.start]
         segments = [each for each in segments if each.base_offset < digest.end]
         while True:

@@ -4,8 +4,8 @@ All logs are read periodically. A log is also checked at once if a reader report
 it goes out of service (``fail``), and its log does not open again. Another replica leads, and this one is replicated
 from scratch. The log is never repaired in place, because other damage may be undetected.
 
-The wall clock and a hash of the partition decide when it is due. So the schedule needs no state and survives restarts
-and new leaders, and the reads are spread over the whole interval.
+The wall clock and a hash of the partition decide when a log is due. So the schedule needs no state and survives
+restarts and new leaders, and the reads are spread over the whole interval.
 """
 
 import asyncio
@@ -36,8 +36,8 @@ SUSPECT_PAUSE_S = 5.0
 """After a report that proved wrong, further reports about the partition are ignored for this long."""
 SUSPECTS_MAX = 1000
 PERIOD_SHARE = 0.9
-"""The scrub period as a share of the interval. Below 1, a node that is off each night misses other partitions each
-time."""
+"""The scrub period as a share of the interval. It is below 1, so that a node that is off each night does not always
+miss the same partitions."""
 TICK_S_MAX = 60.0
 
 

@@ -7,7 +7,7 @@ That is also the intended result of an unclean election. But such an election em
 only while the ELR has another candidate, and the leader has committed nothing in place of these records. The leader
 then gives up its replica, as after a scrub. Each objection uses up a member of the ELR, so they cannot repeat forever.
 
-Otherwise the follower truncates, but first copies these segments: it may have the last copy of their records.
+A follower that does not object truncates, but first copies the affected segments: they may be the last copy.
 """
 
 from collections.abc import Callable, Iterable

@@ -64,11 +64,9 @@ class Executors:
         self._uploads = ThreadPoolExecutor(UPLOAD_WORKERS, "upload", initializer=schedule_as_batch)
 
     def run_for_raft(self, call: Callable[[], T]) -> Awaitable[T]:
-        """Run ``call`` in the Raft log's thread."""
         return asyncio.get_running_loop().run_in_executor(self._raft, call)
 
     def run_for_logs(self, call: Callable[[], T]) -> Awaitable[T]:
-        """Run ``call`` in one of the threads for partition logs."""
         return asyncio.get_running_loop().run_in_executor(self._logs, call)
 
     def run_for_reads(self, call: Callable[[], T]) -> Awaitable[T]:

@@ -1,7 +1,7 @@
 """One budget for the open files of a node, under the limit of its process (RLIMIT_NOFILE).
 
-A node needs a file for each segment and each connection. It refuses the last ones, so that neither logs nor clients can
-take the files of the other, or those that the quorum and checkpoints need.
+A node needs a file for each segment and each connection. It refuses both before the limit is reached, so that neither
+logs nor clients can take the files of the other, or those that the quorum and checkpoints need.
 
 The system gives each new file the lowest free descriptor. So a descriptor shows how many files are in use, whoever has
 opened them. The descriptors are divided like this:
@@ -73,7 +73,7 @@ class FileBudget:
         self._quiet_until_s: dict[str, float] = {}
 
     def free_replicas(self, replicas: int) -> int:
-        """Return how many replicas of users' topics a node may get that has ``replicas``.
+        """Return how many more replicas of users' topics this node may get, if it has ``replicas`` now.
 
         A quarter of the logs' files is kept for further segments, and for internal topics.
         """

@@ -11,7 +11,7 @@ class LazyTimeout:
     """Calls ``expired`` once if an operation takes longer than ``limit_s``, unless it makes progress.
 
     ``guard`` starts an operation and ``rest`` ends it. Both only note the time, so they cost next to nothing on a hot
-    path. ``progress`` returns a number that grows, and gives an operation another ``limit_s`` for each PROGRESS_MIN.
+    path. ``progress`` returns a counter. If it has grown by PROGRESS_MIN, the operation gets another ``limit_s``.
     """
 
     def __init__(self, limit_s: float, expired: Callable[[], None], progress: Callable[[], int] = lambda: 0) -> None:

@@ -24,10 +24,10 @@ GARBAGE_BYTES = 48 << 20
 GARBAGE_SHARE = 0.5
 """A collection of all objects takes time in proportion to them, so a large node needs more garbage to justify one."""
 USED_BYTES_MIN = 8 << 20
-"""A node whose clients use less has no load."""
+"""A node counts as idle if its clients use no more of the memory budget than this."""
 CHECK_S = 5.0
 CHECKS_PER_TRIM = 6
-"""A process that is larger than at its start returns its free memory at least this often."""
+"""A process that is GROWTH_BYTES larger than at its start returns its free memory once in so many checks."""
 
 
 def keep_freed_memory() -> bool:

@@ -171,7 +171,7 @@ class AccessControl:
 
     @property
     def names_hosts(self) -> bool:
-        """Whether an entry is for one address only."""
+        """Whether any ACL entry is limited to an address or a network."""
         acls = self._security().acls
         if acls is not self._scanned_acls:
             self._scanned_acls, self._names_hosts = acls, any(entry.host != "*" for entry in acls)
@@ -182,11 +182,11 @@ class AccessControl:
 # The sender of a request, and what it may do.
 
 SDK = "Ottla "
-"""The beginning of the program's name if it is the SDK."""
+"""The prefix of ``Caller.program`` if the client is Ottla's SDK."""
 
 
 def own_transactions(principal: str) -> str:
-    """Return how the transactional ids begin that nodes choose for the HTTP requests of this principal."""
+    """Return the prefix of the transactional ids that nodes choose for the HTTP requests of this principal."""
     return f"http-{hashlib.sha256(principal.encode()).hexdigest()[:16]}-"
 
 
@@ -253,7 +253,7 @@ class Caller:
 
     @property
     def must_log_in(self) -> bool:
-        """Whether the caller gets nothing because it has not logged in."""
+        """Whether the caller is refused because it has not logged in."""
         return self.is_checked and self.principal == ANONYMOUS
 
     def note_login(self) -> None:

@@ -72,7 +72,7 @@ class SaslStep(NamedTuple):
 
 
 Candidates = list[tuple[Credential, Authentication | None]]
-"""Credentials with the same salt, and the login for each. That is None if there is no such user."""
+"""Credentials with the same salt, each with the login that it gives. The login is None for an unknown user."""
 
 
 class Accounts:
@@ -134,7 +134,7 @@ class Accounts:
 
 
 def check_authzid(authzid: str, user: str) -> None:
-    """Refuse a login that is meant for the rights of another user. Raises LoginFailed."""
+    """Raise LoginFailed if SASL's authorization identity names another user than the one who logs in."""
     if authzid not in ("", user):
         raise LoginFailed(user, "the client wants the rights of another user")
 

@@ -63,7 +63,6 @@ class Audit:
             self._add(sender, lack.operation, resource_of(lack), "allowed", "")
 
     def login_failed(self, sender: TrialSender, reason: str) -> None:
-        """Note a failed login."""
         self._add(sender, "log-in", "cluster", "failed", reason)
 
     def changed(self, operation: str, resource: str, detail: str) -> None:
@@ -107,7 +106,7 @@ class Audit:
 
 
 def resource_of(lack: MissingPermission) -> str:
-    """Return a resource as people write it."""
+    """Return a permission's resource as text: ``cluster``, or such as ``topic:orders``."""
     return "cluster" if lack.resource_type == "cluster" else f"{lack.resource_type}:{lack.name}"
 
 
@@ -147,7 +146,7 @@ class SecurityLog:
         )
 
     def mode_is(self, mode: Mode) -> None:
-        """Follow the cluster's mode. The refusals of a trial are forgotten with it."""
+        """Forget the refusals that a trial has noted, unless the cluster's mode is ``trial``."""
         if mode != "trial":
             self.trial.forget()
 

@@ -23,7 +23,7 @@ _IMPLYING: dict[Operation, frozenset[Operation]] = {
     "describe": frozenset({"read", "write", "delete", "alter"}),
     "describe-configs": frozenset({"alter-configs"}),
 }
-"""Operations whose permission includes this one. A denial includes no other operation."""
+"""For an operation, the other operations whose ``allow`` entries also allow it. ``deny`` entries imply nothing."""
 
 
 def _concerns(entry: AclEntry, operation: Operation) -> bool:

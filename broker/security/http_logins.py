@@ -27,9 +27,9 @@ CHALLENGE_MS = 30_000
 """A client must respond to a challenge within this time."""
 KEY_BYTES = 32
 YEAR_S = 366 * 86_400.0
-"""The longest time until a login ends, since timers of the event loop cannot be much longer."""
+"""The most that ``left_s`` returns, since timers of the event loop cannot be much longer."""
 BY_HTTP = "HTTP"
-"""The program of clients for whom a node sends requests."""
+"""The ``Caller.program`` of clients for whom a node sends requests."""
 HINT = "Send 'Authorization: Bearer TOKEN'; see docs/guides/security.md."
 
 

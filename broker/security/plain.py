@@ -83,7 +83,6 @@ class Hashing:
             self._waiting -= 1
 
     def close(self) -> None:
-        """End the thread."""
         self._thread.shutdown(wait=False, cancel_futures=True)
 
 
@@ -91,7 +90,7 @@ class Passwords:
     """Checks passwords.
 
     A good one is remembered as its HMAC with a random ``key`` of this process, until the user changes or five minutes
-    have passed. ``now_s`` is a monotonic clock. ``hashing`` returns the node's, which both ports share.
+    have passed. ``now_s`` is a monotonic clock. ``hashing`` returns the node's Hashing, which both ports share.
     """
 
     def __init__(

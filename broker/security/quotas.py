@@ -10,14 +10,14 @@ from ottla.raft.metadata.image import ANY, CONNECTIONS, MUTATIONS, NO_QUOTAS, RE
 BURST_S = 10.0
 """A client that was idle may at once use as much as it gets in this time, as in Kafka."""
 DEBT_S = 10.0
-"""Clients may use so much of their quota ahead of time. A small request never waits for a longer debt."""
+"""Clients may overdraw their quota by so many seconds' worth. A small request never waits for a longer debt."""
 
 
 class Allowance:
     """A token bucket. It fills at a rate, which each call gives as ``limit``, and may be overdrawn.
 
-    Kafka averages over windows and computes (rate - quota) / quota x window: the time in which the excess fills again.
-    That is the time here, but an excess is never forgotten because windows have passed.
+    Kafka's throttle time is (rate - quota) / quota x window: the time that the quota needs to repay the excess. The
+    throttle time here is the same, but Kafka forgets an excess when its windows have passed, and this bucket does not.
 
     An amount that is larger than burst and debt together could never be paid. It passes when the bucket is full. What
     it overdraws beyond DEBT_S delays only the next such amount, so that one large request does not stop small ones.
@@ -124,7 +124,7 @@ class _Key(NamedTuple):
 
 
 class QuotaManager:
-    """The quotas and their use. While no quota ``is_set``, callers need not count anything."""
+    """The quotas and their use. While ``is_set`` is false there is no quota, and callers need not count anything."""
 
     def __init__(self) -> None:
         self._quotas: Quotas = NO_QUOTAS

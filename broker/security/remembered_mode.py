@@ -29,7 +29,7 @@ class RememberedMode:
         self._storage = storage
         self._path = directory / NAME
         self._newest = newest
-        # No mode is stored as an empty file. A damaged file counts as mode on.
+        # The file is never written empty. An empty or otherwise damaged one counts as mode on.
         self._stored = (storage.read_bytes(self._path) or b"?") if storage.exists(self._path) else b""
 
     @property

@@ -82,7 +82,7 @@ def _name(encoded: bytes) -> str:
 
 
 def _decoded(text: bytes) -> bytes:
-    """Decode base64. Invalid text is empty, which fits nothing."""
+    """Decode base64. Invalid text gives empty bytes, which match no header and no proof."""
     try:
         return b64decode(text, validate=True)
     except ValueError:

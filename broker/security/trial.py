@@ -97,13 +97,11 @@ class Trial:
             self._distinct -= len(lacks or ())
 
     def forget(self) -> None:
-        """Forget everything."""
         self._seen.clear()
         self._roles.clear()
         self._distinct = self.left_out = 0
 
     def roles_of(self, source: TrialClient) -> frozenset[str]:
-        """Return the roles of a client."""
         return self._roles.get(source, NO_ROLES)
 
     def __iter__(self) -> Iterator[tuple[TrialClient, MissingPermission, Occurrences]]:

@@ -34,9 +34,7 @@ class Visibility(NamedTuple):
     denied: NamePatterns = frozenset()
 
     def select(self, names: tuple[str, ...]) -> tuple[str, ...]:
-        """Return the visible ones of sorted names. This takes a binary search for each pattern, not a step for each
-        name.
-        """
+        """Return the visible ones among sorted ``names``, with binary searches for each pattern instead of a scan."""
         if not names or self == EVERYTHING:
             return names
         # Each pattern covers a range of the names. An edge is where one begins or ends.

@@ -604,13 +604,13 @@ class Components(QuorumComponents):
         )
 
     async def _nodes_without_tls(self) -> list[str]:
-        """Check whether all other participating nodes accept TLS. Returns the problems."""
+        """Check whether all other unfenced nodes accept TLS. Returns the problems."""
         others = [each for each in self.manager.image.brokers.values() if each.broker_id != self.node_id]
         checks = (self._environment.session.tls_problem(each.host, each.port) for each in others if not each.fenced)
         return [problem for problem in await asyncio.gather(*checks) if problem]
 
     def _changed(self, body: Body, result: CommandResult, before: MetadataImage) -> None:
-        """Note a change of the metadata that this node has sent to the quorum."""
+        """Audit a change of the metadata that this node has sent to the quorum."""
         for change in changes_of(body, result, before):
             self._security_log.audit.changed(*change)
 

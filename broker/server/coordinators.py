@@ -185,7 +185,7 @@ class TransactionComponents:
         return (await self._producer_ids.init_producer_id(InitProducerIdRequest())).producer_id
 
     async def _count(self, topic: str) -> int | None:
-        """Return how many partitions a topic has, as the quorum knows; None if it does not respond."""
+        """Return a topic's partition count, as the quorum knows it: 0 for an unknown topic, None on other errors."""
         try:
             return len((await self._controller.topic(topic)).partitions)
         except ApiError as refused:
@@ -199,7 +199,6 @@ class TransactionComponents:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(refused)) from refused
 
     async def stop(self) -> None:
-        """Stop the coordinator and the marker sender."""
         await self.coordinator.stop()
         await self._sender.stop()
 
@@ -342,7 +341,6 @@ class ShareComponents:
         await self._topics.create_internal(CreateTopicRequest(STATE_TOPIC, PARTITIONS, factor, SHARE_TOPIC_CONFIGS))
 
     async def stop(self) -> None:
-        """End all tasks."""
         await self.queues.stop()
         await self.states.stop()
         await self.share_coordinator.stop()
@@ -363,7 +361,7 @@ ForwardRequest = Callable[[BrokerId, Request, float], Awaitable[Response | None]
 def _may_repeat(request: SchemasRequest, response: SchemasResponse) -> bool:
     """Return whether to try again: no node leads the registry, or the one that did has not responded.
 
-    It may have executed the request. Only deletions would have another response the second time.
+    That node may have executed the request. So a DELETE is not repeated then: its second response would differ.
     """
     if response.status != 500:
         return False
@@ -371,7 +369,7 @@ def _may_repeat(request: SchemasRequest, response: SchemasResponse) -> bool:
 
 
 class SchemaComponents:
-    """The registry, and what it needs. ``confirm`` is that of the transaction coordinator."""
+    """The schema registry, and what it needs. ``confirm`` is ``TransactionComponents.confirm``."""
 
     def __init__(
         self,
@@ -429,6 +427,5 @@ class SchemaComponents:
         return response if isinstance(response, SchemasResponse) else None
 
     async def stop(self) -> None:
-        """End the registry."""
         if self._registrar is not None:
             await self._registrar.stop()

@@ -31,7 +31,7 @@ def _raise(error: OSError) -> None:
 
 
 class InstallationWatch:
-    """Compares the installed modules with their state at the start. ``module`` is the file of this one."""
+    """Compares the installed modules with their state at the start. ``module`` is the path of this source file."""
 
     def __init__(self, module: Path = Path(__file__)) -> None:
         self._module, self._root = module, module.parents[2]
@@ -47,7 +47,6 @@ class InstallationWatch:
         return self._is_replaced
 
     def gauges(self) -> Iterator[tuple[str, str, float]]:
-        """Yield the name, description and value of the metric."""
         yield "ottla_installation_replaced", "1 if Ottla's files have changed since the start", self.is_replaced()
 
     async def run(self) -> None:

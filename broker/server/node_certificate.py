@@ -25,8 +25,8 @@ WILDCARDS = frozenset({"", "0.0.0.0", "::"})
 class NodeCertificate:
     """This node's TLS certificate.
 
-    One that the settings name is used from the start. Without one, the cluster's own CA issues one as soon as the mode
-    is not ``open``.
+    A certificate that the settings name is used from the start. Otherwise the cluster's own CA issues one as soon as
+    the security mode is not ``open``.
     """
 
     def __init__(self, certificates: Certificates, settings: Settings, secret: bytes | None, clock: Clock) -> None:

@@ -28,7 +28,7 @@ from .installation import InstallationWatch
 
 @dataclass(slots=True)
 class PartitionTotals:
-    """Numbers that depend on each partition."""
+    """Totals over all partitions, which ``NodeReporter.renew`` counts."""
 
     led: int = 0
     under_replicated: int = 0
@@ -128,7 +128,7 @@ class NodeReporter:
         )
 
     def _existing(self, paths: Iterable[Path]) -> tuple[str, ...]:
-        """Return some of these quarantined directories that the operator has not deleted yet."""
+        """Return those of the last 100 ``paths`` that the operator has not deleted yet."""
         found: list[str] = []
         with suppress(OSError):
             found += (str(each) for each in list(paths)[-100:] if self._storage.exists(each))
@@ -204,7 +204,7 @@ def describe_balance(
 ) -> BalanceDescription | None:
     """Return the state of automatic moves, or None if the cluster's level has none.
 
-    ``replicas`` counts those of each broker. ``status`` is the controller's, or None if no controller reports one.
+    ``replicas`` has each broker's replica count. ``status`` is the controller's, or None if no controller reports one.
     """
     if level_to_use(image) < AUTO_BALANCE_LEVEL:
         return None

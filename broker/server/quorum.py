@@ -324,7 +324,6 @@ class QuorumComponents(ABC):
         )
 
     def _on_heartbeat_response(self, response: HeartbeatResult) -> None:
-        """Act on the controller's heartbeat response."""
         self.quorum.wanted(response.takes_part)
         if response.balance is not None:
             self.disk_monitor.poll(with_sizes=response.wants_sizes)
@@ -392,7 +391,7 @@ class QuorumComponents(ABC):
     async def _apply_new_entry(self) -> None:
         """Have the quorum commit an entry, and wait until this node has applied it, without a time limit.
 
-        Afterwards Raft's files no longer show that they went back. So another file records it until the registration.
+        Raft's files then no longer show that they were an old copy. So another file records it until the registration.
         """
         while True:
             with contextlib.suppress(ControllerUnavailable, OSError):

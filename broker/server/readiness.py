@@ -45,7 +45,7 @@ NO_CONTROLLER = "Check its network, and that a majority of the voters runs."
 
 
 class IsrCatchUp:
-    """The replicas of a node that must still join their ISRs. One that only lags later does not return to the list."""
+    """The replicas of a node that must still join their ISRs. A replica that joined is not added again if it lags."""
 
     def __init__(self, local: BrokerId) -> None:
         self._local = local

@@ -133,7 +133,7 @@ class RunRegistration:
     def _returned_replicas(self) -> list[TopicIdPartition]:
         """Return the replicas on disks that were missing in the last run. They may lack committed records.
 
-        If no directory is lost now, an unused log hides nothing: a start that was interrupted may have created it.
+        A log that was never used counts only while a directory is lost, since an interrupted start may have created it.
         """
         logs = self._components.logs
         paths = {manager.path for manager in logs.returned}
@@ -281,7 +281,7 @@ class RunRegistration:
             await asyncio.sleep(FULL_PAUSE_S)
 
     def _free_space(self) -> None:
-        """Delete the ballast, or else the files of deleted topics without their delay. The metadata is up to date."""
+        """Delete the ballast, or else the files of deleted topics without their delay. Needs current metadata."""
         if release_ballast(self._storage, self._path):
             log.warning("disk.ballast_released", path=str(self._path))
             return

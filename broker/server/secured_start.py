@@ -148,7 +148,7 @@ def _credentials(password: str, salts: list[bytes]) -> tuple[Credential, ...]:
 
 
 def is_as_founded(security: Security) -> bool:
-    """Return whether a cluster has no more than what a secured start gives it."""
+    """Return whether a cluster's security state is that of a secured start: TLS, and at most the admin user."""
     return security.needs_tls and security.users.keys() <= {ADMIN} and not security.acls and not security.tokens
 
 

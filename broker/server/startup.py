@@ -39,7 +39,7 @@ class NodeStopped(OttlaError):
 
 
 class RestartRequired(NodeStopped):
-    """The node must end, and its process starts another one at once: it follows another quorum."""
+    """The node must end, and its process starts it again at once, as when it must follow another quorum."""
 
     code = "OTTLA-QUORUM-RECOVERED"
 
@@ -129,7 +129,7 @@ def make_bootstrap_handler(
 ) -> BootstrapHandler:
     """Return the endpoint through which this node and the nodes in ``join`` bootstrap a cluster. Raises ConfigError.
 
-    The addresses ``original``, if there are any, replace that setting.
+    The addresses in ``original``, if there are any, replace the setting ``join``.
     """
     join = original or [f"{host}:{port}" for host, port in settings.join_addresses]
     try:

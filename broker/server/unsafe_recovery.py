@@ -84,7 +84,7 @@ class UnsafeRecovery:
         )
 
     async def begin(self, begin: BeginRecovery) -> Survivor:
-        """Begin a new quorum, and start this node again. Raises RecoveryRefused, which means that nothing changed."""
+        """Begin a new quorum, and start this node again. Raises RecoveryRefused if no new quorum began."""
         components, directory = self._components, self._handler.directory
         if begin.cluster_id != directory.identity.cluster_id:
             raise RecoveryRefused(f"this is cluster {directory.identity.cluster_id}, not {begin.cluster_id}")

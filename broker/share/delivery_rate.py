@@ -24,7 +24,7 @@ from ..resources.background_tasks import BackgroundTasks
 log = structlog.get_logger(__name__)
 
 SLOT_S = 0.05
-"""A slot has the jobs of this time, or one job."""
+"""A slot has as many jobs as the rate allows in this time, rounded up."""
 VALID_S = 1.0
 """Permits that are unused after this time, and after their slot, expire. Otherwise idle leaders could cause a burst."""
 RETRY_S_MIN, RETRY_S_MAX = 0.02, 1.0
@@ -80,7 +80,7 @@ class Permits:
         return False
 
     def close(self) -> None:
-        """Give up the reserved slot."""
+        """Cancel the reservation in flight, or the wait for its slot."""
         if self._renewal is not None:
             self._renewal.cancel()
         self._end_response()

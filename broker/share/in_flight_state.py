@@ -57,7 +57,7 @@ from .record_states import (
 GRACE_S = 1.0
 """A lock expires this much later than the worker expects, to allow for the response's latency."""
 DELAYED_MAX = 20_000
-"""With more delayed jobs than this, later records of the partition wait."""
+"""With so many delayed jobs, later records of the partition are not scanned."""
 REASON_BYTES_MAX = 1_000
 """So much of a reason is stored. A snapshot with the most archiving jobs then still fits into a batch."""
 ACQUISITIONS_MAX = 32_767
@@ -65,7 +65,8 @@ ACQUISITIONS_MAX = 32_767
 TOGETHER_MAX = 500
 """With ``careful``, the most jobs in a response that has a redelivered one.
 
-It halves with each attempt beyond half of the limit, so that a failing job uses up the attempts of fewer others.
+It halves with each attempt beyond half of ``attempts_max``, so that a failing job uses up the attempts of fewer
+other jobs.
 """
 
 
@@ -245,7 +246,7 @@ class InFlightRecords:
 
     @property
     def is_changed(self) -> bool:
-        """Return whether there are decisions that the last write did not contain."""
+        """Whether there are changes that the last write did not contain."""
         return bool(self._changed or self._also_changed)
 
     def write(self, *, with_reasons: bool = True) -> StateUpdate:
@@ -662,7 +663,8 @@ class InFlightRecords:
     def expire(self, now_s: float, now_ms: int, delays_max: float = inf) -> None:
         """End the locks, and up to ``delays_max`` of the delays, that are over.
 
-        Only the end of a last attempt is written. Otherwise the next acquisition is, which implies the expiry.
+        An expiry is written only after a last attempt, or if the job had overtaken another one with its key. Otherwise
+        the write of the next acquisition implies it.
         """
         while self._locks and self._locks[0][0] <= now_s:
             for offset in map(Offset, heappop(self._locks)[2]):

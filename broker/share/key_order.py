@@ -61,7 +61,7 @@ class KeyOrder:
         return Offset(self._jobs[name][0]) if name in self._jobs else None
 
     def finish(self, offset: Offset, is_finished: Callable[[Offset], bool]) -> Offset | None:
-        """Note that a job is done or dead. Returns the job that has become the first of its key."""
+        """Note that a job is done or dead. Returns the job that has become the first of its key, if any."""
         name = self._first.pop(offset, None)
         if name is None:
             return None
@@ -77,7 +77,7 @@ class KeyOrder:
         return None
 
     def longest(self, count: int) -> list[tuple[bytes, Offset, int]]:
-        """Return the keys with the most blocked jobs: their first bytes, their first job, and that number."""
+        """Return the keys with the most blocked jobs, each as its first bytes, its first job and its blocked count."""
         keys = nlargest(count, self._jobs.items(), key=lambda item: len(item[1]))
         return [
             (name[:KEY_BYTES_SHOWN], Offset(jobs[0]), len(jobs) - 1)

@@ -29,7 +29,7 @@ Arguments = TypeVarTuple("Arguments")
 
 SCAN_BYTES = 256 << 10
 SCANS_MAX = 8
-"""Reads in one step, if there are not enough jobs in what they find."""
+"""The most reads of the log in one call of ``scan``."""
 DELAYS_AT_ONCE = 2_000
 """Records with a delivery time, or of ordered queues, that a broker scans in one turn. Each takes microseconds."""
 SCAN_ITEMS_MAX = 30_000
@@ -286,7 +286,7 @@ class ShareLogReader:
         return result
 
     def end_of_batch(self, offset: Offset) -> Offset:
-        """Return the first offset behind the batch that contains this one, if that is cached."""
+        """Return the end offset of the batch that contains ``offset``, or ``offset + 1`` if it cannot be read now."""
         parsed = None
         with suppress(ReadPending, ApiError):  # ``cut`` waits for it, or reports the error
             parsed = self._replica.loader.attempt(self._batch_with, offset)

@@ -175,7 +175,7 @@ class FinishedRanges:
             at = Offset(stop + 1)
 
     def remove(self, offset: Offset) -> None:
-        """Remove a job, which is finished."""
+        """Remove a job, which must be in one of the ranges."""
         firsts, lasts, dead = self._firsts, self._lasts, self._dead
         at = bisect_right(firsts, offset) - 1
         first, last, kind = firsts[at], lasts[at], dead[at]
@@ -224,7 +224,6 @@ class AcquiredRuns:
         return iter(self._runs)
 
     def find(self, offset: Offset) -> AcquiredRun | None:
-        """Return the run with this job, or None."""
         at = bisect_right(self._runs, offset, key=_first) - 1
         return self._runs[at] if at >= 0 and self._runs[at].last >= offset else None
 
@@ -236,7 +235,7 @@ class AcquiredRuns:
             insort(self._runs, run, key=_first)
 
     def cut(self, run: AcquiredRun, first: Offset, last: Offset) -> None:
-        """Remove the jobs from ``first`` to ``last``, which are all of this run."""
+        """Remove the jobs from ``first`` to ``last``, which must lie within ``run``."""
         if first > run.first and last < run.last:
             self.add(AcquiredRun(Offset(last + 1), run.last, run.member, run.until_s))
             run.last = Offset(first - 1)

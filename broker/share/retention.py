@@ -20,7 +20,7 @@ TRIM_S = 10.0
 
 
 class ConsumedRetention:
-    """Deletes finished jobs in the partitions that this node leads. A group with unknown state retains all."""
+    """Deletes finished jobs in the partitions that this node leads. Nothing goes while a group's state is unknown."""
 
     def __init__(self, manager: ReplicaManager, queues: SharePartitionManager) -> None:
         self._manager = manager

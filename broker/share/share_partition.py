@@ -80,8 +80,8 @@ class SharePartitionContext(NamedTuple):
     """The dependencies that all share partitions of a broker have in common.
 
     ``execute`` sends an operation to the share coordinator. ``dead_letter`` writes the dead letter of a job whose
-    archiving state is committed. ``delays`` is explained at ``ShareLogReader``. ``permits`` returns those of a group at
-    a rate. ``catch_up`` tries to apply the newest metadata.
+    archiving state is committed. ``delays`` is explained at ``ShareLogReader``. ``permits`` returns a group's
+    ``Permits`` for a rate. ``catch_up`` tries to apply the newest metadata.
     """
 
     execute: Callable[[StateOperation], Awaitable[StateResult]]
@@ -249,7 +249,6 @@ class SharePartition:
         self._waiters[waiter] = None
 
     def forget(self, waiter: FetchWaiter) -> None:
-        """Remove a waiting request."""
         self._waiters.pop(waiter, None)
         if not self._waiters:
             self.replica.unwatch(self)

@@ -376,7 +376,6 @@ class SharePartitionManager:
 
     @property
     def clock(self) -> Clock:
-        """The clock of all queues."""
         return self._manager.clock
 
     def share_partition(self, key: SharePartitionKey) -> SharePartition:
@@ -430,7 +429,7 @@ class SharePartitionManager:
         return confirmed(acknowledgements, results, await committed(touched))
 
     def left(self, keys: Sequence[SharePartitionKey], member: str) -> None:
-        """Note that the connection of a member has ended. Its jobs stay locked, unless the group wants it otherwise."""
+        """Note that the connection of a member has ended. Its jobs are released only with ``release_on_disconnect``."""
         if keys and self.limits(keys[0].group).release_on_disconnect:
             self._tasks.begin(self.release(keys, member), f"release-jobs-{member}")
 
@@ -459,7 +458,7 @@ class SharePartitionManager:
     async def _decide(
         self, acknowledgements: Sequence[AcknowledgementBatch]
     ) -> tuple[list[ErrorCode], list[SharePartition]]:
-        """Decide on everything, in one step unless a partition is being loaded. Returns the partitions concerned."""
+        """Apply acknowledgements, in one step unless a partition is loading. Returns results and touched partitions."""
         results: list[ErrorCode] = []
         touched: dict[SharePartition, None] = {}
         for each in acknowledgements:
@@ -505,7 +504,7 @@ class SharePartitionManager:
         return ShareFetchResult(sent, refused, available, confirmed(acknowledgements, results, errors), is_throttled)
 
     async def _wait_for_reservation(self, fetch: ShareFetch) -> bool:
-        """For a fetch without a wait, briefly await its group's pending rate reservation. Returns whether one was."""
+        """For a fetch without a wait, briefly await its group's pending rate reservation. Returns False without one."""
         permits = self._permits.get(fetch.keys[0].group) if fetch.keys and not fetch.wait_s else None
         if permits is None or permits.response is None:
             return False

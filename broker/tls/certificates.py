@@ -30,7 +30,7 @@ log = structlog.get_logger(__name__)
 # All methods block.
 
 RENEWED_MS = 30 * 86_400_000
-"""A certificate of the own CA is valid for 90 days, and renewed so long before its end."""
+"""A certificate of the cluster's own CA is valid for 90 days. It is renewed RENEWED_MS before it expires."""
 PAUSE_MS = 600_000
 """If a certificate cannot be renewed, the node tries again after this time."""
 
@@ -169,7 +169,7 @@ class Certificates:
         return None if self.now is None else self.now.server
 
     def kafka_context(self) -> ServerContext | None:
-        """Return the context for a new connection to a Kafka port."""
+        """Return the context for a new connection to a Kafka port, or None if the node does not accept TLS."""
         return None if self.now is None else self.now.kafka
 
     def when_ready(self, on_done: Callable[[], None]) -> None:

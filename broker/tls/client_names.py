@@ -1,7 +1,7 @@
 """The users that client certificates name.
 
-A certificate of the cluster's own CA names its user. Others have a distinguished name (DN), from which rules make that
-of a user. The rules have Kafka's grammar (ssl.principal.mapping.rules):
+A certificate of the cluster's own CA names its user. Others have a distinguished name (DN), which rules map to a
+user's name. The rules have Kafka's grammar (ssl.principal.mapping.rules):
 
     RULE:PATTERN/REPLACEMENT/, or with L or U at the end for lower or upper case; DEFAULT is the whole DN
 
@@ -130,7 +130,7 @@ NO_CLIENT_AUTH = ClientCertificates()
 def client_certificates(auth: str | None, rules: str) -> ClientCertificates:
     """Return the configured demands.
 
-    By default only Kafka clients are asked for one, since browsers would prompt their users.
+    By default only Kafka clients are asked for a certificate, since browsers would prompt their users.
 
     The HTTP port never demands a certificate, because other nodes use it. Raises ConfigError.
     """

@@ -26,7 +26,7 @@ _HOST_KINDS = ("DNS", "IP Address")
 
 
 class CertificateFiles(NamedTuple):
-    """The files of a certificate. Without ``key``, that is in the same file as the certificate.
+    """The files of a certificate. If ``key`` is None, the key is in the certificate's file.
 
     ``ca`` has the CAs that other nodes' certificates come from. None stands for those that this machine trusts.
     """

@@ -20,7 +20,7 @@ BAD_KEY = "the public key is not a P-256 key in PEM format"
 
 
 class CertificateRequest(msgspec.Struct, frozen=True):
-    """A certificate to issue. The results are ``ca.pem`` and ``node.pem`` in ``directory``, which has the key, too."""
+    """A certificate to issue. The results are ``ca.pem`` and ``node.pem`` in ``directory``. The latter has the key."""
 
     secret: bytes
     other: bytes | None  # another secret, whose CA is trusted, too

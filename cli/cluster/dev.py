@@ -158,7 +158,7 @@ def prepare(directory: Path, nodes: int | None, base_http: int | None, base_kafk
 def _forget_logins_of_other_clusters(directory: Path, state: DevState, *, is_new: bool) -> None:
     """Remove the saved logins that an earlier cluster on these ports has left. They would make every command fail.
 
-    A new cluster has issued no token. For another one, a login is stale if it does not trust the cluster's CA.
+    For a new cluster every saved login is stale. Otherwise a login is stale if it trusts only other clusters' CAs.
     """
     from ottla.client.cluster.login import SavedLogin, forget_servers, logins_file  # slow, and only a start needs it
 

@@ -96,7 +96,6 @@ class DevNodes:
         return require_state(self.directory)
 
     def log_path(self, number: int) -> Path:
-        """Return the file that a node logs to."""
         return self.directory / f"n{number}" / "node.log"
 
     def start(self, number: int) -> None:

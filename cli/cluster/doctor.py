@@ -113,7 +113,7 @@ QueueProblem = tuple[bool, str, str]
 
 
 async def queue_problems(client: "Client", mirrored: Collection[str] = ()) -> list[QueueProblem]:
-    """Return the problems of all queues whose nodes respond. One of a ``mirrored`` topic counts only with a worker."""
+    """Return the problems of all queues whose nodes respond. A ``mirrored`` topic without a worker is skipped."""
     try:
         listed = await client.admin.list_groups()
         groups = [group.group_id for group in listed.groups if group.group_type == SHARE]
@@ -146,7 +146,7 @@ async def queue_problems(client: "Client", mirrored: Collection[str] = ()) -> li
 
 
 async def _mixed_dead_letters(client: "Client", group: str, topics: Sequence[str]) -> list[QueueProblem]:
-    """Return a problem if the dead letters of a group go to a topic whose readers may not read all its topics."""
+    """Return a problem if a group sends the dead letters of several topics to one topic, whose readers see them all."""
     if len(topics) < 2:
         return []
     try:
@@ -200,7 +200,7 @@ def _problems(queue: "QueueDescription", configs: Mapping[str, str], now_ms: int
 ERROR, WARNING, ADVICE = "error", "warning", "advice"
 FREE_BYTES_LOW = 1 << 30
 FREE_BYTES_FULL = 1 << 20
-"""With less free space than this, a node refuses batches of the default maximum size."""
+"""With less free space than this above its reserve, a node refuses batches of the default maximum size."""
 NAMES_MAX = 5
 REPLICAS_ADVISED = 3
 OVERDUE_S = 10

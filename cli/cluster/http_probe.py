@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 PROBE_TIMEOUT_S = 1.0
 SETTLED_TIMEOUT_S = 5.0
-"""A node that has just founded a cluster delays its response."""
+"""Longer than PROBE_TIMEOUT_S, since a node that has just founded a cluster delays ``/health/settled``."""
 WRONG_PORT, TLS_REQUIRED = b"OTTLA-WRONG-PORT", b"OTTLA-TLS-REQUIRED"
 
 
@@ -124,7 +124,7 @@ def _login(host: str, port: int) -> dict[str, str] | None:
 
 
 def _starting_state(host: str, port: int) -> str | None:
-    """Return the state of a node that is unreachable or not ready to check logins, or None if it is ready."""
+    """Return the state of a node that is unreachable or not ready to check logins, or else None."""
     response = get(host, port, "/health/live")
     if response is None:
         return "unreachable"
@@ -132,7 +132,7 @@ def _starting_state(host: str, port: int) -> str | None:
 
 
 def describe(host: str, port: int) -> dict[str, Any] | None:
-    """Return what the node reports of itself (state, quorum leader and term, voters ...), or None without a response.
+    """Return what the node reports of itself (state, quorum leader and term, voters ...), or None if it gives none.
 
     Raises OttlaError if this is the node's Kafka port, or if the node refuses the login or the request.
     """

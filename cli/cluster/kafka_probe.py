@@ -32,7 +32,7 @@ async def probe_kafka(
 ) -> str | None:
     """Return the problem with a node's Kafka addresses as the end of a sentence, or None if one works.
 
-    Without a ``cluster_id``, which only clients that log in learn, any Kafka port is right.
+    If ``cluster_id`` is None, any Kafka server passes: a secured cluster tells its id only to clients that log in.
 
     Several addresses are for clients of different networks, so usually only one can be reached from here.
     """

@@ -46,7 +46,8 @@ TOPIC_BYTES = re.compile(
 class NodeCounters(NamedTuple):
     """The counters of a node since its start, and its memory, as its metrics report them.
 
-    ``user_bytes_in`` and ``user_bytes_out`` leave out internal topics. They are sampled only if Streams has some.
+    ``user_bytes_in`` and ``user_bytes_out`` leave out internal topics. They are sampled only if a streams application
+    has internal topics.
     """
 
     cpu_s: float | None = None

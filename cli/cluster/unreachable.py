@@ -16,7 +16,10 @@ POLL_S = 0.25
 
 
 def unreachable_nodes(cluster: "ClusterDescription") -> dict[int, str]:
-    """Return a message for each node that runs, but cannot be reached. Without a controller, no node is fenced."""
+    """Return a message for each node that runs, but cannot be reached at its advertised address.
+
+    A node runs if it gave the description, or is unfenced. The latter counts only while the quorum has a leader.
+    """
     return {
         node.endpoint.broker_id: describe_unreachable(node.endpoint, node.problem or "")
         for node in cluster.nodes

@@ -98,7 +98,7 @@ def hindrances(cluster: "ClusterDescription", level: int, without: Collection[in
 
 
 def mixed_for_s(cluster: "ClusterDescription") -> float | None:
-    """Return for how long nodes have run different releases, at least, or None if they do not."""
+    """Return for how long nodes have run different releases, at least. None if all know the same feature levels."""
     responses = [details for _, details in responses_of(cluster)]
     newest = max((details.levels for details in responses), default=None)
     if all(details.levels == newest for details in responses):

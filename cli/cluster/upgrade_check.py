@@ -165,7 +165,7 @@ def finalize(servers: str, without: Sequence[int], yes: bool) -> None:
 
 
 def check(cluster: "ClusterDescription", target: int, without: Sequence[int]) -> None:
-    """Raise OttlaError if a node that is not in ``without`` is silent or old, and NotFound for an unknown node."""
+    """Raise OttlaError if a node in ``without`` runs or another one is silent or old; NotFound for an unknown node."""
     known = {int(node.endpoint.broker_id) for node in cluster.nodes}
     if unknown := sorted({*without} - known):
         raise NotFound(f"there is no node {unknown[0]}", hint="List all nodes: ottla node ls")

@@ -70,7 +70,7 @@ def _source_with(method: str, name: str, properties: Properties) -> Source | Non
 
 
 def report_retained(name: str, properties: Properties, servers: str | None = None, offsets: str = OFFSETS) -> None:
-    """Print how many bytes the other system retains, if any. Connectors that are not installed are skipped."""
+    """Print how many bytes an external system retains for a source, such as WAL, if that source is installed."""
     try:
         if (source := _source_with("held_back", name, properties)) is None:
             return

@@ -31,7 +31,6 @@ SKEW_S = 30
 BYTES_MAX = 1 << 20
 
 JsonWebKey = Mapping[str, Any]
-"""A JSON Web Key."""
 KeySet = tuple[JsonWebKey, ...]
 ReadKeySet = Callable[[], Awaitable[bytes]]
 
@@ -110,7 +109,6 @@ class IssuerKeys:
         return await self.current()
 
     def close(self) -> None:
-        """Stop reading."""
         if self._reading is not None:
             self._reading.cancel()
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 REMEMBERED_MAX = 10_000
 FAR_S = 1 << 40
-"""Limit for the end of a login. Kafka's protocol has 64 bits for its milliseconds."""
+"""The latest expiry of a login, in Unix seconds. In milliseconds it must fit the 64 bits of Kafka's protocol."""
 
 RunVerification = Callable[[Callable[[], "Verified"]], Awaitable["Verified"]]
 """Calls a function in a thread."""
@@ -116,7 +116,7 @@ def _verify(token: str, keys: KeySet, issuer: str, audience: str) -> "Verified":
 
 
 def _claim(claims: Mapping[str, Any], name: str) -> Any:
-    """Return a claim. Keycloak nests some: ``realm_access.roles``. The names of others are URLs, with dots."""
+    """Return the claim with this name, which may be a URL with dots, or else the nested one: ``realm_access.roles``."""
     if name in claims:
         return claims[name]
     found: Any = claims
