@@ -5,9 +5,12 @@
 
 import asyncio
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from shlex import quote
 from typing import TYPE_CHECKING, NamedTuple
+
+from msgspec import structs
 
 from ottla.client.administration.acl_texts import resource_text
 from ottla.client.administration.security_admin import users_with_old_password
@@ -247,7 +250,7 @@ async def _collect_findings(client: "Client") -> list[DoctorFinding]:
 
 
 async def _examine_reachable(client: "Client", cluster: "ClusterDescription") -> list[DoctorFinding]:
-    topics = await client.admin.list_topics()
+    topics = await _with_cluster_min_insync(client, await client.admin.list_topics())
     transactions, hanging = await client.admin.list_transactions(), await client.admin.list_hanging_transactions()
     tried = [node.endpoint for node in cluster.nodes if is_for_this_network(node.endpoint) and node.details is not None]
     # otherwise the mode cannot be determined
@@ -280,6 +283,19 @@ async def _examine_reachable(client: "Client", cluster: "ClusterDescription") ->
         findings += await _old_passwords(client)
         findings += unmatchable_acls(await client.admin.list_acls())
     return [*findings, *await _hidden(client)]
+
+
+async def _with_cluster_min_insync(
+    client: "Client", topics: "tuple[TopicMetadata, ...]"
+) -> "tuple[TopicMetadata, ...]":
+    """Add the cluster's min.insync.replicas, if the user may read it, to the topics that lack their own."""
+    with suppress(NotAuthorized):
+        for entry in await client.admin.broker_config():
+            if (entry.name, entry.source) == ("min.insync.replicas", "cluster"):
+                return tuple(
+                    structs.replace(each, configs={entry.name: entry.value, **each.configs}) for each in topics
+                )
+    return topics
 
 
 def unmatchable_acls(entries: "Iterable[AclEntry]") -> list[DoctorFinding]:

@@ -7,6 +7,7 @@ from ottla.cli.cluster import doctor
 from ottla.cli.cluster.doctor import ADVICE, ERROR, WARNING, DoctorFinding, _overdue, certificate_problems, examine
 from ottla.cli.cluster.kafka_probe import probe_kafka
 from ottla.cli.main import run
+from ottla.client import connect
 from ottla.client.admin import NodeDescription
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.metadata import BrokerEndpoint, TopicMetadata
@@ -199,3 +200,13 @@ def test_certificates_that_end_soon_are_named() -> None:
     [(is_error, what)] = told(TlsDescription(200 * day_ms, needed=True, exposed_files=("a.key",)))
     assert not is_error
     assert "other users of its machine can read a.key" in what
+
+
+async def test_topics_inherit_the_min_insync_replicas_of_the_cluster() -> None:
+    topics = (topic((1, 2)), topic((1, 2), min_insync_replicas="2"))
+    async with cluster() as running, connect(running) as client:
+        assert await doctor._with_cluster_min_insync(client, topics) == topics
+        await client.admin.alter_broker_config(None, {"min.insync.replicas": 3})
+        inheriting, own = await doctor._with_cluster_min_insync(client, topics)
+    assert "fewer in-sync replicas" in said(examine(three(), (inheriting,), {}), ERROR)
+    assert not said(examine(three(), (own,), {}), ERROR)
