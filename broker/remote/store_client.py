@@ -109,8 +109,7 @@ class _RateLimit:
         async with self._queue:
             while (wait_s := self._bucket.wait_s()) > WAIT_S_MIN:  # noqa: ASYNC110 - the rate may change meanwhile
                 await asyncio.sleep(min(wait_s, RATE_CHECK_S))
-            if self._bucket.allowance() is not None:
-                self._bucket.take(size)
+            self._bucket.take(size)
 
 
 class StoreClient:

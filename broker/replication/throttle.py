@@ -39,8 +39,9 @@ class TokenBucket:
         return max(0, int(self._tokens))
 
     def take(self, size: int) -> None:
-        """Count ``size`` bytes as sent."""
-        self._tokens -= size
+        """Count ``size`` bytes as sent. Without a limit they do not count, or a later limit would wait for them."""
+        if self._rate() is not None:
+            self._tokens -= size
 
     def wait_s(self) -> float:
         """Return the seconds until bytes may be sent again."""

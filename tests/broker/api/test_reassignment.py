@@ -199,9 +199,12 @@ def test_a_bucket_fills_with_time_to_a_second_of_it():
 
 
 def test_without_a_rate_nothing_is_held_back():
-    bucket = TokenBucket(lambda: None, HandClock())
+    rates = [None]
+    bucket = TokenBucket(lambda: rates[-1], HandClock())
     bucket.take(1 << 30)
     assert (bucket.allowance(), bucket.wait_s()) == (None, 0.0)
+    rates.append(100)
+    assert bucket.wait_s() == pytest.approx(0.01)
 
 
 async def test_a_brokers_own_rate_wins_over_the_clusters(broker):
