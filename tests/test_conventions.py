@@ -37,7 +37,7 @@ NAMED_BY_KAFKA = {"broker/kafka/codec/requests.py", "broker/kafka/codec/response
 TWINS = {
     *("Admin", "Client", "Consumer", "GroupConsumer", "Job", "Producer", "Queue", "Table", "Transaction"),  # blocking
     *("AclEntry", "AclFilter", "QuotaChange", "QuotasAltered", "UserChange", "UsersAltered"),  # sent, and stored
-    *("AclDecision", "Done", "GroupList", "RefusalList", "Setting"),  # also schemas of the OpenAPI document
+    *("AclDecision", "Done", "RefusalList", "Setting"),  # also schemas of the OpenAPI document
     *("Record", "Retry"),  # public in several packages
     *("Command", "Migration"),  # Django finds its commands and migrations by these names
     "Topology",  # of an application, and as the protocol of streams groups sends it

@@ -16,7 +16,8 @@ import structlog
 from ottla.common.streams_topics import application_of
 from ottla.protocol.message import INTERNAL_TOPICS
 
-from .node_metrics import BUCKETS_S, Metrics
+from .node_metrics import Metrics
+from .request_timing import quantile_s
 
 STEPS = 180
 log = structlog.get_logger(__name__)
@@ -197,13 +198,4 @@ class MetricsHistory:
 
 def _p99_ms(counts: list[int]) -> float:
     """Return the 99th percentile of the request latency, from the buckets of Metrics."""
-    left = 0.99 * sum(counts)
-    if not left:
-        return UNKNOWN
-    lower_s = 0.0
-    for bound_s, count in zip(BUCKETS_S, counts, strict=False):
-        if count >= left:
-            return 1000 * (lower_s + (bound_s - lower_s) * left / count)
-        left -= count
-        lower_s = bound_s
-    return 1000 * lower_s
+    return 1000 * quantile_s(counts, 0.99) if any(counts) else UNKNOWN

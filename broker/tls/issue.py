@@ -32,7 +32,7 @@ class CertificateRequest(msgspec.Struct, frozen=True):
     worker_key: str | None = None  # a public key. No file is written, and its certificate goes to standard output
 
     def __repr__(self) -> str:
-        return f"Order({self.directory!r}, {self.names!r})"
+        return f"CertificateRequest({self.directory!r}, {self.names!r})"
 
 
 class NotIssued(Exception):

@@ -177,7 +177,7 @@ class ClassicProtocol:
         return member
 
     @staticmethod
-    def _require_generation(group: ClassicGroup, generation: int) -> None:
+    def _require_generation(group: ClassicGroup, generation: int | None) -> None:
         if generation != group.generation:
             raise ApiError(
                 ErrorCode.ILLEGAL_GENERATION, f"generation {generation} is not the present one, {group.generation}"
@@ -537,10 +537,7 @@ class ClassicProtocol:
         if not group.members and generation is None:
             return  # a consumer that assigns its own partitions; with KIP-1082 it has a member id all the same
         member = self._require(group, member_id, instance_id)
-        if generation != group.generation:
-            raise ApiError(
-                ErrorCode.ILLEGAL_GENERATION, f"generation {generation} is not the present one, {group.generation}"
-            )
+        self._require_generation(group, generation)
         if group.state is ClassicGroupState.COMPLETING and not in_transaction:
             raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "the new generation has no assignment yet")
         self._touch(group, member, now_s)

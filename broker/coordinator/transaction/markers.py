@@ -174,7 +174,7 @@ async def write_markers(
 ) -> list[ErrorCode]:
     """Append all markers, and return the result of each once it is committed, in order."""
     waiting = [_begin(manager, marker, append) for marker in markers]
-    pending = [begun[2].error for begun in waiting if not isinstance(begun, ErrorCode)]
+    pending = [begun[1].error for begun in waiting if not isinstance(begun, ErrorCode)]
     if pending:
         await asyncio.wait(pending, timeout=timeout_s)
     return [begun if isinstance(begun, ErrorCode) else _result(*begun) for begun in waiting]
@@ -182,7 +182,7 @@ async def write_markers(
 
 def _begin(
     manager: ReplicaManager, request: PartitionMarker, append: AppendMarker
-) -> ErrorCode | tuple[Replica, Offset, _Commit]:
+) -> ErrorCode | tuple[Replica, _Commit]:
     topic = manager.image.topics.get(request.topic)
     if topic is None:
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
@@ -197,10 +197,10 @@ def _begin(
     # The coordinator never repeats a confirmed marker. So it must survive a leader change, or the transaction would
     # stay open in this partition.
     replica.when_committed(end, commit)
-    return replica, end, commit
+    return replica, commit
 
 
-def _result(replica: Replica, end: Offset, commit: _Commit) -> ErrorCode:
+def _result(replica: Replica, commit: _Commit) -> ErrorCode:
     if commit.error.done():
         return commit.error.result()
     replica.stop_waiting(commit)

@@ -287,23 +287,3 @@ class OffsetMoves(msgspec.Struct):
     """All changes, which were made unless ``dry_run`` was given."""
 
     changes: list[OffsetMove]
-
-
-class GroupRow(msgspec.Struct, kw_only=True):
-    """A group in the list."""
-
-    group: str
-    type: str | None
-    state: str | None
-    members: int | None
-    lag: int | None
-    topics: list[str]
-
-
-class GroupList(msgspec.Struct):
-    """A page of the groups."""
-
-    groups: list[GroupRow]
-    total: int
-    next: str | None
-    unanswered: list[Unanswered]

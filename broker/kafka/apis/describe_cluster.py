@@ -13,9 +13,10 @@ from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
 
 from ..codec.frames import RequestHeader
 from ..codec.messages import ResponseFields, field, uuid_of
+from ..hidden_parts import UNKNOWN_OPERATIONS
 from ..request_context import BrokerView, KafkaClient, KafkaHandler, advertised_controller
 from ..versions import ApiKey
-from .metadata import ALL_CLUSTER_OPERATIONS, ALL_TOPIC_OPERATIONS, UNKNOWN_OPERATIONS
+from .metadata import ALL_CLUSTER_OPERATIONS, ALL_TOPIC_OPERATIONS
 
 if TYPE_CHECKING:
     from ..codec import requests, responses

@@ -30,6 +30,7 @@ from ottla.protocol.streams_groups import DescribedStreamsGroup
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
 from ..codec.messages import ResponseFields, field, pieces, uuid_of
+from ..hidden_parts import UNKNOWN_OPERATIONS
 from ..request_context import BrokerView, KafkaClient, KafkaHandler
 from ..versions import ApiKey
 
@@ -38,7 +39,6 @@ if TYPE_CHECKING:
 
 GROUP_ID_NOT_FOUND_SINCE = 6
 ALL_GROUP_OPERATIONS = sum(1 << operation for operation in (3, 6, 8))
-UNKNOWN_OPERATIONS = -(2**31)
 T = TypeVar("T")
 
 

@@ -41,7 +41,7 @@ from ottla.raft.metadata.security.decisions import CLUSTER
 
 from ...errors import ApiError
 from ..codec.messages import LARGE_REQUEST_BYTES, LARGE_RESPONSE_ELEMENTS, RunInExecutor
-from ..hidden_parts import allowed_operations
+from ..hidden_parts import UNKNOWN_OPERATIONS, allowed_operations
 from ..request_context import AdvertisedAddress, BrokerView, KafkaClient, advertised_controller
 from ..versions import ApiKey, is_flexible
 
@@ -154,7 +154,6 @@ def with_hidden_topics(response: MetadataResponse, hidden: UnauthorizedTopics) -
 
 CACHE_BYTES_MAX = 8 << 20
 """Limit of the cache: the responses and the requests that are their keys."""
-UNKNOWN_OPERATIONS = -(2**31)
 ALL_TOPIC_OPERATIONS = sum(1 << operation for operation in (3, 4, 5, 6, 7, 8, 10, 11))
 ALL_CLUSTER_OPERATIONS = sum(1 << operation for operation in (5, 7, 8, 9, 10, 11, 12))
 """Bit sets of Kafka's AclOperation, with all that exist for a topic and the cluster."""
