@@ -104,7 +104,6 @@ class FileDigests:
         self._counts: dict[str, int] = {}
 
     def add(self, name: str, line: bytes) -> None:
-        """Add the next line of the file ``name``."""
         digest = self._digests.get(name)
         if digest is None:
             digest = self._digests[name] = hashlib.sha256()

@@ -49,7 +49,7 @@ OPTIONS: Mapping[str, tuple[str, Any]] = {
         ],
     ),
 }
-"""By parameter: the variable of the same meaning, and the type."""
+"""By parameter name: the environment variable with the same meaning, and the annotation for typer."""
 TOKEN_FILE, USER, PASSWORD_FILE = "OTTLA_TOKEN_FILE", "OTTLA_USER", "OTTLA_PASSWORD_FILE"
 
 

@@ -45,7 +45,7 @@ TLS_HINTS = {
     "accepts only TLS": "Log in once: ottla login {server}. Or name the file of the cluster's CA: --ca FILE",
     "answers no TLS": "Leave --ca out, or enable TLS: ottla secure",
 }
-"""By a part of the reason why a node was not reached."""
+"""Hints for failed connections, keyed by a substring of the error's message."""
 KAFKA_PORT = re.compile(r"this is the Kafka port; use the HTTP port, (\d+)")
 NO_TOPIC = re.compile(r"there is no topic ([a-zA-Z0-9._-]*[a-zA-Z0-9_-])")
 

@@ -10,8 +10,8 @@ from . import end_at_once
 def end_early_on_ctrl_c() -> None:
     """Let Ctrl-C end the process at once while modules are imported, and raise KeyboardInterrupt at other times.
 
-    Python ignores exceptions in some steps of an import, and the command would continue. Jobs of a script that ignore
-    SIGINT still do.
+    Python ignores exceptions in some steps of an import, and the command would continue. If SIGINT is ignored, as in a
+    script's background job, it stays ignored.
     """
     if signal.getsignal(signal.SIGINT) in (signal.default_int_handler, end_at_once):
         signal.signal(signal.SIGINT, _interrupt)

@@ -40,11 +40,11 @@ class CapturedTable(msgspec.Struct, frozen=True, omit_defaults=True):
     topic_id: str = ""
     """Empty if the source was refused the topic."""
     compaction_risk: str = ""
-    """Why compaction would lose data of current rows, or nothing."""
+    """Why compaction would lose data of current rows. Empty if it would not."""
     has_envelope: bool = False
     """Whether the values are change events around the rows."""
     copies: tuple[CopyEnd, ...] = ()
-    """The last complete copies, oldest first. A sink that lags may still need an earlier one."""
+    """The ends of the last complete table snapshots, oldest first. A sink that lags may still need an earlier one."""
 
     @property
     def origin(self) -> tuple[str, str, str]:

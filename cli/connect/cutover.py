@@ -24,7 +24,7 @@ Refusals = list[tuple[str, OttlaError]]
 def cut_over(file: str, groups: list[str], servers: str, *, yes: bool, workers: str = DEFAULT_GROUP) -> None:
     """Set the offsets of groups to the translations of their committed offsets in the Kafka cluster.
 
-    Neither a group that cannot be moved nor an incomplete copy holds up the other groups. Their OttlaError is raised at
+    Neither a group that cannot be moved nor an incomplete copy holds up the other groups. An OttlaError reports them at
     the end.
     """
     from ottla.connect.connectors.kafka.source import NOT_COPIED, KafkaSource
@@ -69,7 +69,7 @@ def _raise_failures(refusals: Refusals, incomplete: list[OttlaError]) -> None:
 
 
 async def _plan(configured: Configured, offsets_topic: str, groups: list[str], client: Client) -> "CutoverPlan":
-    """Print and return what can be moved, and what stays behind."""
+    """Print and return the plan: the groups that can be moved, with their offsets, and those that cannot."""
     from ottla.connect.connectors.kafka.cutover import planned
     from ottla.connect.connectors.kafka.source import KafkaSource
 

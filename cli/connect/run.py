@@ -134,7 +134,7 @@ def move_offsets(name: str, servers: str, old_group: str, group: str, *, yes: bo
 
 
 async def _check_may_move(client: Client, name: str, old: WorkerGroup, new: WorkerGroup) -> None:
-    """Raise NotAuthorized. A misspelt group looks like a forbidden one, so name the group that has the positions."""
+    """Raise NotAuthorized if the move is forbidden. ``old`` may be misspelt, so the hint says where positions are."""
     try:
         await check_may_reset(client, name, old, new)
     except NotAuthorized as error:

@@ -227,7 +227,7 @@ def _zsh_option(option: CliOption) -> Iterator[str]:
 def _zsh_value(value: CliValue) -> str:
     """Return the name of a value and how it is completed.
 
-    For any text that is by an empty list. Without a list, zsh shows the name instead of completing options.
+    Free text gets an empty list of choices. Without a list, zsh shows the name instead of completing options.
     """
     name = value.name.replace(":", "\\:")
     return f"{name}:_files" if value.is_path else f"{name}:({' '.join(value.choices)})"

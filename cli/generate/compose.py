@@ -9,7 +9,7 @@ from .nodes import HTTP_PORT, addresses
 
 KAFKA_PORT = 9092
 FOUNDERS = 3
-"""Only the first nodes are in ``--join``. If it changed with each new node, Compose would restart all at once."""
+"""The number of nodes in ``--join``. If that option changed with each new node, Compose would restart all at once."""
 COPY_SERVICE = "copy-secrets"
 COMPOSE = """\
 # A cluster in containers of one machine (docs/guides/compose.md). In a clone of Ottla, create its secrets and start it:

@@ -6,7 +6,7 @@ from ..yaml_emitter import scalar
 from .nodes import addresses
 
 FOUNDERS = 3
-"""The pods in ``--join``. A list of all would change with their number, and each change restarts all nodes."""
+"""The number of pods in ``--join``. A list of all pods would change when they are scaled, which restarts them all."""
 TLS_NAMES = (
     "ottla",
     "ottla.$(POD_NAMESPACE)",

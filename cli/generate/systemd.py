@@ -68,8 +68,8 @@ WantedBy=multi-user.target
 def settings_of(names: tuple[str, ...], join: str | None) -> dict[str, str]:
     """Return the settings file of each machine.
 
-    The nodes join the cluster of the machines ``join``, or else form a new, secured one. Each list names all of them,
-    so that a node with a new disk finds the cluster while any other node runs.
+    The nodes join the cluster of the machines ``join``, or else form a new, secured one. Each ``join`` setting names
+    up to NODES_MAX old and new machines, so that a node with a new disk finds the cluster while any of them runs.
     """
     there = () if join is None else node_names(join, "--join")
     known = tuple(dict.fromkeys((*there, *names)))[:NODES_MAX]
@@ -85,7 +85,7 @@ def print_files(settings: Mapping[str, str]) -> None:
 
 
 def write_files(settings: Mapping[str, str], directory: Path) -> None:
-    """Write the files of each machine into a directory with its name. Raises OttlaError if one of these exists."""
+    """Write the files of each machine into a directory with its name. Raises OttlaError, also if it exists."""
     taken = next((directory / name for name in settings if (directory / name).exists()), None)
     if taken is not None:
         raise OttlaError(f"{taken} exists already.", code="OTTLA-DATA-UNUSABLE", hint="Name a new directory.")

@@ -1,1 +1,1 @@
-"""The commands `ottla topic`, `partition`, `rebalance`, `group`, `config`, `node` and `log`."""
+"""`ottla topic`, `partition`, `rebalance`, `group`, `queue`, `txn`, `config`, `node`, `quorum` and `log`."""

@@ -32,7 +32,6 @@ class TrimPlan(NamedTuple):
         return sum(after - before for before, after in self.starts.values())
 
     def show(self, output: Output) -> None:
-        """Print a row for each partition."""
         rows = [
             {"partition": number, "start": before, "new_start": after, "records": after - before}
             for number, (before, after) in sorted(self.starts.items())
@@ -71,7 +70,7 @@ def _warn_of_ends(topic: str, offset: int, ends: Mapping[int, int]) -> None:
 
 
 def trim(servers: str, plan: TrimPlan, *, dry_run: bool = False) -> None:
-    """Delete the planned records, or with ``dry_run`` let their leaders check that."""
+    """Delete the planned records, or with ``dry_run`` only have the leaders validate the deletion."""
     targets: dict[int, int | None] = {
         number: after for number, (before, after) in plan.starts.items() if after > before
     }

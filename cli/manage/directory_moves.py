@@ -118,7 +118,7 @@ def _report(refused: Sequence["ReplicaDirectoryResult"]) -> None:
 
 
 async def _watch(client: "Client", node: int, targets: Mapping[TopicPartitionKey, str], bar: Bar) -> None:
-    """Report the progress until no replica moves to its target any more. Raises RequestFailed if one is not there."""
+    """Report the progress until all moves have ended. Raises RequestFailed if a replica has not reached its target."""
     last_report, most = "", 0
     while True:
         replicas = await replicas_of(client, node)

@@ -38,7 +38,7 @@ _WHAT = re.compile(r"(?P<topic>[a-zA-Z0-9._-]{1,249})(:(?P<partition>[0-9]{1,9})
 
 
 def list_all(servers: str, output: Output) -> None:
-    """Print a row for each group. If some may be missing, OttlaError is raised last."""
+    """Print a row for each group. Then raise OttlaError if groups may be missing."""
     from ottla.client.administration.group_descriptions import listed_document
 
     async def find(client: "Client") -> "tuple[GroupList, list[str]]":

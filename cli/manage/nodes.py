@@ -67,7 +67,7 @@ def second_node_warning(
 
 
 def _state(node: "NodeDescription", behind: int) -> str | None:
-    """Return why a node is not in service. ``behind`` of its replicas are not in sync."""
+    """Return why a node is not in service, or None. ``behind`` is the number of its replicas outside the ISR."""
     endpoint = node.endpoint
     name = f"n{endpoint.broker_id}"
     if response_of(node) is None or endpoint.fenced or endpoint.draining:
@@ -217,7 +217,7 @@ def _leaderless_warning(names: list[str]) -> str:
 def removal_blocker(cluster: "ClusterDescription", node: int, name: str = "") -> str | None:
     """Return why the cluster cannot forget a node yet, and the remedy. None if it can once its replicas are moved.
 
-    ``name`` is that of its machine, if the command concerns all nodes there.
+    ``name`` stands for the node in the message, such as the name of its machine.
     """
     name = name or f"n{node}"
     if not is_usable(cluster, RETIRE_NODE_LEVEL):
@@ -320,7 +320,7 @@ def nodes_at_host(name: str, addresses: "Mapping[BrokerId, tuple[str, int]]") ->
 
 
 async def _choose(client: "Client", where: str) -> SelectedNodes:
-    """Find the node with this number, or the nodes of the machine with this name. Raises NotFound."""
+    """Find the node with this number, or the nodes with this machine name or host name. Raises NotFound."""
     cluster = await describe_cluster(client)
     endpoints = [known.endpoint for known in cluster.nodes]
     if where.isdigit():

@@ -25,11 +25,10 @@ if TYPE_CHECKING:
 
 
 # --- Log directories of replicas --------------------------------------------------------------------------------------
-# Queries in which log directories the replicas of nodes are, and which of these move to another one.
 
 
 class ReplicaLocation(NamedTuple):
-    """A replica's directory. ``moving_to`` and the fields after it are None unless it moves to another one.
+    """A replica's directory. ``moving_to``, ``lag`` and ``lag_bytes`` are None unless it moves to another one.
 
     ``problem`` is the reason if its last move has failed.
     """
@@ -84,7 +83,7 @@ async def replicas_by_node(
 COLUMNS = ("topic", "partition", "leader", "epoch", "replicas", "isr", "adding", "removing", "left")
 SPARE_COLUMNS = ("adding", "removing", "left", "epoch")
 OPTIONAL_COLUMNS = ("reason", "pinned")
-"""A table has them only if a row has a value."""
+"""A table has each of these columns only if a row has a value in it."""
 REPLICA_COLUMNS = ("node", "role", "in_sync", "log_end", "lag", "left", "directory")
 POLL_S = 0.5
 

@@ -38,7 +38,7 @@ LIST_HINT = "List all queues: ottla queue ls"
 
 
 def list_all(servers: str, output: Output) -> None:
-    """Print a row for each queue. If a node did not respond, OttlaError is raised last."""
+    """Print a row for each queue. Then raise OttlaError if queues may be missing."""
     from ottla.client.administration.share_groups import AT_ONCE, describe_share_groups
 
     async def find(client: "Client") -> tuple[list[dict[str, Any]], Mapping[BrokerId, str], list[str]]:
@@ -131,7 +131,7 @@ def change(servers: str, group: str, retry: str | None, **settings: Any) -> None
 
 
 async def _warn_if_unknown(client: "Client", group: str) -> None:
-    """Warn of what may be a typing error. It is no failure: a group can be configured before it has workers."""
+    """Warn if the group does not exist. That is no failure, since a group can be configured before it has workers."""
     try:
         listed = await client.admin.list_groups()
     except OttlaError as error:
@@ -170,11 +170,11 @@ def pause(servers: str, topic: str, group: str, *, paused: bool) -> None:
 DEAD_LETTER_COLUMNS = ("partition", "offset", "attempts", "died", "reason", "key", "value")
 VALUE_MAX = 60
 COUNTED_MAX = 1_000
-"""Dead letters are read to be counted, so a count ends here."""
+"""The most dead letters that are counted, since counting has to read them."""
 
 
 async def count_dead_letters(client: "Client", topic: str, group: str) -> int | None:
-    """Return the number of a queue's dead letters, up to COUNTED_MAX. None: it keeps none, or they cannot be read."""
+    """Return the number of a queue's dead letters, up to COUNTED_MAX. None without a readable dead-letter topic."""
     from ottla.client.dead_letters import QueueDeadJobs, newest_of_each_job
 
     try:

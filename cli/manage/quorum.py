@@ -62,7 +62,7 @@ LEAD_WAIT_S = 60.0
 POLL_S = 0.2
 
 Survivors = Mapping[str, "Survivor | str"]
-"""By address: a node's state, or the reason why it did not respond."""
+"""By address: a node's state, or why it has none: it did not respond, or is in a second cluster."""
 
 
 def recover(servers: str, output: Output, chosen: int | None, cluster_id: str | None, secret_file: Path | None) -> None:

@@ -80,7 +80,7 @@ def _check_successors(moves: "Sequence[Move]", replaced: Mapping[int, int]) -> N
 
 
 async def execute_moves(client: "Client", moves: "Sequence[Move]", *, watch: bool) -> None:
-    """Start the moves. Their new leaders are elected at once if no replica must be copied, else after the copying."""
+    """Start the moves, and elect the leaders of those that copy nothing. With ``watch``, wait and elect the others."""
     assignments = {move.topic_partition: list(move.after) for move in moves}
     report(await client.admin.move_partitions(assignments, pin=False))
     in_place = [move.topic_partition for move in moves if not move.adds]

@@ -84,7 +84,7 @@ def list_all(servers: str, output: Output, everything: bool = False) -> None:
 
 
 def show(servers: str, name: str, everything: bool, output: Output) -> None:
-    """Print a topic's settings, and a row for each partition. With ``everything``, all settings come behind them."""
+    """Print a topic's settings, and a row for each partition. With ``everything``, a table of all settings follows."""
     from ottla.protocol.mirrors import is_state_topic, mirror_in
 
     async def fetch(client: "Client") -> "tuple[TopicDescription, tuple[ConfigEntry, ...]]":

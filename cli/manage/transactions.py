@@ -26,7 +26,7 @@ COLUMNS = ("id", "state", "producer", "epoch", "open_s", "timeout_s", "partition
 
 
 def list_all(servers: str, is_open: bool, output: Output) -> None:
-    """Print a row for each transactional id. If a node did not respond, OttlaError is raised last."""
+    """Print a row for each transactional id. Then raise OttlaError if ids may be missing."""
     found, leaderless = with_client(servers, _list)
     rows = [transaction_row(each, _now_ms()) for each in found.transactions if not is_open or each.state in OPEN_STATES]
     show_rows(rows, COLUMNS, output, ("timeout_s", "producer", "epoch"))
@@ -84,7 +84,7 @@ _TOPIC_PARTITION = re.compile(r"(?P<topic>[^:]+):(?P<partition>[0-9]{1,9})", re.
 
 
 def list_hanging(servers: str, output: Output) -> None:
-    """Print a row for each hanging transaction. If a node did not respond, OttlaError is raised last."""
+    """Print a row for each hanging transaction. Then raise OttlaError if some may be missing."""
     found = with_client(servers, lambda client: client.admin.list_hanging_transactions())
     show_rows([hanging_document(each) for each in found.transactions], HANGING_COLUMNS, output)
     check_complete(found.unanswered, leaderless=with_client(servers, leaderless_partitions))

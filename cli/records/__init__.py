@@ -1,1 +1,1 @@
-"""The commands `ottla produce`, `ottla consume` and `ottla bench`."""
+"""The commands `ottla produce`, `consume`, `get`, `bench`, `queue put` and `queue work`."""

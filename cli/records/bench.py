@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 SAMPLES_MAX = 100_000
 """Latencies that are kept at most. In a longer run only every n-th record is measured."""
 SLICE = 100
-"""Records sent before the clock is read and the event loop gets a turn."""
+"""Records sent before the rate limit is checked and the event loop gets a turn."""
 PERCENTILES = (50.0, 95.0, 99.0, 99.9)
 
 
@@ -176,7 +176,7 @@ BATCH_RECORDS = 5_000
 IDLE_S = 10.0
 """A benchmark ends if it receives no record for this time."""
 NUMBER = struct.Struct(">Q")
-"""The first bytes of a value: the number of the record. It differs from the numbers of other senders to the topic."""
+"""The first bytes of a value: the record's number. Numbers begin at random, to differ from those of other senders."""
 
 
 class EndToEndOptions(NamedTuple):
@@ -293,7 +293,7 @@ async def next_within(iterator: AsyncIterator[T], seconds: float) -> T | None:
 
 
 def bench_end_to_end(servers: str, options: EndToEndOptions, output: Output) -> None:
-    """Send and receive records in this process, by one clock, and print how long they took."""
+    """Send and receive records in this process, so that one clock times both, and print their latency."""
     needs = [*to_produce(options.topic), *to_consume([options.topic])]
     result = with_client(servers, lambda client: measure_end_to_end(client, options), needs=needs)
     if output is not Output.table:

@@ -33,7 +33,7 @@ BATCH_RECORDS = 500
 BATCH_WAIT_S = 0.02
 POLL_S = 0.05
 TIMEOUT_S = 5.0
-"""A member usually gets its partitions sooner."""
+"""After this long without partitions, a member says why it may be waiting."""
 
 
 async def read_as_member(
@@ -398,7 +398,7 @@ async def _read(
 async def _begin_at(consumer: "Consumer", start: int) -> None:
     """Begin at an offset in every partition.
 
-    Where it was deleted, begin at the first record that is left, and report that.
+    Where that offset was deleted, begin at the first record that is left, and report that.
 
     Partitions that end before the offset are read from their end.
     """

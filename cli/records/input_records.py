@@ -97,7 +97,7 @@ def _read_key(raw: bytes) -> bytes | None:
 
 
 def _read_bytes(raw: bytes, field: str) -> bytes | None:
-    """Return the text of a string, the bytes of ``{"base64": ...}``, or ``raw`` itself for other JSON."""
+    """Return the text of a string, the bytes of ``{"base64": ...}``, None for null, or other JSON on one line."""
     if raw[:1] == b'"':
         return _TEXT.decode(raw).encode()
     if raw == b"null":
@@ -321,7 +321,6 @@ class JsonReader(LineReader):
         self._first = 0
 
     def end(self) -> Iterable[InputRecord]:
-        """Return the records that are left. Raises BadInputRecord."""
         records = super().end()
         return records if self._whole is None else [*records, *kept(self._documents(self._whole))]
 
@@ -447,7 +446,7 @@ def open_inputs(files: Sequence[str]) -> Iterator[list[int]]:
 
 
 def check_file(descriptor: int, reader: RecordParser) -> None:
-    """Read a file to its end and go back, so that nothing of it is sent if a line is wrong. Raises BadRecord.
+    """Read a file to its end and go back, so that nothing of it is sent if a line is wrong. Raises BadInputRecord.
 
     A pipe or terminal can be read only once, and is left alone.
     """

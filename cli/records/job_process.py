@@ -54,7 +54,7 @@ def signal_group(process: asyncio.subprocess.Process, number: int) -> None:
 
 
 def load_function(target: str, around: str = "") -> Callable[[Any], Any]:
-    """Import a handler, and its hook if ``around`` names one. Raises NotLoaded and ConfigError."""
+    """Import a handler, and wrap it in the hook that ``around`` names, if any. Raises NotLoaded and ConfigError."""
     return with_hook(_load(target), _load(around) if around else None)
 
 
@@ -128,7 +128,6 @@ class _Child:
         return child
 
     def send(self, fields: JobFields[Any, Any]) -> None:
-        """Send a job to the child, which starts to run it."""
         data = pickle.dumps((fields.record, fields.locked, fields.attempt, fields.last_attempt))
         with suppress(ConnectionError, RuntimeError):  # it has just died, which ``response`` reports
             self._writer.writelines((LENGTH.pack(len(data)), data))

@@ -77,7 +77,7 @@ def _add_location(error: OttlaError, reader: RecordParser, first: int, last: int
 class _Sender(Generic[TargetT]):
     """Reads the input and sends its records, through a producer or in a transaction."""
 
-    sends_parts = True  # the records before a bad one count
+    sends_parts = True  # whether the records before a bad one are sent
 
     def __init__(
         self,
@@ -199,7 +199,7 @@ class InputSender(_Sender["Producer"]):
             await super()._send(records, reader)
 
     async def _send_columns(self, part: InputLines, reader: RecordParser) -> bool:
-        """Send all records and return True, or send none of them."""
+        """Send all records and return True, or send none and return False."""
         count = len(part.values)
         if not count:
             return False
@@ -232,7 +232,7 @@ class TransactionalInputSender(_Sender["Transaction"]):
     sends_parts = False
 
     async def send_all(self, inputs: Sequence[ProduceInput]) -> None:
-        """Send every record and commit, then print a summary. After any error, nothing counts."""
+        """Send every record and commit, then print a summary. After any error, it reports no records."""
         try:
             async with self._target:
                 for one in inputs:

@@ -1,4 +1,4 @@
-"""Writes the input of `ottla produce --schema` by the newest schema of its topic."""
+"""Encodes the input of `ottla produce --schema` with the newest schema of its topic."""
 
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
@@ -21,7 +21,7 @@ class SchemaReader:
         self.location = reader.location
 
     def receive(self, chunk: bytes) -> list[InputRecord]:
-        """See RecordParser. Raises BadInputRecord for the first value that does not fit."""
+        """Return the records that ``chunk`` completes. Raises BadInputRecord if a value does not fit the schema."""
         return self._read(lambda: self._reader.receive(chunk))
 
     def end(self) -> list[InputRecord]:

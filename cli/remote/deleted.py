@@ -49,7 +49,7 @@ _FOLDER = re.compile(r"[\w-]+/[\w-]+/?", re.ASCII)
 STORE_S = 3600.0
 RESTORABLE = ("deleted", "turned off", "replaced")
 MARK = "dead-"
-"""It stands for a backup's name in ``restore.backup``, which takes only hexadecimal digits and hyphens."""
+"""The prefix of an undelete's value in ``restore.backup``, a setting that takes only hexadecimal digits and hyphens."""
 
 
 async def _ask(client: Client, request: BackupRequest, kind: type[ResponseT]) -> ResponseT:
@@ -158,7 +158,7 @@ def purge_question(deletions: Sequence[PendingDeletion]) -> str:
 
 
 async def purge(client: Client, deletions: Sequence[PendingDeletion], *, is_forced: bool) -> None:
-    """Delete the parts of these notes. Raises OttlaError, before anything is deleted if one of them is held."""
+    """Delete the parts of these notes. Raises OttlaError. If a note is held, nothing is deleted."""
     for each in deletions:
         if each.user or (each.doubt and not is_forced):
             hint = "" if each.user else "If no other cluster needs them, --force deletes them for good."

@@ -110,7 +110,7 @@ _LOGICAL = {
 
 
 def as_python(text: str) -> str:
-    """Return the source of the classes. Raises UsageProblem if a type has no equivalent."""
+    """Return an Avro schema as the source of Python classes. Raises UsageProblem if a type has no equivalent."""
     classes = _Classes()
     schema = json.loads(text)
     if not isinstance(schema, dict) or schema.get("type") != "record":

@@ -195,7 +195,7 @@ def set_one(servers: str, words: list[str]) -> None:
 
 
 def remove(servers: str, subject: str, version: str, *, for_good: bool, yes: bool) -> None:
-    """Delete a subject or a version, softly first if it is deleted permanently. Raises NotFound."""
+    """Soft-delete a subject or a version, and with ``for_good`` then delete it permanently. Raises NotFound."""
     what = f"version {version} of {subject}" if version else f"all versions of {subject}"
     confirm(f"Delete {what}{' permanently, so that old records cannot be decoded' if for_good else ''}?", yes)
     path = ("subjects", subject, *(("versions", version) if version else ()))

@@ -29,7 +29,7 @@ def with_admin(
 ) -> T:
     """Run ``work``, show its result, and add a line if permissions are not checked.
 
-    ``secret_file`` and ``login`` are as in ``with_client``. ``hint`` helps if something does not exist.
+    ``secret_file`` and ``login`` are as in ``with_client``. ``hint`` is for a NotFound.
     """
 
     async def run(client: "Client") -> tuple[T, str]:

@@ -28,7 +28,7 @@ COLUMNS = ("node", "expires", "names", "fingerprint", "problem")
 
 
 class PresentedCertificates(NamedTuple):
-    """The certificates that a node presents to a new client. ``ca`` is None if machines trust its CA already."""
+    """What a node shows a new client. ``ca`` is None without TLS, or if the node serves no CA, as with a public one."""
 
     ca: str | None
     has_tls: bool

@@ -64,7 +64,7 @@ def set_mode(servers: str, secret_file: Path | None, mode: "Mode") -> None:
 
 
 def switch_on(servers: str, secret_file: Path | None, *, plain_text: bool, force: bool) -> None:
-    """Set mode ``on``, unless it would refuse clients that are served now. Raises OttlaError.
+    """Set mode ``on``. Raises OttlaError, without ``force`` also if that would refuse clients that are served now.
 
     With ``plain_text``, clients on other machines need no TLS.
     """

@@ -45,7 +45,7 @@ def change_password(
     old_password_file: Path | None = None,
     keep_old: bool = False,
 ) -> None:
-    """Change a user's password, with a permission or with the old one. Raises NotFound, UsageProblem, OttlaError."""
+    """Change a user's password, which needs a permission or the old password. Raises OttlaError."""
     if secret_file is not None and old_password_file is not None:
         raise UsageProblem("--secret-file and --old-password-file exclude each other")
     password = new_password(name, password_file, generate)
@@ -110,7 +110,7 @@ def report_change(message: str, generated: str | None) -> None:
 
 
 def new_password(name: str, file: Path | None, generate: bool) -> str:
-    """Return a new password: generated, from a file, or from a prompt. Other users could read it as an argument."""
+    """Return a new password: generated, from a file or from a prompt. An argument would be visible to other users."""
     if file is not None and generate:
         raise UsageProblem("--password-file and --generate exclude each other")
     if generate:

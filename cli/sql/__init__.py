@@ -1,1 +1,1 @@
-"""`ottla sql`: queries of topics on DuckDB. Only ``commands`` and ``formats`` load without it and pyarrow."""
+"""`ottla sql`: queries of topics on DuckDB. Only ``commands`` and ``formats`` load without DuckDB and pyarrow."""

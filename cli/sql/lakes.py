@@ -1,4 +1,4 @@
-"""The Iceberg tables that ``--lake`` adds to a query. They are read by pyiceberg: DuckDB's extension is a download."""
+"""The Iceberg tables that ``--lake`` adds to a query. pyiceberg reads them; DuckDB would download an extension."""
 
 import re
 from collections.abc import Iterator, Sequence

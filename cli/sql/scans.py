@@ -19,7 +19,7 @@ _SDK_ADVICE, _ADVICE = "give types or a larger sample", "use --type FIELD=TYPE o
 
 
 class ScannedTable:
-    """A table with a new Arrow stream for each scan. DuckDB keeps only the text of a stream's error, so this keeps it.
+    """A table with a new Arrow stream for each scan. ``error`` has the first exception; DuckDB keeps only its text.
 
     It has only Arrow's C interface, through which DuckDB requests one batch at a time.
     """

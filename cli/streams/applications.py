@@ -33,7 +33,7 @@ SPARE_COLUMNS = ("host",)
 
 
 def list_all(servers: str, output: Output) -> None:
-    """Print a row for each application. If some may be missing, OttlaError is raised last."""
+    """Print a row for each application. Then raise OttlaError if applications may be missing."""
 
     async def find(client: "Client") -> "tuple[list[Application], GroupList, list[str]]":
         found = await applications(client)

@@ -1,1 +1,1 @@
-"""The parts of the SDK's admin client: topics, configs, partition moves and groups."""
+"""The parts of the SDK's admin client: configs, partition moves, groups, queues, transactions and security."""

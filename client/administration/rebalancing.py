@@ -42,7 +42,7 @@ class Move(NamedTuple):
 
 
 class DoesNotFit(ValueError):
-    """A partition has more replicas than there are available brokers. The message names it."""
+    """A partition has more replicas than there are available machines. The message names the partition."""
 
 
 def plan(
@@ -91,7 +91,7 @@ def extend(
 ) -> list[Move]:
     """Return the moves that add replicas to the ``chosen`` partitions until each has ``count``. Raises DoesNotFit.
 
-    New replicas go to unused racks first, and are even among the chosen partitions, then over the cluster.
+    A new replica prefers an unused rack, then the broker with the fewest chosen partitions, then the fewest replicas.
     """
     after = _Layout(partitions, racks, machines)
     after.extend(sorted(set(chosen)), count)
@@ -146,7 +146,6 @@ class _Layout:
         return [Move(key, before[key], after) for key, after in self.replicas.items() if after != before[key]]
 
     def extend(self, keys: Sequence[TopicPartitionKey], count: int) -> None:
-        """Add replicas to these partitions until each has ``count``."""
         among = Counter(broker for key in keys for broker in self.replicas[key])
         for key in keys:
             while len(replicas := self.replicas[key]) < count:
@@ -178,7 +177,7 @@ class _Layout:
                     self._replace(key, broker, target)
 
     def spread_over_racks(self) -> None:
-        """Separate replicas in the same rack, as long as another rack has none, with the fewest moves."""
+        """Move replicas that share a rack to racks that have no replica of their partition."""
         for key in self.replicas:
             while (step := self._rack_move(key)) is not None:
                 self._replace(key, *step)

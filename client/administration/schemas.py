@@ -48,7 +48,10 @@ class SchemaInvalid(SchemaRefused):
 _KINDS = {404: SchemaNotFound, 409: SchemaIncompatible}
 INVALID, UNAVAILABLE = 42201, 50004
 FAILOVER_S, FAILOVER_PAUSE_S = 10.0, 0.1
-"""A request is repeated for so long while the registry changes its leader. A repeated DELETE could delete more."""
+"""How long and how often a request is retried while the registry changes its leader.
+
+A DELETE is never retried, since it could delete more.
+"""
 
 
 async def ask_registry(

@@ -23,7 +23,7 @@ DERIVED: dict[ResourceType, tuple[str, ...]] = {
     "group": ("", _CONNECTOR, connector_topic("")),
     "transactional-id": ("", _CONNECTOR, _WORKERS, connector_topic("")),
 }
-"""What stands before the prefix in the names of a team's resources."""
+"""By resource type, the strings that may precede a team's prefix in the names of its resources."""
 _SHARED = ("_", "http-", "removed.")
 """The beginnings of names that nodes and mirrors choose."""
 

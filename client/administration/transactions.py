@@ -56,7 +56,7 @@ async def _list(cluster: Cluster, broker: BrokerId) -> tuple[tuple[ListedTransac
 
 
 # --- hanging transactions ---------------------------------------------------------------------------------------------
-# Lists and aborts hanging transactions: those that are open in a partition, but that no coordinator knows.
+# A hanging transaction is open in a partition, but no coordinator knows it.
 
 LIST_TIMEOUT_S = 5.0
 ABORT_TIMEOUT_S = 15.0
@@ -146,7 +146,7 @@ def transaction_document(listed: ListedTransaction, now_ms: int) -> dict[str, An
 
 
 def hanging_document(hanging: HangingTransaction) -> dict[str, Any]:
-    """Return a hanging transaction. ``offset`` is that of its first record."""
+    """Return a hanging transaction as a JSON document. ``offset`` is that of its first record."""
     return {
         "topic": hanging.topic,
         "partition": hanging.partition,

@@ -34,7 +34,7 @@ CHECK_INTERVAL = 500
 """The number of records after which a caller checks the backlog."""
 CHECK_INTERVAL_BYTES = 4 << 20
 LARGE_BYTES = 1 << 10
-"""The bytes of larger values count toward the next check too."""
+"""A value above this size is large: its bytes count toward CHECK_INTERVAL_BYTES."""
 POLL_S = 0.001
 STALLED_S = 10.0
 """After this long without an acknowledgement, ``send_nowait`` no longer waits. A failover is shorter."""
@@ -114,7 +114,6 @@ class Handover:
             self._background.call_soon(self._inner._note_cancelled)
 
     def note_resolved(self, count: int) -> None:
-        """Count records that have their outcome."""
         self.resolved += count
 
     def flush_at_exit(self) -> None:
@@ -269,7 +268,6 @@ class SendFuture(Future[T], LazyWaiter):
         return self._outcome
 
     def is_abandoned(self) -> bool:
-        """Return whether the caller has cancelled the future."""
         return self._is_cancelled
 
     def _observe(self) -> None:
@@ -303,7 +301,6 @@ class SendFuture(Future[T], LazyWaiter):
             self.set_result(self._outcome)
 
     def done(self) -> bool:
-        """Return whether the future has its outcome, or is cancelled."""
         is_resolved = self._current_outcome() is not _UNRESOLVED
         return is_resolved if self._notify is None else super().done()
 

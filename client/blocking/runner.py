@@ -66,6 +66,6 @@ def _work(
 
 
 def _soon(background: LoopThread, function: Callable[[], object]) -> None:
-    """Schedule a function before the caller's later calls. Unlike a wait, Ctrl-C cannot cancel that."""
+    """Schedule a function before the caller's later calls. This does not wait, so Ctrl-C cannot cancel the function."""
     with suppress(OttlaError, RuntimeError):  # the client is closed
         background.call_soon(function)

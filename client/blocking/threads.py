@@ -386,7 +386,7 @@ class CallbackThread:
             )
 
     def stop(self) -> None:
-        """End the thread after its current function, without waiting for that. Idempotent."""
+        """End the thread. Waits for its end only if no callback is running. Idempotent."""
         with self._starting:
             join = None if self._stopped else self._join
             self._stopped = True

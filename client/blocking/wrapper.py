@@ -22,7 +22,7 @@ class BlockingWrapper:
         BlockingWrapper.__init__(self, inner, background)
 
     def _after_fork(self) -> None:
-        """Called in a forked process, which must not get the records that the parent has fetched."""
+        """Called in the child after a fork, to drop the records that the parent has fetched."""
 
     def _before_exit(self) -> None:
         """Called when the program ends while the client is open."""
@@ -40,7 +40,6 @@ class BlockingWrapper:
         self._background.run(lambda: self._inner.__aexit__(kind, error, trace))
 
     def _items(self, iterator: AsyncIterator[T]) -> Iterator[T]:
-        """Iterate over an async generator."""
         try:
             while (item := self._background.run(lambda: anext(iterator, None))) is not None:
                 yield item

@@ -1,4 +1,4 @@
-"""A client's pool of connections, one to each node. Requests are pipelined; responses may arrive in any order."""
+"""A client's connections to nodes, and their pool. Requests are pipelined; responses may arrive in any order."""
 
 import asyncio
 import errno
@@ -91,7 +91,7 @@ class ConnectionLost(OttlaError):
 
 
 class AddressUnreachable(ConnectionLost):
-    """No node responded to an attempt to connect."""
+    """No connection to an address could be opened, or the login there got no usable response."""
 
 
 class LoginRefused(AuthenticationFailed, ConnectionLost):
@@ -455,7 +455,6 @@ class ConnectionPool:
         self._failed_s[address] = self._clock.monotonic()
 
     def failed_lately(self, address: Address) -> bool:
-        """Return whether the node failed within the last FAILURE_REMEMBERED_S."""
         failed_s = self._failed_s.get(address)
         return failed_s is not None and self._clock.monotonic() - failed_s < FAILURE_REMEMBERED_S
 

@@ -27,7 +27,7 @@ from .tls import tls_problem
 
 LOGIN_PATH = "/v1/login"
 LOGIN_S = 10.0
-"""A node delays its response to a wrong password."""
+"""The timeout of a login request. It is long because a node delays its response to a wrong password."""
 RENEWED_S = 300.0
 """After this time, a client with a password gets another token, before the old one expires."""
 NONCE_BYTES = 18
@@ -120,14 +120,14 @@ def _read(environment: Mapping[str, str], variable: str) -> str | None:
 
 
 class LoginTimeout(OttlaError):
-    """A node did not respond to a login. Another one may."""
+    """A login may succeed later: the node gave no usable response, or the user's token function failed."""
 
     code = "OTTLA-CONNECTION-LOST"
     retriable = True
 
 
 class Login:
-    """Logs one client in. The token of a login is used until a node refuses it."""
+    """Logs one client in. The token of a password login is reused for RENEWED_S, or until a node refuses it."""
 
     def __init__(self, credentials: Credentials, scheme: str = "http") -> None:
         """``scheme`` is "https" if the session that ``token`` gets uses TLS."""
@@ -267,7 +267,7 @@ async def _request(node: _Node, message: Mapping[str, Any]) -> dict[str, Any]:
 # The logins that `ottla login` keeps for this user of the machine: the CA of each cluster, and a token.
 
 VARIABLE = "OTTLA_LOGINS"
-"""Names another file."""
+"""The environment variable that overrides the path of the file with the logins."""
 
 
 class SavedLogin(msgspec.Struct, frozen=True):

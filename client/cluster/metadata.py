@@ -49,8 +49,8 @@ from .reachability import Reachability
 TOPICS_MAX = 2 * CLUSTER_PARTITIONS_MAX
 """The number of topics whose metadata is cached and refreshed. The least recently requested are dropped first.
 
-A consumer takes a topic that is not cached for a deleted one. So all topics of a cluster fit, and as many whose
-deletion this client has not noticed.
+A consumer takes a topic that is not cached for a deleted one. So the cache fits all topics of a cluster, and as many
+again whose deletion this client has not noticed.
 """
 GONE_MAX = 10_000
 """The number of missing and of deleted topics that are remembered."""
@@ -89,11 +89,9 @@ class TopicCache:
         return self._topics
 
     def find(self, name: str) -> TopicMetadata | None:
-        """Return the topic's cached metadata, or None."""
         return self._topics.get(name)
 
     def name_of(self, topic_id: TopicId) -> str | None:
-        """Return the name of a cached topic, or None."""
         return self._names.get(topic_id)
 
     def use(self, name: str) -> TopicMetadata | None:
@@ -177,7 +175,7 @@ REQUEST_TIMEOUT_S = 5.0
 It is longer than a controller failover, but short enough to give up a node that lost power.
 """
 CLOSING_S = 5.0
-"""How long a client that closes waits for its parts that other tasks are closing."""
+"""How long ``close`` waits for the consumers and queues that other tasks are closing."""
 NOT_FOUND_TIMEOUT_S = 1.0
 """How long to retry an unknown topic. Not every node may know a topic that another client has just created."""
 TOPIC_NAME_MAX = 1024
@@ -209,7 +207,7 @@ class _Refresh(NamedTuple):
     task: asyncio.Task[None]
 
     def serves(self, names: frozenset[str], auto_create: bool, metadata_index: int) -> bool:
-        """Return whether its response covers these topics."""
+        """Return whether the request is still in flight, and its response will cover these topics and be new enough."""
         if self.task.done() or self.metadata_index < metadata_index:
             return False
         return names <= self.names and (self.auto_create or not auto_create)

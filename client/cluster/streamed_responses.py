@@ -12,8 +12,8 @@ CHUNK_BYTES = 64 << 10
 async def write_while_read(request: web.Request, response: web.StreamResponse, data: bytes, stall_s: float) -> None:
     """Write ``data`` in chunks. Raises TimeoutError if the client accepts nothing for ``stall_s``, and ConnectionError.
 
-    A socket becomes writable again only when a large part of its buffer is sent, which can take a slow reader longer
-    than that.
+    Progress is measured in sent bytes. A socket becomes writable again only when a large part of its buffer is sent,
+    which can take a slow reader longer than ``stall_s``.
     """
     loop = asyncio.get_running_loop()
     timer: asyncio.TimerHandle

@@ -23,7 +23,7 @@ TaskCoroutine = Coroutine[Any, Any, None]
 class TaskSupervisor:
     """The running background tasks of one producer or consumer.
 
-    ``wake`` is called whenever a task ends. After a task that failed unexpectedly, ``wake`` is called a second later,
+    By default, ``wake`` is called when a task ends. After an unexpected failure that call is delayed by a second,
     so that a bug never causes a busy loop.
     """
 

@@ -23,7 +23,7 @@ SESSION_PATH = "/v1/session"
 RESPONSE = aiohttp.ClientTimeout(total=5.0)
 REMEMBERED_S = 1.0
 OPEN_REMEMBERED_S = 10.0
-"""In mode ``open`` there is no permission to lose."""
+"""How long a result is cached in mode ``open``, where a caller has no permission that it could lose."""
 _REFUSALS = {"group": ErrorCode.GROUP_AUTHORIZATION_FAILED, "topic": ErrorCode.TOPIC_AUTHORIZATION_FAILED}
 REMEMBERED_MAX = 1_000
 TLS_REQUIRED = "OTTLA-TLS-REQUIRED"
@@ -40,7 +40,7 @@ class HttpCaller(NamedTuple):
 
 
 class HttpAuthenticator:
-    """Has the nodes authenticate the callers of this program. A result is cached for a second."""
+    """Has the nodes authenticate the callers of this program. Results are cached: see REMEMBERED_S."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -71,9 +71,9 @@ class HttpAuthenticator:
     ) -> HttpCaller:
         """Authenticate an HTTP caller, and check that it may perform ``operation`` on ``resource``.
 
-        ``authorization`` is the HTTP header of its request, and ``host`` its IP address. In mode ``trial``, everybody
-        may unless ``is_strict``. Raises AuthenticationFailed, NotAuthorized, OTTLA-TLS-REQUIRED, and ConnectFailed if
-        no node responds.
+        ``authorization`` is the HTTP header of its request, and ``host`` its IP address. In mode ``trial``, the
+        permission is enforced only if ``is_strict``. Raises AuthenticationFailed, NotAuthorized, OTTLA-TLS-REQUIRED,
+        and ConnectFailed if no node responds.
         """
         is_private = has_tls or is_loopback(host)
         if _is_password(authorization) and not is_private:

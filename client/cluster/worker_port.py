@@ -199,7 +199,7 @@ async def serving(runner: web.AppRunner, tls: WorkerTls | None) -> AsyncIterator
 async def while_authorized(
     request: web.Request, handler: Handler, authorize: Callable[[], Awaitable[object]]
 ) -> web.StreamResponse:
-    """Run a read-only handler, and repeat ``authorize`` each second until it returns.
+    """Run a read-only handler, and repeat ``authorize`` each second until the handler returns.
 
     If the caller loses its permission, the handler is cancelled and the refusal is raised.
 

@@ -74,7 +74,6 @@ class FetchBuffer:
         self._deferred[key] = deque()
 
     def is_deferred(self, key: TopicPartition) -> bool:
-        """Return whether ``pop`` passes over this partition."""
         return key in self._deferred
 
     def has_others(self) -> bool:
@@ -95,7 +94,7 @@ class FetchBuffer:
         deferred.clear()
 
     def peek(self) -> PrefetchItem | None:
-        """Return the item that ``pop`` would return."""
+        """Return the item that ``pop`` would return if no partition were deferred, without removing it."""
         return next((item for item in self._items if item.generation == item.partition.generation), None)
 
     def pop_of(self, partition: PartitionState) -> FetchedBatch | None:

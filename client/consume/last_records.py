@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, Protocol
 from ..records import ConsumerRecord, K, V
 
 LOOK_BACK_MORE = 8
-"""How many times further back to look if compaction has left too few records."""
+"""The factor by which the range of offsets grows if it has too few records, as after compaction."""
 
 
 class Seekable(Protocol):

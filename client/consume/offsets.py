@@ -47,8 +47,8 @@ async def list_offsets(
     """Look up the offset of each partition at ``position``, with retries for ``timeout_s``.
 
     ``position`` is ``earliest``, ``latest``, ``max_time``, or ``time`` with a ``timestamp_ms``. If ``committed`` is
-    true, the log ends at the first record of an open transaction, and the lookup waits until that is after this
-    client's commits. If a leader is unreachable or refuses, the partition's result is the error. The function
+    true, the log ends at the first record of an open transaction, and the lookup waits until this client's committed
+    transactions are readable. If a leader is unreachable or refuses, the partition's result is the error. The function
     itself raises nothing.
     """
     targets = (TopicIdPartition(topic_id, number) for number in partitions)
