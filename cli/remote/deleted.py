@@ -36,6 +36,7 @@ from ottla.protocol.backups import (
     TakenOver,
     TakeOverRequest,
 )
+from ottla.protocol.message import pieces
 from ottla.protocol.mirrors import TopicOrigin
 from ottla.raft.metadata.commands import MAX_PARTITIONS_AT_ONCE
 from ottla.raft.metadata.config_tables import DELETE_ON_DISABLE, REMOTE_ENABLE, RESTORE_BACKUP
@@ -342,11 +343,9 @@ async def _noted_pointers(store: StoreThroughNodes, notes: Sequence[DeletionNote
 
 async def _attach(nodes: Nodes, topic_id: TopicId, pointers: Mapping[int, RemotePointer]) -> None:
     """Give the partitions their pointers, and wait until their leaders serve the records."""
-    entries = list(pointers.items())
-    for first in range(0, len(entries), MAX_PARTITIONS_AT_ONCE):
-        some = tuple(entries[first : first + MAX_PARTITIONS_AT_ONCE])
+    for some in pieces(pointers.items(), MAX_PARTITIONS_AT_ONCE):
         await nodes.send_to_any(RestorePointersRequest(topic_id, some, 0), PointersRestored)
-    ends = {TopicIdPartition(topic_id, partition): each.end_offset for partition, each in entries}
+    ends = {TopicIdPartition(topic_id, partition): each.end_offset for partition, each in pointers.items()}
     while True:
         await nodes.refresh()
         if all(log.end >= ends[key] for key, log in (await nodes.describe_logs(ends.keys())).items()):

@@ -17,6 +17,7 @@ from ..cluster.connection import ConnectionLost
 from ..cluster.metadata import Cluster
 from ..consume.offsets import send_to_leaders
 from ..errors import OttlaError, error_for
+from .requests import ask_broker
 
 RESPONSE_SLACK_S = 5.0
 """How long to wait for the response after the broker's own timeout for its followers."""
@@ -48,9 +49,7 @@ async def delete_records(
 
 async def _send(cluster: Cluster, broker: BrokerId, request: DeleteRecordsRequest) -> DeletionResults:
     try:
-        connection = await cluster.connection(broker, "main")
-        timeout_s = request.timeout_ms / 1000 + RESPONSE_SLACK_S
-        response = (await connection.request(request, timeout_s=timeout_s)).message
+        response = await ask_broker(cluster, broker, request, request.timeout_ms / 1000 + RESPONSE_SLACK_S)
     except ConnectionLost as lost:
         return {target.partition: lost for target in request.partitions}
     if isinstance(response, DeleteRecordsResponse):

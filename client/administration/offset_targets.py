@@ -9,7 +9,7 @@ from ottla.log.model import Offset, TopicId, TopicPartitionKey
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.log_ends import with_plain_end
 from ottla.protocol.message import pieces
-from ottla.protocol.offsets import EARLIEST, LATEST, OffsetResult
+from ottla.protocol.offsets import EARLIEST, LATEST
 
 from ..cluster.metadata import Cluster
 from ..consume.offsets import list_offsets, offsets_for_time
@@ -158,7 +158,6 @@ async def _offsets(
     for number, response in responses.items():
         if isinstance(response, OttlaError):
             raise response
-        assert isinstance(response, OffsetResult)
         assert response.offset is not None, f"{topic}-{number} has a beginning and an end"
         found[number] = response.offset
     return found

@@ -217,9 +217,7 @@ async def revive_jobs(
         results: list[ErrorCode] = []
         for some in pieces(wanted, JOBS_MAX):
             try:
-                connection = await cluster.connection(broker, "main")
-                request = ReviveJobsRequest(group, topic_id, some)
-                response = (await connection.request(request, timeout_s=TIMEOUT_S)).message
+                response = await ask_broker(cluster, broker, ReviveJobsRequest(group, topic_id, some), TIMEOUT_S)
             except ConnectionLost as lost:
                 return dict.fromkeys(numbers, lost)
             if isinstance(response, ErrorResponse):
