@@ -141,7 +141,7 @@ async def list_dead_letters(
     limit: int | None = None,
     bytes_max: int | None = None,
 ) -> list[DeadLetterDescription]:
-    """Return the dead letters that wait. With ``bytes_max``, keys and values are cut, and headers left out."""
+    """Return the dead letters not retried yet. With ``bytes_max``, keys and values are cut, and headers left out."""
     if limit is not None and (type(limit) is not int or limit < 1):
         raise ConfigError(f"limit is {limit!r:.100}.", hint="Give a number of dead letters from 1.")
     match topic, group, application, connector:
@@ -203,7 +203,7 @@ class QueueDeadJobs:
         await require_all(self._cluster, f"the dead letters of {self._topic}", needs)
 
     async def read(self, limit: int | None = None, bytes_max: int | None = None) -> list[DeadLetterDescription]:
-        """Return the dead letters that wait, each partition in order. A job may have several."""
+        """Return the dead letters that were not retried yet, each partition in order. A job may have several."""
         if not (stored_in := configured_topic(await self._configs(), self._topic)):
             await describe_queue(self._cluster, self._topic, self._group)  # a mistyped group has no settings either
             raise NoDeadLetterTopic(
@@ -238,7 +238,7 @@ class QueueDeadJobs:
             return {}
 
     def _describe(self, record: StoredDeadLetter) -> DeadLetterDescription | None:
-        """Return a record as a dead letter of this queue, or None if it is another one."""
+        """Return a record as a dead letter of this queue, or None if it is another queue's or lacks the headers."""
         about = error_headers(record, DEAD_LETTER_HEADER)
         partition, offset, attempts = (_number(about.get(name)) for name in ("partition", "offset", "delivery.count"))
         if (about.get("topic"), about.get("group")) != (self._topic, self._group):
@@ -250,7 +250,7 @@ class QueueDeadJobs:
         return DeadLetterDescription(self._topic, partition, offset, reason, attempts, record, acquisition)
 
     async def retry(self, letters: Sequence[DeadLetterDescription]) -> RetriedJobs:
-        """Deliver the jobs of ``read`` again, and record that. Those that are waiting or held stay as they are."""
+        """Deliver the jobs of these dead letters again, and record the retry. Jobs that are not dead are unchanged."""
         admin = GroupAdmin(self._cluster)
         if self._warn is None and letters:  # a retry that is not recorded would be repeated by the next one
             last = letters[-1].record

@@ -12,9 +12,9 @@ log = logging.getLogger("ottla.client")
 
 HOUR_MS = 3_600_000
 RECENT_MS = 60_000
-"""Younger records last about as long as any new record, so they cost no request."""
+"""Records younger than this are kept about as long as new ones, so the retention is not looked up for them."""
 WARNING_SHARE = 0.9
-"""The share of ``retention.ms`` from which a row of a frame is about to be deleted."""
+"""A row of a data frame counts as about to be deleted once its age reaches this share of ``retention.ms``."""
 
 
 async def expiry_reason(cluster: Cluster, topic: str, oldest_ms: int | None) -> str | None:

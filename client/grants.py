@@ -16,16 +16,16 @@ E = TypeVar("E", bound=BaseException)
 
 _USER = re.compile(r"User:(.+?) may not ")
 _CONSUME, _PRODUCE = frozenset({"read"}), frozenset({"write", "create"})
-"""The operations that these shorthands of ``ottla acl grant`` allow."""
+"""The operations that the shorthands ``consume`` and ``produce`` of ``ottla acl grant`` allow."""
 _INCLUDED = {"describe": {"read", "write", "delete", "alter"}, "describe-configs": {"alter-configs"}}
-"""Operations, and those whose permission includes them."""
+"""For an operation, the other operations whose permission implies it."""
 
 
 class Need(NamedTuple):
     """A permission that some work needs.
 
     ``granted_as`` replaces the name in the advice, such as ``sales-*`` for names that differ between runs. Work goes on
-    without a permission that ``is_optional``, but the advice for another one includes it.
+    without a permission that ``is_optional``, but the advice after another refusal includes it.
     """
 
     operation: Operation

@@ -138,7 +138,7 @@ class GroupConsumer(BaseConsumer[K, V]):
 
     @property
     def member_id(self) -> str | None:
-        """The id under which the group knows this consumer, or None while it is not in the group."""
+        """This consumer's member id, or None if it has no group, or waits for a classic group to assign it an id."""
         return self._membership.identity().member_id or None
 
     async def close(self) -> None:
@@ -440,7 +440,7 @@ def uncommitted_offsets(consumer: GroupConsumer[Any, Any]) -> dict[tuple[str, in
 
 
 def has_backlog(consumer: GroupConsumer[Any, Any]) -> bool:
-    """Return whether the partitions of a group consumer have records that it has not returned, or that is unknown."""
+    """Return whether a group consumer may have records left: a lag is above 0 or unknown, or a fetch has failed."""
     partitions = consumer._fetcher.partitions
     return any(partitions[key].failures or lag != 0 for key, lag in consumer.lag().items())
 
@@ -453,7 +453,7 @@ def has_unfinished(consumer: GroupConsumer[Any, Any]) -> bool:
 def is_at_end(consumer: GroupConsumer[Any, Any], topic: str, partition: int) -> bool:
     """Return whether a group consumer has returned all records of a partition.
 
-    It returns False if its last fetch has failed, or an open transaction hides records.
+    It is False if the partition is not assigned, its last fetch has failed, or an open transaction hides records.
     """
     found = consumer._fetcher.partitions.get(TopicPartition(topic, partition))
     if found is None or found.failures or found.is_unstable:

@@ -14,7 +14,7 @@ from .native_threads import SimpleQueue, start_thread
 T = TypeVar("T")
 
 TURN_S = 0.005
-"""After handlers have kept the event loop for this long, it gets to send acknowledgements and to notice signals."""
+"""Workers yield to the event loop after this time, so that it can send acknowledgements and notice signals."""
 
 Around = Callable[[T], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
 """A hook: it returns the context manager in whose block the handler gets a job or record."""

@@ -1,4 +1,4 @@
-"""Heartbeats for a member of a classic group whose event loop is blocked, sent from another one."""
+"""Heartbeats for a member of a classic group whose event loop is blocked, sent from another event loop."""
 
 from typing import Any
 
@@ -12,9 +12,9 @@ TIMEOUT_S = 5.0
 
 
 async def send_heartbeat(cluster: Cluster, consumer: GroupConsumer[Any, Any]) -> None:
-    """Send a heartbeat for a consumer of another event loop. ``cluster`` belongs to this one.
+    """Send a heartbeat for a consumer of another event loop. ``cluster`` belongs to the calling loop.
 
-    The response does not matter, since the consumer sees the same one later. Raises OttlaError.
+    The response does not matter, since the consumer's own next heartbeat gets the same one. Raises OttlaError.
     """
     who = consumer._membership.identity()
     if consumer.group is not None and who.member_id and who.epoch is not None:

@@ -81,7 +81,6 @@ class Holder(ABC):
         """Count a cancellation that is in progress as an interruption, even if the task will catch it."""
 
     def interrupt(self, error: BaseException) -> None:
-        """Note that this exception has interrupted the work."""
         self._interruption = error
 
     @property

@@ -223,7 +223,7 @@ class KeyCalls:
     async def page(
         self, topic: str, key: bytes, decoding: Decoding, start: int | None, limit: int, timeout_s: float
     ) -> tuple[list[ConsumerRecord[Any, Any]], int | None]:
-        """Return the records of one response, and where the history continues. Without ``start``, only the newest."""
+        """Return one page of a key's records, and the offset of the next page. No ``start`` means the newest record."""
         records, offset = await self._read(topic, key, start, limit, timeout_s)
         return await _decoded(records, decoding), offset
 

@@ -54,7 +54,7 @@ def _decoding(name: str) -> Iterator[None]:
 # What `ottla mirror show`, `ottla doctor` and the console say about a mirror.
 
 SILENT_S = 30.0
-"""A process that has not stored the state for so long does not run."""
+"""A mirror counts as stopped if its process has not stored the state for this long."""
 LAG_S_MAX = 60.0
 
 
@@ -87,7 +87,6 @@ class MirrorReport(NamedTuple):
 
     @property
     def is_lagging(self) -> bool:
-        """Whether ``lag_s`` exceeds LAG_S_MAX."""
         return self.lag_s is not None and self.lag_s > LAG_S_MAX
 
 

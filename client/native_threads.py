@@ -2,7 +2,7 @@
 
 There ``threading.Thread`` is a greenlet in the caller's thread. asyncio knows one running loop for each thread, so an
 event loop in a greenlet would make all other greenlets look like coroutines, and Django would refuse their queries.
-Heartbeats would also stop while another greenlet computes. So the SDK uses what gevent has replaced.
+Heartbeats would also stop while another greenlet computes. So the SDK uses the unpatched originals.
 """
 
 import _queue

@@ -19,7 +19,7 @@ from .errors import ConfigError, error_for
 
 RESTORE_BACKUP = "restore.backup"
 PAUSE_S, LAG_S = 0.1, 5.0
-"""A node may learn of a new topic so much later than another."""
+"""A topic id that a node does not know yet is retried every PAUSE_S for LAG_S, since its metadata may lag."""
 
 
 def continues(origin: TopicOrigin | None, topic_id: str, partition: int, offset: int) -> bool:

@@ -515,7 +515,6 @@ class Producer(SendsColumns[K, V]):
         return encode_columns(self._encoding, given, self._clock.now_ms)
 
     async def send_encoded_columns(self, columns: EncodedColumns) -> None:
-        """Send what ``encoded_columns`` has prepared, and wait until all records are acknowledged."""
         await self._acknowledged(self._send_encoded_columns_nowait, columns)
 
     def _send_encoded_columns_nowait(self, columns: EncodedColumns) -> "asyncio.Future[None]":

@@ -79,9 +79,9 @@ class ClusterCodec(Generic[T]):
 
     @abstractmethod
     async def learn(self, contents: Iterable[bytes | None], topic: str = "") -> bool:
-        """Fetch what ``decode`` needs for these keys or values of a topic. Returns whether it must be called for them.
+        """Fetch what ``decode`` needs for these keys or values of a topic. Raises OttlaError.
 
-        Raises OttlaError.
+        Returns whether they must pass ``decode``, or can be returned as they are.
         """
 
     @abstractmethod
@@ -169,7 +169,7 @@ def codec_for(what: Any, flag: str = "value") -> "Codec[Any] | None":
 
 
 def codec_with_class_names(union: Any) -> "JsonCodec[Any]":
-    """Return the codec that writes ``["Paid", {...}]`` for a union, and so takes classes with the same fields."""
+    """Return the codec that writes ``["Paid", {...}]`` for a union, so that its classes may have the same fields."""
     classes = union_classes(union)
     functions = {kind.__name__: _json_functions(kind, "value") for kind in classes}
     split = msgspec.json.Decoder(tuple[str, msgspec.Raw]).decode

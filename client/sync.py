@@ -517,7 +517,7 @@ __all__ = [
 
 
 def __getattr__(name: str) -> Any:
-    """Return a class that is imported late, or a name that never waits and so is that of the asyncio SDK."""
+    """Import a blocking class at its first use. Names that need no blocking version come from the asyncio SDK."""
     if name in _LATE_MODULES:
         with late_import:
             return getattr(import_module(f"ottla.client.blocking.{_LATE_MODULES[name]}"), name)

@@ -41,7 +41,7 @@ PLACEHOLDERS: dict[str, Any] = {
     "int8[]": list(PLACEHOLDER.encode()),
     "uuid[]": ["b68a35a7-17ad-35b3-af2a-ae46edb4545a"],
 }
-"""Debezium's placeholders for unchanged TOAST values of the types that do not use ``PLACEHOLDER``, or a list of it."""
+"""Debezium's placeholders for unchanged TOAST values, by type. Other types use ``PLACEHOLDER`` or a list of it."""
 ALL_PLACEHOLDERS = [PLACEHOLDER, [PLACEHOLDER], [PLACEHOLDERS["bytea"]], *PLACEHOLDERS.values()]
 
 
@@ -84,5 +84,5 @@ def parse_table(value: bytes) -> TableHeader:
 
 @lru_cache(maxsize=1024)
 def parse_names(value: bytes) -> tuple[str, ...]:
-    """Decode the header ``ottla.key`` or ``ottla.nulls``. Raises msgspec.MsgspecError."""
+    """Decode a header with a list of columns, such as ``ottla.key``. Raises msgspec.MsgspecError."""
     return msgspec.json.decode(value, type=tuple[str, ...])

@@ -28,7 +28,7 @@ CAUSE = os.path.join("common", "not-compiled.txt")
 
 _SWITCHED_OFF = f"{SWITCH} is set"
 _IMPORTED_BEFORE = "this process has imported Ottla before, and removed it from sys.modules"
-"""As coverage.py does. An extension is initialised once, and would keep the classes of the first import."""
+"""coverage.py causes this. An extension is initialised once, and would keep the classes of the first import."""
 _ROOT = os.path.dirname(os.path.dirname(__file__))
 
 

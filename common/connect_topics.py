@@ -1,7 +1,7 @@
 """The topics in which connectors keep their state, as far as nodes and tools must know them."""
 
 OFFSETS_TOPIC, TABLES_TOPIC = "connect-offsets", "connect-tables"
-"""These are shared by all connectors, so a permission on them is one for the connectors of all teams."""
+"""All connectors share these topics, so a permission on them covers the state of every team's connectors."""
 OWN_OFFSETS_PREFIX = f"{OFFSETS_TOPIC}."
 
 

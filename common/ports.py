@@ -15,7 +15,7 @@ from contextlib import ExitStack
 from .randomness import RandomSource, SystemRandomSource
 
 PORTS = range(12_000, 27_000)
-"""Outgoing connections and servers on port 0 get higher ports, so they never take a reserved one."""
+"""Below the ephemeral ports, so outgoing connections and servers on port 0 never take a reserved one."""
 ATTEMPTS_MAX = 1_000
 
 

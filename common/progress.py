@@ -29,7 +29,6 @@ class Bar:
         return self._progress is not None
 
     def advance(self, by: float = 1.0) -> None:
-        """Add ``by`` steps to those done."""
         self.done += by
         if self._progress is not None and self.done - self._shown >= STEP:
             self.to(self.done)

@@ -19,7 +19,7 @@ from .arguments import check_flag, check_number, check_whole
 # diverged since that record, the leader reports it, also to the next process that continues from the commit (KIP-320).
 
 RUNS_MAX = 64
-"""Epoch changes that are remembered. Records read before them have long been processed."""
+"""The number of epoch changes that are remembered. The records of older epochs have long been processed."""
 
 
 class ReadEpochs:
@@ -231,7 +231,7 @@ class PartitionState:
         self.start = start
         # From the last response. For readers of committed records it is the last stable offset.
         self.high_watermark: Offset | None = None
-        self.is_unstable = False  # whether an open transaction hides records behind that
+        self.is_unstable = False  # whether an open transaction hides records after ``high_watermark``
         self.lookup: str | None = start if isinstance(start, str) else None
         self._position: Offset | None = None if isinstance(start, str) else Offset(start)
         self.restart_at = self._position  # where to read again if the user's transaction is aborted
@@ -266,7 +266,7 @@ class PartitionState:
 
     @property
     def is_fetched(self) -> bool:
-        """Whether all wanted records have been fetched."""
+        """Whether ``fetch_until`` is set, and all records before it have been fetched."""
         return self.fetch_until is not None and self.fetch_offset is not None and self.fetch_offset >= self.fetch_until
 
     def end_batch(self) -> None:

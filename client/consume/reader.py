@@ -81,7 +81,7 @@ class BatchIterator:
         """Return the next ``count`` records as columns, or all that are left."""
         begin = self.taken
         end = min(begin + count, len(self._offsets))
-        next(islice(self._left, end - begin, end - begin), None)  # advances it by so many
+        next(islice(self._left, end - begin, end - begin), None)  # skips the offsets of these records
         self.rows = _rows_from(end, self.partition, self._columns, self._left)
         return self._columns.part(begin, end)
 
@@ -253,7 +253,7 @@ class RecordReader:
 
     @property
     def decodes(self) -> bool:
-        """Return whether this reader must pass records through codecs or interceptors."""
+        """Whether this reader must pass records through codecs or interceptors."""
         return not self._plain
 
     @property
@@ -359,9 +359,9 @@ class RecordReader:
                 self._fetcher.seek(partition, partition.position)
 
     def open(self, fetched: FetchedBatch | None) -> None:
-        """Decode a batch and make it the current one. Raises CorruptBatchError, and ConfigError without its codec.
+        """Decode a batch and make it the current one. Control batches and aborted ones are skipped.
 
-        Control batches and aborted ones are skipped.
+        Raises CorruptBatchError, and ConfigError if the library for the batch's compression is missing.
         """
         assert fetched is not None
         partition, batch = fetched.partition, fetched.batch
@@ -448,7 +448,7 @@ def _bad_interceptor(interceptor: OnConsume, record: ConsumerRecord[Any, Any], r
 
 
 def _has_right_crc(batch: RecordBatch) -> bool:
-    """Return whether the batch is as its producer sent it. Otherwise its header does not show where it ends."""
+    """Return whether the batch's CRC is right. If not, its header cannot be trusted to say where the batch ends."""
     try:
         batch.verify_crc()
     except CorruptBatch:

@@ -25,7 +25,7 @@ from .unfinished_records import Delivery, Record, UnfinishedRecords, handled_del
 STOP_CHECK_S = 0.2
 """How soon an idle ``run`` notices ``stop``."""
 DELIVERY_RECORDS = 1000
-"""The records that a worker or a blocking loop takes at a time. A change of threads costs as much as 100 records."""
+"""How many records a worker or blocking loop takes at a time. A thread switch costs as much as 100 records."""
 DELIVERY_S = 1.0
 """If other partitions wait for a worker, a delivery ends after this time. Its other records are fetched again."""
 
@@ -59,7 +59,7 @@ class ConsumerRunner:
         self._timers: dict[Delivery, asyncio.TimerHandle] = {}
 
     async def begin(self) -> None:
-        """Become the consumer's only reader. Raises ConsumerBusy, and what its ``start`` raises."""
+        """Become the consumer's only reader. Raises ConsumerBusy, and what the consumer's ``start`` raises."""
         await self.consumer._ready()
         self._until_end.enter_context(self.consumer._guard)
         # A record is decoded just before its handler, so interceptors and ``on_error`` see no record early or twice.
@@ -69,7 +69,7 @@ class ConsumerRunner:
         self._until_end.callback(self._unfinished.rewind)
 
     def end(self) -> None:
-        """Let others read again. A thread that is still in its handler keeps its partition until that returns."""
+        """Let others read again. A thread that is still in its handler keeps its partition until it returns."""
         if self._reading_task is not None:
             self._reading_task.cancel()
         self._until_end.close()
@@ -165,7 +165,7 @@ class ConsumerRunner:
                     result = await call(record)
                     if result is not None and needs_await(result) and inspect.iscoroutine(result):
                         await completed(result)
-                    if cancelling() > cancellations:  # the handler has caught it, so its record is not finished
+                    if cancelling() > cancellations:  # the handler swallowed a cancellation: not finished
                         raise asyncio.CancelledError
                     record = None
                     if monotonic() > turn_ends_s:  # a handler that never waits would stop heartbeats and commits

@@ -19,7 +19,7 @@ fetch buffer and the committable offset. ``UnfinishedRecords`` alone changes the
     its handler fails, or its loop is interrupted        rewind                  FETCHED    FETCHED
     seek, or the partition is lost                       forget                  dropped    dropped
 
-Going back to FETCHED is a seek. ``run`` knows how its handler has ended. Of a loop that is only inferred, by the
+Going back to FETCHED is a seek. ``run`` knows how its handler has ended. How a loop has ended is inferred by the
 ``holder`` (holders.py).
 
 Invariants: In each partition the states follow the offsets: FINISHED, IN_FLIGHT, PENDING, FETCHED. A partition's
@@ -100,7 +100,7 @@ class Delivery:
         return [self.records[index] for index in range(len(self.records))[begin:end] if self.has(index)]
 
     def count(self, pending: list[Record]) -> int:
-        """Return how many records these entries of ``records`` represent. In a ColumnDelivery, each is many."""
+        """Return how many records these entries represent. An entry of a ColumnDelivery stands for several."""
         return len(pending)
 
     def withdraw(self, keys: Collection[Key]) -> tuple[list[Record], int]:
@@ -181,7 +181,7 @@ class UnfinishedRecords:
         self._concurrent: dict[Delivery, TopicPartition] = {}
         self.concurrency = 0  # of the current call of ``run``; 0 without one
         self.holder: LoopOutcome | None = None
-        self.in_transaction = False  # its end decides, and not the holder
+        self.in_transaction = False  # then the transaction's outcome finishes the records, not the holder
         self.on_idle: Callable[[], object] = lambda: None
         self._withdrawn_count = 0
         self._progress: asyncio.Event | None = None  # exists while a revocation waits
@@ -253,7 +253,10 @@ class UnfinishedRecords:
         self._seek(first_offsets(taken))
 
     def rewind(self, delivery: Delivery | None = None) -> dict[Key, int]:
-        """End a delivery, by default the only one, and fetch its unfinished records again. Returns their offsets."""
+        """End a delivery, by default the only one, and fetch its unfinished records again.
+
+        Returns the offset of the first such record by partition.
+        """
         if delivery is not None and delivery is not self._delivery and delivery not in self._concurrent:
             return {}
         delivery = delivery or self._delivery or Delivery([self.record] if self.record else [], delivered=1)
@@ -376,7 +379,7 @@ class UnfinishedRecords:
     def in_flight_s(self) -> float:
         """Return how long the current record or list has been in flight, measured from the first call that saw it.
 
-        Those of a concurrent ``run`` do not count, since they hold up only their own partitions.
+        Records of a concurrent ``run`` do not count, since they hold up only their own partitions.
         """
         now_s, delivery = self._clock.monotonic(), self._delivery
         is_idle = self.record is None and (delivery is None or delivery.finished == delivery.delivered)

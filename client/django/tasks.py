@@ -18,11 +18,11 @@ from ..outbox.writer import AutocommitOutbox
 from .tasks_api import BaseTaskBackend, base, signals
 
 DELIVERY_TIMEOUT_S = 15
-"""A request gets the error before gunicorn kills its worker, which it does after 30 s."""
+"""Short enough that a failed send raises in the web request before gunicorn kills its worker after 30 s."""
 LATER = ".later"
 LATER_FROM = timedelta(hours=1)
-"""Tasks that run later than this have their own topic. Retention would delete them before their time, and very many
-would hold back the others."""
+"""Tasks that are deferred by more than this go to a topic with the suffix LATER. In the queue's own topic, retention
+would delete them before their time, and very many of them would hold back the other tasks."""
 _OPTIONS: dict[str, Any] = {"servers": str | list, "outbox": bool, "database": str, "prefix": str}
 
 

@@ -59,7 +59,7 @@ class RangeAssignor:
     cooperative: bool = False
 
     def assign(self, members: Mapping[str, MemberSubscription], partitions: Mapping[str, int]) -> Assignment:
-        """Assign a range of each topic to each subscriber. The first members get one more if it does not divide."""
+        """Assign a range of each topic to each subscriber. Partitions left over go to the first members."""
         given: dict[str, set[TopicPartition]] = {name: set() for name in members}
         for topic, readers in _readers(members, partitions).items():
             begin, count = 0, partitions[topic]
@@ -78,7 +78,6 @@ class RoundRobinAssignor:
     cooperative: bool = False
 
     def assign(self, members: Mapping[str, MemberSubscription], partitions: Mapping[str, int]) -> Assignment:
-        """Assign each partition to the next member in turn that subscribes to its topic."""
         given: dict[str, set[TopicPartition]] = {name: set() for name in members}
         order, topics = _in_order(members), {name: set(member.topics) for name, member in members.items()}
         turn = 0
@@ -100,7 +99,6 @@ class StickyAssignor:
     cooperative: bool = False
 
     def assign(self, members: Mapping[str, MemberSubscription], partitions: Mapping[str, int]) -> Assignment:
-        """Keep current owners, and move only the partitions that a balanced assignment needs."""
         return {name: frozenset(keys) for name, keys in _sticky(members, partitions).items()}
 
 

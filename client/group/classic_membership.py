@@ -79,7 +79,6 @@ class ClassicSubscription:
 
     @property
     def cooperative(self) -> bool:
-        """Whether all assignors are cooperative."""
         return all(assignor.cooperative for assignor in self.assignors)
 
 

@@ -90,7 +90,7 @@ class Commits:
         on_stale: Callable[[], None],
         is_deleted: Callable[[TopicPartition], bool] = lambda key: False,
     ) -> None:
-        self._is_deleted = is_deleted  # a revocation may wait for the commit, so that must not wait for such a topic
+        self._is_deleted = is_deleted  # commits for a deleted topic are not retried: a revocation may wait for them
         self._coordinator = coordinator
         self._cluster = coordinator.cluster
         self._identity = identity
@@ -114,7 +114,7 @@ class Commits:
     def commit(
         self, offsets: Mapping[TopicPartition, OffsetAndMetadata], *, timeout_s: float
     ) -> Coroutine[Any, Any, None]:
-        """Commit positions. Many take several requests, each with retries for at most ``timeout_s``.
+        """Commit positions, in requests of at most PIECE partitions. Each request is retried for ``timeout_s``.
 
         Partitions that the member has not owned without a break since this call are left out. Raises CommitFailed or
         another OttlaError.
@@ -276,7 +276,6 @@ class NoCommits(Commits):
     def commit(
         self, offsets: Mapping[TopicPartition, OffsetAndMetadata], *, timeout_s: float
     ) -> Coroutine[Any, Any, None]:
-        """Do nothing."""
         return self._nothing()
 
     async def _nothing(self) -> None:

@@ -113,7 +113,6 @@ class MemberStateMachine:
 
     @property
     def joined(self) -> bool:
-        """Whether the member is in the group."""
         return self.epoch is not None
 
     # --- heartbeats --------------------------------------------------------------------------------------------------
@@ -225,8 +224,8 @@ class MemberStateMachine:
     def leave(self) -> ConsumerGroupHeartbeatRequest | None:
         """Return the last heartbeat, to send after all partitions are released.
 
-        The result is None if the member never sent a heartbeat. After one without a response, the member may be in the
-        group, so it must leave.
+        The result is None if the member never sent a heartbeat. Even an unanswered heartbeat may have added the member
+        to the group, so it must leave then.
         """
         self._left = True
         self.due_s = None

@@ -95,7 +95,6 @@ class StandaloneMembership:
         return self._owned
 
     def identity(self) -> MemberIdentity:
-        """Return the identity of a consumer that is in no group."""
         return MemberIdentity("", None)
 
     def start(self) -> None:

@@ -66,7 +66,7 @@ class Consumed:
         return bool(self._offsets)
 
     async def commit(self, transaction: TransactionOf, *, timeout_s: float) -> None:
-        """Commit these positions as part of the transaction. Raises OttlaError."""
+        """Commit the offsets that ``record_offsets`` has collected, as part of the transaction. Raises OttlaError."""
         await commit_in_transaction(self._coordinator, transaction, self._offsets, self._member, timeout_s=timeout_s)
 
     def _member(self) -> MemberIdentity:
@@ -128,8 +128,8 @@ class Consumed:
 # --- partitions -------------------------------------------------------------------------------------------------------
 
 LATE_S = 2.0
-"""If fetching committed offsets takes longer, they are ignored. The process may have been suspended until its session
-ended, and other members may own the partitions."""
+"""Committed offsets whose fetch takes longer than this are fetched again. The process may have been suspended until
+its session ended, and other members may own the partitions."""
 LEFT_MARGIN = 0.9
 """The part of the rebalance timeout that a revocation may spend waiting for the handler."""
 
@@ -199,7 +199,7 @@ class GroupPartitions:
     # --- commits -----------------------------------------------------------------------------------------------------
 
     def finished(self, keys: Iterable[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Return the positions after the finished records of these partitions, without those already committed."""
+        """Return the positions after the finished records of these partitions, except positions already committed."""
         offsets: dict[TopicPartition, OffsetAndMetadata] = {}
         unfinished = self.unfinished.offsets()
         for key in sorted(keys):
@@ -230,7 +230,7 @@ class GroupPartitions:
                 await self.try_commit(self.finished(self.fetcher.partitions), options.commit_timeout_s)
 
     async def try_commit(self, offsets: dict[TopicPartition, OffsetAndMetadata], timeout_s: float) -> None:
-        """Commit in the background, without raising errors.
+        """Commit, and store an OttlaError in ``last_commit_error`` instead of raising it.
 
         The next commit covers the same records. If there is none, the next owner reads them again.
         """

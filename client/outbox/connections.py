@@ -164,7 +164,7 @@ def async_database(given: Any, method: str) -> DatabaseConnection:
 
 
 def is_missing_table(error: BaseException | None) -> bool:
-    """Return whether an error of any of the libraries, or the one behind it, says that a table does not exist."""
+    """Return whether an error of any of the libraries, or one of its causes, says that a table does not exist."""
     if error is None:
         return False
     if "42P01" in (getattr(error, "sqlstate", None), getattr(error, "pgcode", None)):

@@ -96,7 +96,6 @@ class PartitionQueue:
 
     @property
     def is_empty(self) -> bool:
-        """Whether the partition has no undelivered batches."""
         return not self.waiting and not self.sent
 
     @property
@@ -157,7 +156,7 @@ REMEMBERED_BATCHES = 5
 
 
 GROWN_BYTES_MAX = 1 << 20
-"""Limit of a batch that has grown. Above it, brokers gain nothing."""
+"""The size limit up to which batches grow (see BatchLimits). Larger batches save the brokers no more work."""
 
 
 class Accumulator:
@@ -255,7 +254,7 @@ class Accumulator:
     ) -> PendingBatch:
         """Add a record to its partition's open batch, or to a new one. ``size`` counts its key, value and headers.
 
-        Returns that batch. The sender must learn of a new one. Raises BufferFull and then changes nothing.
+        Returns that batch. If it is new, the sender must be woken. Raises BufferFull and then changes nothing.
         """
         batch = self.open_batch(target, size, batch_bytes_max)
         if batch is not None and batch.is_near(timestamp_ms):
@@ -291,7 +290,7 @@ class Accumulator:
         return self.last_number
 
     def note_awaited(self) -> bool:
-        """Note that a caller waits for the current batches. Returns whether that is new for any of them."""
+        """Note that a caller waits for the current batches. Returns whether a batch was begun since the last call."""
         before, self._awaited_to = self._awaited_to, self.last_number
         return before != self.last_number
 

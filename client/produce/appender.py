@@ -126,7 +126,7 @@ SHORT_FRAMING_BYTES = 14
 """The same for records of less than SHORT_BYTES whose timestamp is within SHORT_MS after the batch's first."""
 SHORT_BYTES, SHORT_MS = 8_000, 8_000
 SPAN_MS_MAX = 10**14
-"""Timestamps that are further apart differ in their unit. Brokers refuse a whole batch for one in microseconds."""
+"""Timestamps further apart get separate batches: one may be in microseconds, for which brokers refuse its batch."""
 
 
 class BufferMemory:
@@ -273,7 +273,6 @@ class PendingBatch:
 
     @property
     def record_count(self) -> int:
-        """The number of records in the batch."""
         return len(self.waiters)
 
     def encoded(self) -> bytes:
@@ -338,7 +337,7 @@ class Appender:
         start: Callable[[], asyncio.AbstractEventLoop],
         place: Callable[..., None],
     ) -> None:
-        self._clock = None if type(clock) is SystemClock else clock  # reading that one needs no Python call
+        self._clock = None if type(clock) is SystemClock else clock  # the system's time is read without a Python call
         self._tally = tally
         self._partitioner = partitioner
         self._metadata = metadata
@@ -366,7 +365,7 @@ class Appender:
         return future
 
     def _checked_loop(self) -> asyncio.AbstractEventLoop:
-        """Return the producer's loop if the caller runs in it. Asking asyncio costs a system call in Python 3.11."""
+        """Return the producer's loop if the caller runs in it. ``get_running_loop`` makes a system call in 3.11."""
         loop = self._loop
         if loop is None or _thread_id() != self._thread or self._forks != _forks[0] or not loop.is_running():
             loop = self._loop = self._start()

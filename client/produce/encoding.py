@@ -38,7 +38,6 @@ class RecordEncoding(NamedTuple):
     interceptors: tuple[OnSend, ...] = ()
 
     def encoder(self) -> RecordEncoder:
-        """Return the encoder for single records."""
         intercept = (lambda *fields: self.intercepted(OutgoingRecord(*fields))) if self.interceptors else None
         return RecordEncoder(self.key, self.value, intercept)
 
@@ -175,7 +174,7 @@ def _intercepted(
     headers: list[tuple[Header, ...]] | None,
     times: list[int],
 ) -> tuple[list[Any], list[Any], list[tuple[Header, ...]] | None, list[int]]:
-    """Pass each record through the interceptors, which may not send it elsewhere."""
+    """Pass each record through the interceptors, which must not change its topic or partition."""
     count = len(values)
     columns = zip(keys or [None] * count, values, headers or [()] * count, times, strict=True)
     result = [

@@ -27,7 +27,7 @@ LOG_INTERVAL_S = 10.0
 
 
 class FailureReporter:
-    """The failures of one producer. In a transaction, the first one aborts it, and its block raises that."""
+    """The failures of one producer. The first one aborts a transaction, whose block then raises the error."""
 
     def __init__(self, tally: ProducerCounters, clock: Clock, transaction: CurrentTransaction | None = None) -> None:
         self._tally = tally
@@ -113,7 +113,6 @@ class FailureReporter:
             log.error("%s for %s failed: %s", _records(found[0]), kind[0], describe(found[1]))
 
     async def log_all(self) -> None:
-        """Log the failures that are not logged yet."""
         try:
             if self._fresh:
                 await asyncio.sleep(0)

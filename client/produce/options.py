@@ -101,7 +101,6 @@ class ProducerOptions:
             raise ConfigError(f"{name} is {value}.", hint=f"It must {limit}.")
 
     def limits(self) -> BatchLimits:
-        """Return the limits for the accumulator."""
         in_flight_max = self.max_in_flight if self.is_idempotent or self.acks_number == ACKS_NONE else 1
         return BatchLimits(
             batch_bytes=self.batch_size,

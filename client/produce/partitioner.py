@@ -75,7 +75,7 @@ class RecentKeys:
         self._size_bytes = 0
 
     def partitions(self, keys: Sequence[bytes | None], count: int) -> list[int | None]:
-        """Return the partition of each key if there are ``count``, or None for a record without a key.
+        """Return the partition of each key among ``count`` partitions, or None for a record without a key.
 
         Raises what the partitioner raises.
         """

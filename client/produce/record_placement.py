@@ -48,7 +48,6 @@ class EncodedRecord(NamedTuple):
 
     @property
     def waiters(self) -> list[SendWaiter | None]:
-        """The waiter of each record."""
         return [self.waiter]
 
     @property
@@ -118,7 +117,7 @@ class Placement:
         self._recent_keys = RecentKeys(options.partitioner)
 
     def append(self, topic: ProducerTopic, layout: TopicLayout, record: EncodedRecord) -> PendingBatch:
-        """Add a record to a batch, and return that. If it is new, the sender must be woken.
+        """Add a record to a batch, and return the batch. If it is new, the sender must be woken.
 
         Raises RecordTooLarge, TopicNotFound, BufferFull, and what a partitioner raises.
         """

@@ -55,7 +55,7 @@ log = logging.getLogger("ottla.client")
 
 REQUEST_BYTES_MAX = 4 << 20
 TIMEOUT_S = 5.0
-"""A problem is logged if a batch waits for longer. A failover is shorter."""
+"""A batch's errors are logged only once it is older than this, so that a normal failover logs nothing."""
 MANY_CALLERS = 32
 """With this many waiting callers, batches linger while any broker has a request in flight. Callers that another broker
 is about to acknowledge usually send again at once, and not waiting for them would double the number of requests."""

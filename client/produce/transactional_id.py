@@ -49,7 +49,7 @@ def check_transactional_id(name: str) -> None:
 
 
 class TransactionalId:
-    """The coordinator's client for one transactional id. Only one transaction at a time may use it."""
+    """The client of the transaction coordinator for one transactional id. Only one transaction at a time may use it."""
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.name = name
@@ -88,7 +88,6 @@ class TransactionalId:
         self._owner = owner
 
     def release(self) -> None:
-        """Let the next transaction begin."""
         self._users -= 1
         self._owner = None
         self._lock.release()

@@ -19,7 +19,7 @@ class Waiter:
 
     record_count = 1
     is_raised = False
-    """Whether a caller waits for the outcome, and will raise an error."""
+    """Whether a caller waits for the outcome, and raises it if it is an error."""
 
     def settle(self, outcome: object) -> None:
         """Take the result or the exception, in the event loop."""

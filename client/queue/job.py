@@ -235,7 +235,7 @@ class Job(JobFields[K, V]):
         return True
 
     async def failed(self, error: Exception) -> None:
-        """Settle the job according to its worker's exception, and log it unless it was raised on purpose."""
+        """Settle the job according to its worker's exception, and log the exception unless it is Retry or Reject."""
         if isinstance(error, Reject):
             await self.reject(describe(error, named=False) or "rejected")
             return
@@ -317,7 +317,7 @@ def delay_ms_of(delay_s: Duration | None) -> int | None:
 
 
 class AcquiredJob(NamedTuple):
-    """A job as it arrived. Its lock ends at ``until_s``. ``rank`` is the number of its topic."""
+    """A job as it arrived. Its lock ends at ``until_s``. ``rank`` is the index of its topic in the queue's topics."""
 
     rank: int
     lock: Lock

@@ -21,7 +21,7 @@ OPEN_TIMEOUT_S = 10.0
 HEARTBEAT_S = 1.0
 """How long the response to a renewal waits for the group's coordinator."""
 WAIT_S_MIN = 0.25
-"""Even a request that does not wait fetches from all leaders, some of which may have to load the queue first."""
+"""The shortest wait for jobs. Even with a wait of 0 all leaders are asked, and some may have to load the queue."""
 OPENED_MAX = 10_000
 CLIENT_ID = "ottla-http"
 

@@ -25,7 +25,7 @@ CLIENT_ID = "ottla-python"
 REQUEST_S = 10.0
 RETRY_S = 1.0
 LEAVE_S = 1.0
-"""How long a worker tries to leave. Otherwise its session expires."""
+"""How long a worker tries to leave. If that fails, it stays a member until its session expires."""
 
 
 class ShareMembership:

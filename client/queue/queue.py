@@ -38,17 +38,17 @@ from .sigterm import finishing_at_sigterm, let_others_finish
 log = logging.getLogger("ottla.client")
 
 AHEAD_S = 0.1
-"""Jobs are read ahead that the handlers finish within this time."""
+"""A worker prefetches as many jobs as its handlers finish within this time."""
 AHEAD_MAX = 500
 OPEN_TIMEOUT_S = 30.0
 RESUMED_S = 0.25
-"""Jobs that arrive so soon after a pause of the process may have waited in its socket."""
+"""Jobs that arrive this soon after the process was suspended are given back: their locks may have expired."""
 RENEWALS = 3
 """A lock is renewed after 1/RENEWALS of its duration."""
 UNUSED_S = 1.0
 """Prefetched jobs are released if no free slot needs one during this time."""
 RECALL_S = 1.0
-"""How long ``run`` waits after its grace period until the cluster has its jobs back."""
+"""How long ``run`` waits, after its grace period, for the cluster to confirm the jobs that it has given back."""
 DRAIN_S = 10.0
 """How long a worker may pause taking jobs, to make room for a suspect: a job that may have killed another worker."""
 
@@ -97,7 +97,7 @@ class Queue(Generic[K, V]):
         self._closed = self._stopped = False
         self._reads_ahead = self._may_block = True
         self._unconfirmed = 0  # acknowledgements without a response
-        self._has_waited = False  # whether the grace period of a stop was there for them
+        self._has_waited = False  # whether a stopped ``run`` has already waited for those acknowledgements
         self._suspects: set[Job[K, V]] = set()  # the jobs here that limit how many this worker may have
         self._drains_to: int | None = None  # nothing is taken while more jobs run
         self._drain_until_s = self._drain_deadline_s = 0.0

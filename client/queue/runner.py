@@ -93,8 +93,8 @@ class JobSource(NamedTuple):
     """The part of a queue that a runner uses.
 
     ``next_job`` returns None once the queue is stopped. ``finish`` acknowledges a job without waiting, and
-    ``give_back`` returns one without counting the attempt. ``running`` reports for each handler that has not returned
-    whether it succeeds.
+    ``give_back`` returns one without counting the attempt. ``running`` has a future for each handler that has not
+    returned, whose result is whether the handler succeeded.
     """
 
     next_job: Callable[[], Awaitable[AnyJob | None]]

@@ -39,7 +39,7 @@ log = logging.getLogger("ottla.client")
 
 CHECK_INTERVAL_S = 0.1
 BLOCKED_S = 1.0
-"""The loop counts as blocked if it has not run for this long, or for a quarter of a lock."""
+"""The loop counts as blocked if it has not run for this long, or for a quarter of a lock's duration."""
 LOG_INTERVAL_S = 60.0
 REQUEST_S = 5.0
 
@@ -158,8 +158,8 @@ class QueueCallbacks:
 
     ``free_slots`` returns how many slots wait for a job, and ``wanted`` how many more jobs the worker can use,
     including prefetched ones. ``arrived`` gets jobs. ``fail`` is called with an error that ends all workers, and
-    ``open_again`` if the group has no state in a partition, because that is new or the group was deleted. ``jobs``
-    returns those that the worker holds, and ``may_block`` is set if the program runs code in the event loop.
+    ``open_again`` if the group has no state in a partition, as in a new one or after the group's deletion. ``jobs``
+    returns the worker's jobs, and ``may_block`` is set if the program runs code in the event loop.
     """
 
     free_slots: Callable[[], int]
@@ -196,11 +196,10 @@ class SharedFetcher:
         )
 
     def join(self, worker: QueueCallbacks) -> None:
-        """Take jobs for one more worker."""
         self._workers[worker] = None
 
     async def leave(self, worker: QueueCallbacks, timeout_s: float | None = None) -> None:
-        """Stop fetching for a worker. Returns when all its acknowledgements have an outcome."""
+        """Stop fetching for a worker. Waits for pending acknowledgements, for ``timeout_s`` or else CLOSE_S at most."""
         del self._workers[worker]
         is_last = not self._workers
         if is_last:

@@ -45,7 +45,7 @@ _TIMES = {
 
 @lru_cache(maxsize=1_000)
 def check_of(schema: str, *, of_class: bool = False) -> Check:
-    """Return the check for the values of a schema. Only a dictionary may have the encoded bytes of a decimal."""
+    """Return the check for the values of a schema. With ``of_class``, a decimal must not be given as encoded bytes."""
     parsed, named = writer_schema(schema)
     return _Checks(named, of_class).build(parsed, "the value") or _accept
 

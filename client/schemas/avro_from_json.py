@@ -212,7 +212,6 @@ class _Types:
         self._scalar = default_scalar if of_defaults else scalar
 
     def of(self, schema: Any) -> Convert:
-        """Return the converter for an Avro type."""
         if isinstance(schema, list):
             return self._union(schema)
         name = _name_of(schema)

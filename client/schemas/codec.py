@@ -32,7 +32,7 @@ class KnownSchema(NamedTuple):
 
     An Avro ``text`` has its references resolved. A Protobuf ``text`` is a file descriptor in Base64.
 
-    ``others`` has the names and texts of what other schemas refer to, each after its own references.
+    ``others`` has the names and texts of the schemas that a JSON or Protobuf schema refers to, dependencies first.
     """
 
     kind: str
@@ -142,7 +142,7 @@ class SchemaCache:
         return int((await self._found(subject, kind, text, register, references))["id"])
 
     async def refer_to(self, name: str, kind: str, text: str, references: Sequence[Reference]) -> Reference:
-        """Register a schema that others use, in a subject with its name. Raises OttlaError."""
+        """Register a schema that others refer to, in the subject ``name``. Raises OttlaError."""
         await self._found(name, kind, text, True, references)
         found = await self._found(name, kind, text, False, references)
         return Reference(name, name, int(found["version"]))
@@ -298,7 +298,7 @@ class SchemaTopicCodec(Generic[T]):
         self._id_lookup: asyncio.Future[None] | None = None
 
     def encode(self, value: T, /) -> bytes:
-        """Encode a key or value. Without an id, the result is an Unframed. Raises TypeError or ValueError."""
+        """Encode a key or value. It is Unframed until the schema's id is known. Raises TypeError or ValueError."""
         if self._by_newest is not None:
             return self._prefix + self._by_newest(value)
         if self._schema is None:

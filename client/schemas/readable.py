@@ -15,7 +15,7 @@ from ..serializers import ClusterCodec, Codec, FunctionCodec, NeedsCluster
 from .codec import KnownSchema, SchemaCache
 
 LEARN_S = 5.0
-"""Records are shown as they are if the registry does not respond for so long."""
+"""Records are shown as they are if the registry does not respond within this time."""
 
 
 class Readable(NeedsCluster[bytes]):

@@ -15,9 +15,9 @@ DEAD_LETTER_BYTES_MAX = 30 << 20
 
 
 async def raise_dead_letter_limit(client: Client, topic: str) -> int | None:
-    """Raise ``max.message.bytes`` of a topic of dead letters, unless it is set on the topic.
+    """Increase ``max.message.bytes`` of a dead-letter topic to DEAD_LETTER_BYTES_MAX, unless the topic sets it.
 
-    Returns the limit, or None if the user may not describe it.
+    Returns the limit now in effect, or None if the user may not describe the topic's configs.
     """
     setting = "max.message.bytes"
     await client.cluster.topic(topic, auto_create=True)

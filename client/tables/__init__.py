@@ -15,7 +15,6 @@ The modules of this package import pyarrow, which nodes must not load. So import
 ``table``          ``Table``, which puts these together
 ``frames``         reads data frames as values, for the other direction
 ``row_codecs``     turns rows into what a producer's codec takes, and checks that it changes nothing
-``retention``      warns if retention is about to delete the rows of a frame
 ``sending``        ``send_table``: sends a frame in chunks, with its keys and timestamps
 =================  =====================================================================================================
 """

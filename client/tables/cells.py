@@ -2,7 +2,7 @@
 
 Fitting never changes a value: it neither rounds, nor takes "007" for a number, nor assumes a time zone. Only a JSON
 fraction becomes the nearest float, as in any JSON library, and "NaN" and the infinities are floats in a column of
-floats. Parsing comes before it, and only for fields whose type a schema or the user declares.
+floats. Parsing comes before fitting, and only for fields whose type a schema or the user declares.
 """
 
 import math
@@ -200,7 +200,7 @@ def with_parsed(row: dict[Any, Any], parsers: dict[str, Convert]) -> dict[Any, A
 
 
 class Unfit(Exception):
-    """A value does not fit its type. ``cell`` has the part that does, of an object, a list or a map."""
+    """A value does not fit its type. For an object, a list or a map, ``cell`` has the part that fits."""
 
     def __init__(self, cell: Any = None) -> None:
         self.cell = cell

@@ -29,7 +29,7 @@ from .value_format import NOTES
 from .values import json_text
 
 JSON_CHUNK_RECORDS = 4096
-"""Parsed at once. The parser reuses buffers of this size, while those of a whole batch cause page faults."""
+"""How many records are parsed at once. Buffers for this many are reused; those for a whole batch cause page faults."""
 _READ_BY_ARROW = frozenset(("null", "bool", "int32", "int64", "float64", "string", "struct", "list"))
 Rest = defaultdict[int, dict[str, Any]]
 """The entries of ``_rest``, by the index of the row."""

@@ -25,9 +25,9 @@ DIGITS_MAX = 38
 OPEN_SCALE = 12
 """The least scale of a decimal whose schema has none, unless all its values have been seen."""
 OPEN_DIGITS = 8
-"""The least digits before the point of such a decimal in a folder. They leave room for a scale of 30."""
+"""The fewest digits before the point of such a decimal in a Parquet sink. They leave room for a scale of 30."""
 FLOAT_INTEGER_MAX = 1 << 53
-"""Up to here, each integer is a float64, and is printed with its digits."""
+"""Up to this magnitude, a float64 holds each integer exactly, and prints all its digits."""
 DEPTH_MAX = 32
 NESTED_FIELDS_MAX = 200
 """A nested JSON object with more names is JSON text, since its names are probably data."""
@@ -55,7 +55,7 @@ class FieldType(msgspec.Struct, frozen=True, omit_defaults=True, cache_hash=True
     duration, struct, list or map. ``null`` means that no value is known yet.
     """
     digits: int = 0
-    """Of a decimal, before the point."""
+    """The number of a decimal's digits before the point."""
     scale: int = 0
     """The digits after the point, of a decimal or of seconds."""
     is_open: bool = False
@@ -71,9 +71,9 @@ class FieldType(msgspec.Struct, frozen=True, omit_defaults=True, cache_hash=True
     and such a struct has only some of the fields.
     """
     can_widen: bool = False
-    """Whether a number of a folder may gain a fraction. Folders of 0.2.0 lack this, and ``is_large``."""
+    """Whether a Parquet sink's number may gain a fraction. Sinks of 0.2.0 stored neither this nor ``is_large``."""
     field: str | None = None
-    """In a struct of a folder, the field of the records, if that has another name."""
+    """In a struct of a Parquet sink, the name of this field in the records, if the files use another name."""
 
     @property
     def must_fit_float(self) -> bool:
@@ -126,7 +126,7 @@ def struct_of(fields: Mapping[str, FieldType], *, is_open: bool = False) -> Fiel
 
 
 def list_of(item: FieldType) -> FieldType:
-    """Return the type of lists."""
+    """Return the type of lists whose items have the type ``item``."""
     return FieldType("list", fields=(("item", item),))
 
 
@@ -136,7 +136,7 @@ def map_of(key: FieldType, value: FieldType) -> FieldType:
 
 
 def decimal_of(precision: int, scale: int) -> FieldType:
-    """Return the type of decimals. The scale may be negative."""
+    """Return the type of decimals, or WIDE_DECIMAL beyond DIGITS_MAX digits. The scale may be negative."""
     kind = FieldType("decimal", max(precision - scale, 0), max(scale, 0))
     return kind if kind.digits + kind.scale <= DIGITS_MAX else WIDE_DECIMAL
 

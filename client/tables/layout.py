@@ -17,7 +17,7 @@ from .formats import VALUE, FormatDecoder, Row, SchemaById, row_type
 RECORD_COLUMNS = ("_partition", "_offset", "_timestamp", "_key", "_headers", "_deleted", "_rest")
 """The columns that every table has after those of the fields."""
 FIELD_KEY = b"ottla.field"
-"""The key of a column's metadata that has the name of its field, if that is another one."""
+"""The key of a column's metadata that has the name of its field, if the column has another name."""
 COLUMNS_MAX = 2000
 """The number of fields that get a column. Further ones go into ``_rest``."""
 
@@ -45,7 +45,7 @@ class TableLayout(msgspec.Struct, frozen=True):
     key_type: FieldType = types.STRING
     header_type: FieldType = types.STRING
     reads_types: bool = False
-    """Whether the header ``ottla.types`` applies. In folders of 0.2.0 it does not, so their strings stay strings."""
+    """Whether the header ``ottla.types`` applies. It does not in Parquet sinks begun by 0.2.0: strings stay strings."""
 
     def schema(self, form: str = "extension") -> pa.Schema:
         """Return the Arrow schema. ``form`` is that of ``arrow_type``."""
@@ -184,8 +184,6 @@ class LayoutInference:
             self._key_type = types.merged(self._key_type or types.NULL, types.observed(values, declared))
 
     def layout(self, *, has_seen_all: bool = False) -> TableLayout:
-        """Return the layout for what was observed."""
-
         def finalized(kind: FieldType) -> FieldType:
             return types.finalized(kind, is_complete=has_seen_all)
 

@@ -22,7 +22,7 @@ from ..records import RecordColumns
 
 CHUNK_RECORDS = 8192
 CHUNK_BYTES = 4 << 20
-"""Records are returned when there are CHUNK_RECORDS of them, or when their values have so many bytes."""
+"""A chunk ends when it has CHUNK_RECORDS records, or when their values have CHUNK_BYTES bytes."""
 _OPTIONS = ConsumerOptions(partition_bytes=2 << 20)
 
 TableBound = str | datetime | timedelta | Mapping[int, int] | None
@@ -30,7 +30,7 @@ TableBound = str | datetime | timedelta | Mapping[int, int] | None
 
 
 class TableEnds(dict[int, int]):
-    """The end offset of each partition of a table. It knows its topic's id, so that a new topic is noticed."""
+    """The end offset of each partition of a table. It knows its topic's id, so that a recreated topic is noticed."""
 
     topic_id: TopicId | None = None
 
@@ -70,7 +70,7 @@ def parse_bound(name: str, given: Any, now_ms: int) -> int | str | Mapping[int, 
 
 
 async def _check_topic(cluster: Cluster, topic: str, topic_id: TopicId, ends: TableEnds) -> None:
-    """Raise TopicNotFound unless the ends of an earlier table hold in this topic."""
+    """Raise TopicNotFound unless the end offsets of an earlier table are also valid in this topic."""
     if ends.topic_id in (None, topic_id):
         return
     origin = await origin_of(cluster, topic_id)

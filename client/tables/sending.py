@@ -39,7 +39,7 @@ from .table import Table
 from .values import DayNanos, JsonText, LocalNanos, UtcNanos
 
 CHUNK_BYTES, CHUNK_ROWS_MAX, FIRST_CHUNK_ROWS = 2 << 20, 10_000, 500
-"""The size of the rows of one chunk decides how many the next one has."""
+"""A chunk's number of rows is chosen from the row sizes of the previous chunk, to reach about CHUNK_BYTES."""
 _USE_LATEST = "read the whole topic with latest=True"
 
 

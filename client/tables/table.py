@@ -45,7 +45,7 @@ log = logging.getLogger("ottla.client")
 SAMPLE = 1000
 """The sample size if ``sample`` is None but the table's range has no values, so that the whole topic is sampled."""
 LOOKUPS_MAX = 50
-"""The number of schemas that are requested at once."""
+"""The most schemas that are requested concurrently."""
 _VALUES: dict[Any, ValueKind | None] = {None: None, dict: "fields", str: "text", bytes: "bytes"}
 _KEYS: dict[Any, KeyKind | None] = {None: None, str: "text", bytes: "bytes", int: "int"}
 Chunk = RecordColumns[bytes, bytes]
@@ -172,7 +172,6 @@ class Table:
     # --- the steps of a read, of which the blocking SDK runs only ``chunks`` in the event loop ------------------------
 
     def converter(self, form: str = "extension") -> RowConverter:
-        """Return the converter for one read."""
         return RowConverter(self._fixed()[1], self._registry.schema, self._selected, form)
 
     async def chunks(self) -> AsyncGenerator[Chunk, None]:

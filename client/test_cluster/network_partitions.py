@@ -45,7 +45,6 @@ class SeverableLoop(asyncio.SelectorEventLoop):
             self._freeze_client(link)
 
     def heal(self) -> None:
-        """Unfreeze all connections."""
         self._severed.clear()
         self._clients_severed = False
         for link in [*self._links, *self._accepted]:
@@ -54,7 +53,7 @@ class SeverableLoop(asyncio.SelectorEventLoop):
         self._healed = asyncio.Event()
 
     def abort_connections(self) -> None:
-        """Close what is still open, as the end of a process does. TLS may still wait for its peer's close_notify."""
+        """Abort all transports, as the end of a process does. A closed TLS one may be waiting for its close_notify."""
         for transport in list(self._transports.values()):  # type: ignore[attr-defined]
             transport.abort()
 

@@ -151,7 +151,6 @@ class NodeThread:
         standing.result(STOP_TIMEOUT_S)
 
     def resume(self) -> None:
-        """Undo ``pause``."""
         self._going.set()
 
     def request_stop(self) -> Callable[[], None]:

@@ -41,7 +41,7 @@ def is_pydantic_dataclass(kind: Any) -> bool:
 
 
 def has_fields(kind: Any) -> bool:
-    """Return whether this is a class whose objects are records."""
+    """Return whether this is a record class: a dataclass, a msgspec struct or a pydantic model."""
     return isinstance(kind, type) and (
         dataclasses.is_dataclass(kind) or issubclass(kind, msgspec.Struct) or is_pydantic(kind)
     )

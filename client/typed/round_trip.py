@@ -168,7 +168,7 @@ def _declared(annotation: Any) -> frozenset[type]:
 
 
 def is_equal(one: Any, other: Any) -> bool:
-    """Return whether two values are known to be equal."""
+    """Return whether two values are equal. Values whose comparison raises count as different."""
     try:
         return bool(one == other)
     except _INCOMPARABLE:
