@@ -273,12 +273,7 @@ async def fetch_group_commits(
 class NoCommits(Commits):
     """The ``Commits`` of a consumer without a group. It stores nothing and finds nothing."""
 
-    def commit(
-        self, offsets: Mapping[TopicPartition, OffsetAndMetadata], *, timeout_s: float
-    ) -> Coroutine[Any, Any, None]:
-        return self._nothing()
-
-    async def _nothing(self) -> None:
+    async def commit(self, offsets: Mapping[TopicPartition, OffsetAndMetadata], *, timeout_s: float) -> None:
         pass
 
     async def fetch(self, keys: Iterable[TopicPartition]) -> dict[TopicPartition, FetchedOffset]:

@@ -517,7 +517,7 @@ class Queue(Generic[K, V]):
             for job, lock_s in locks_s.items():
                 if job.until_s - now_s <= lock_s * (1 - 1 / RENEWALS):
                     job.until_s = now_s + lock_s
-                    self._renew(job)
+                    self._acknowledge(job, RENEW, on_done=partial(self._renewed, job))
             assert self._fetcher is not None
             await asyncio.sleep(min([0.5, self._fetcher.lock_s / 6, *(lock_s / 6 for lock_s in locks_s.values())]))
 
@@ -544,9 +544,6 @@ class Queue(Generic[K, V]):
             assert self._fetcher is not None
             self._drains_to, self._drain_deadline_s = None, now_s + DRAIN_S
             self._fetcher.job_fetcher.wake()
-
-    def _renew(self, job: Job[K, V]) -> None:
-        self._acknowledge(job, RENEW, on_done=partial(self._renewed, job))
 
     def _renewed(self, job: Job[K, V], error: OttlaError | None) -> None:
         if not isinstance(error, LockLost):

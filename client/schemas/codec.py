@@ -11,6 +11,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from typing import Any, Generic, Literal, NamedTuple, TypeVar
 
+from ottla.log.batch.varints import decode_varint
 from ottla.protocol.schemas import PREFIX_SIZE, context_of, id_in, in_context, prefix_of
 
 from ..administration.schemas import SchemaIncompatible, SchemaNotFound, ask_registry
@@ -172,6 +173,16 @@ class SchemaCache:
 T = TypeVar("T")
 Subject = Literal["topic", "record", "topic-record"] | Callable[[str, str], str]
 """How the subject is named: after the topic, the record, or both. A function gets the topic, and "key" or "value"."""
+
+
+def read_message_indexes(data: bytes, position: int) -> tuple[tuple[int, ...], int]:
+    """Return the indexes that locate a Protobuf record's message type in its schema, and the payload's start."""
+    count, position = decode_varint(data, position)
+    indexes = []
+    for _ in range(count):
+        index, position = decode_varint(data, position)
+        indexes.append(index)
+    return tuple(indexes) or (0,), position
 
 
 class RecordFormatCodec(ABC, Generic[T]):

@@ -13,9 +13,7 @@ from google.protobuf.json_format import MessageToDict, Parse, ParseError
 from google.protobuf.message import EncodeError
 from google.protobuf.message_factory import GetMessageClass
 
-from ottla.log.batch.varints import decode_varint
-
-from .codec import KnownSchema
+from .codec import KnownSchema, read_message_indexes
 from .protobuf_floats import with_floats_in_range
 
 
@@ -55,12 +53,8 @@ def _fields(kind: Any) -> tuple[dict[str, Any], list[str]]:
 
 
 def _message(content: bytes, written: KnownSchema) -> Any:
-    count, at = decode_varint(content, 0)
-    message_indexes = []
-    for _ in range(count):
-        index, at = decode_varint(content, at)
-        message_indexes.append(index)
-    return message_class(written, tuple(message_indexes) or (0,)).FromString(content[at:])
+    message_indexes, at = read_message_indexes(content, 0)
+    return message_class(written, message_indexes).FromString(content[at:])
 
 
 def protobuf_writer(schema: KnownSchema) -> Callable[[bytes], bytes]:

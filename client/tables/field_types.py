@@ -102,9 +102,9 @@ class FieldType(msgspec.Struct, frozen=True, omit_defaults=True, cache_hash=True
         return replace(self, fields=tuple((name, change(each)) for name, each in self.fields))
 
 
-NULL, BOOL, STRING, BINARY, JSON, UUID_TYPE, DATE, INT32, INT64, INT128, FLOAT32, FLOAT64 = map(
+NULL, BOOL, STRING, BINARY, JSON, UUID_TYPE, DATE, INT32, INT64, FLOAT32, FLOAT64 = map(
     FieldType,
-    ("null", "bool", "string", "binary", "json", "uuid", "date", "int32", "int64", "int128", "float32", "float64"),
+    ("null", "bool", "string", "binary", "json", "uuid", "date", "int32", "int64", "float32", "float64"),
 )
 TIMESTAMP, LOCAL_TIMESTAMP, TIME = (FieldType(kind, scale=6) for kind in (*TIMESTAMPS, "time"))
 OPEN_DECIMAL = FieldType("decimal", is_open=True)

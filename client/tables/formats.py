@@ -8,13 +8,12 @@ import msgspec
 
 from ottla.common.extras import needs_extra
 from ottla.log.batch.batch_format import Header
-from ottla.log.batch.varints import decode_varint
 from ottla.protocol.schemas import MAGIC, PREFIX_SIZE, id_in
 
 from ..errors import ConfigError
 from ..number_types import TYPES, parse_types
 from ..records import RecordColumns
-from ..schemas.codec import KnownSchema
+from ..schemas.codec import KnownSchema, read_message_indexes
 from ..table_headers import BLOBS, NULLS, TABLE, header, parse_names, parse_table
 from . import field_types as types
 from .cells import parser
@@ -127,8 +126,8 @@ class FormatDecoder:
         try:
             start = PREFIX_SIZE
             if schema is not None and schema.kind == "PROTOBUF":
-                indexes, start = _message_indexes(data)
-                form = schema_format(schema, indexes or (0,))
+                indexes, start = read_message_indexes(data, PREFIX_SIZE)
+                form = schema_format(schema, indexes)
             elif schema is not None:
                 form = self._formats[prefix] = schema_format(schema)
             assert form is not None
@@ -145,16 +144,6 @@ class FormatDecoder:
         if (schema := self._schema(schema_id)) is None:
             raise ValueError(f"its schema {schema_id} is not in the registry")
         return schema
-
-
-def _message_indexes(data: bytes) -> tuple[tuple[int, ...], int]:
-    """Return the indexes that locate a Protobuf record's message type in its schema, and the payload's start."""
-    count, position = decode_varint(data, PREFIX_SIZE)
-    indexes = []
-    for _ in range(count):
-        index, position = decode_varint(data, position)
-        indexes.append(index)
-    return tuple(indexes), position
 
 
 @lru_cache(maxsize=1024)
