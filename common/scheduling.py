@@ -46,7 +46,7 @@ AT_ONCE = 500
 SLICE_S = 0.0005
 TIMEOUT_S = 0.002
 QUIET_S = 0.000_02
-"""A turn that is shorter had nothing to do. A request takes several turns, some of which are hardly longer."""
+"""A turn of the event loop below this duration counts as idle. Some of a request's turns are hardly longer."""
 QUIET_TURNS = 3
 
 
@@ -81,9 +81,9 @@ class TurnLimit:
         return self._begun >= self._work_max
 
     async def admit(self, work: Callable[[], int] = lambda: 1) -> None:
-        """Return when the caller may begin. More work than the limit begins as the last of its turn.
+        """Return when the caller may begin. Work that exceeds the limit is admitted too, as the last of its turn.
 
-        ``work`` returns its amount, at least 1. It is called after the wait, during which the amount may grow.
+        ``work`` returns the amount of work, at least 1. It is called after the wait, during which the amount may grow.
         """
         if not self.is_reached:
             self.count(work())
@@ -123,7 +123,7 @@ async def in_slices(steps: Iterable[T]) -> AsyncIterator[list[T]]:
 
 
 async def _until_idle() -> float:
-    """Wait until the event loop has had nothing to do for QUIET_TURNS, or for TIMEOUT_S. Returns the time."""
+    """Wait until the event loop was idle QUIET_TURNS times in a row, at most TIMEOUT_S. Returns ``perf_counter``."""
     now_s = began_s = time.perf_counter()
     quiet = 0
     while quiet < QUIET_TURNS and now_s < began_s + TIMEOUT_S:

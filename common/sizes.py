@@ -5,7 +5,7 @@ from .units import SIZE, amount
 
 
 def bytes_of(name: str, given: int | str) -> int:
-    """Return a size in bytes. Raises ConfigError, which names the option ``name``, unless it is above 0."""
+    """Return a size in bytes. Raises ConfigError, which names the option ``name``, unless the size is valid and > 0."""
     try:
         found = amount(str(given), SIZE)
         size = int(given) if found is None else int(found)

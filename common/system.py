@@ -180,13 +180,13 @@ def secret_file(text: str) -> Iterator[str]:
 MORE_FOLLOWS = int(getattr(socket, "MSG_MORE", 0))
 """The flag of ``send`` that holds back an incomplete TCP segment, or 0."""
 CORK: int | None = getattr(socket, "TCP_CORK", None)
-"""The TCP option that does so until it is cleared."""
+"""The TCP option that holds back incomplete segments until it is cleared, or None."""
 UNSENT_LIMIT: int | None = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if IS_LINUX else None)
 """The TCP option that limits the unsent bytes in the kernel. Some builds of Python lack its name."""
 COPY_BYTES_MAX = 256 << 10
 _ACKED_AND_RECEIVED = struct.Struct("=QQ")
 _ACKED_AT = 120
-"""Where these two fields of Linux's ``struct tcp_info`` begin. Other systems have other layouts."""
+"""The offset of ``tcpi_bytes_acked`` and ``tcpi_bytes_received`` in Linux's ``struct tcp_info``."""
 
 
 def _send_copy(sock: int, descriptor: int, position: int, size: int) -> int:
@@ -203,7 +203,7 @@ an error with a count, and may fail with EBUSY, which would count as a failure o
 
 
 def tcp_bytes(connection: socket.socket) -> tuple[int, int] | None:
-    """Return the bytes that the peer has acknowledged and those received. None: the system does not count them."""
+    """Return the bytes that the peer has acknowledged and those received, or None if they cannot be queried."""
     if not IS_LINUX:
         return None
     size = _ACKED_AT + _ACKED_AND_RECEIVED.size

@@ -33,9 +33,10 @@ SIZE = Measure(
 
 
 def amount(text: str, measure: Measure, per: int = 1) -> int | None:
-    """Return a text such as ``7d`` or ``1GiB`` in milliseconds or bytes, divided by ``per``. None: it has no unit.
+    """Return a text such as ``7d`` or ``1GiB`` in milliseconds or bytes, divided by ``per``.
 
-    Raises ValueError, whose message names the units.
+    Returns None unless the text is one number with a unit. Raises ValueError if the unit is unknown or ambiguous, or if
+    the result is not a whole number.
     """
     found = _AMOUNT.fullmatch(text.strip())
     if found is None:

@@ -207,7 +207,7 @@ def _use_schema(kind: type[Connector], given: Mapping[str, Any]) -> bool:
 
 
 def _transforms(given: Mapping[str, Any]) -> list[Callable[[Any], Any]]:
-    """Return functions, named as ``module:name``, and Kafka's transforms, which have settings."""
+    """Return the setting ``transforms`` as callables. Each entry is ``module:name``, or a Kafka transform's alias."""
     names = given.get("transforms", [])
     names = [part.strip() for part in names.split(",") if part.strip()] if isinstance(names, str) else names
     settings = {key: str(value) for key, value in given.items() if key.startswith(TRANSFORM_PREFIXES)}

@@ -122,7 +122,7 @@ class Sink(Connector):
 
     # How the destination tracks its position. These decide where the task resumes, and when it must stop.
     checks_topic_ids = False
-    """Whether ``offsets`` leaves out what was stored for another id, so that a recreated topic is read from its
+    """Whether ``offsets`` leaves out what was stored for another topic id, so that a recreated topic is read from its
     beginning.
     """
     identifies_by_offset = False

@@ -63,8 +63,8 @@ class TableRegistry:
     async def refresh(self, topics: Collection[str] = ()) -> None:
         """Read the descriptions that were written since the last call.
 
-        A sink passes its ``topics``. If one is new, a read through a node starts over, because the node has left out
-        that topic's descriptions while the user was not allowed to read it.
+        A sink passes its ``topics``. If one is new, a read through a node starts over, because the node may have left
+        out that topic's descriptions while the user was not allowed to read the topic.
         """
         await self._choose_access()
         if not self._wanted.issuperset(topics):

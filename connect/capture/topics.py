@@ -41,7 +41,7 @@ def topic_advice(name: str, template: str) -> str:
 
 
 class CaptureTopics:
-    """The topics of one source task. ``offsets`` returns the topic of its positions."""
+    """The topics of one source task. ``offsets`` returns the name of the topic that stores the task's positions."""
 
     def __init__(self, client: Client, name: str, offsets: Callable[[], str], *, has_transforms: bool) -> None:
         self._client, self._name, self.offsets, self._has_transforms = client, name, offsets, has_transforms
@@ -139,7 +139,7 @@ class CaptureTopics:
                 await self._registry.put(replace(described, topic_id=topic_id, copies=(*earlier, end)))
 
     def is_compacted(self, topic: str) -> bool:
-        """Whether this is a compacted topic of a table."""
+        """Whether a topic is compacted. False for topics that were not prepared for a table."""
         if topic not in self._configs:
             return False
         known = self._client.cluster.known_topic(topic)

@@ -29,7 +29,7 @@ NEW_KEY, OLD_KEY = "__debezium.newkey", "__debezium.oldkey"
 DECIMALS = "ottla.decimals"
 """The header with the source's ``decimals``, unless that is ``precise``."""
 UNAVAILABLE = "ottla.unavailable"
-"""The header with a JSON list of the columns that have a placeholder, which distinguishes them from equal values."""
+"""The header with a JSON list of the columns whose value is unavailable. A real value may look like the placeholder."""
 TRUNCATE_KEY = '{"__ottla.truncate":true}'
 """The key of the operation ``t``. Debezium's is null, which compacted topics refuse."""
 
@@ -99,7 +99,7 @@ def row_record(
     dialect: str = "postgresql",
     decimals: Decimals | None = None,
 ) -> Record:
-    """Return a record with an envelope, or its tombstone, in the row format. The key is a JSON object.
+    """Convert a record with Debezium's envelope, or a tombstone, to the row format, with a JSON object as the key.
 
     ``columns`` has the declared types of the destination's columns in its ``dialect``, such as ``numeric(10,2)``.
     ``decimals`` is needed only for decimals such as ``"1234"``, which are also base64, in records without types. Raises
@@ -280,7 +280,7 @@ PRIMITIVE = {
 
 @lru_cache(maxsize=256)
 def _embedded(schema: bytes, field: str | None) -> dict[str, ColumnEncoding] | None:
-    """Return the encodings of a struct's fields, or of those of the struct in one of its fields."""
+    """Return the encoding of each column in a struct's schema, or with ``field``, in the struct of that field."""
     struct = msgspec.json.decode(schema, type=ConnectSchema | None)
     if struct is not None and field is not None:
         struct = next((inner for inner in struct.fields if inner.field == field), None)
@@ -300,7 +300,7 @@ COLUMN_TYPES = {
     "timestamp": "timestamp without time zone",
     "timestamptz": "timestamp with time zone",
 }
-"""A type that holds all values of an encoding."""
+"""For each encoding, a PostgreSQL type that holds all its values."""
 
 
 @lru_cache(maxsize=256)

@@ -58,7 +58,7 @@ class DltColumns:
         return str(self._nested(stream))
 
     def choose_types(self, stream: str, rows: Sequence[dict[str, Any]]) -> dict[str, DltColumn]:
-        """Return type hints for a table's new columns in which the type of the first value cannot hold the others."""
+        """Return type hints for those new columns whose values do not all fit the type of their first value."""
         table, hints = self.table(stream), {}
         values: defaultdict[str, list[Any]] = defaultdict(list)
         for row in rows:

@@ -66,7 +66,7 @@ def _is_finite(value: Any) -> bool:
 
 
 def _emit_record(stream: str, item: Any) -> None:
-    """Write an item, or else a message that becomes a dead letter."""
+    """Write an item as a RECORD message. One that cannot be written as JSON becomes a dead letter."""
     message = {"type": "RECORD", "stream": stream}
     try:
         _emit({**message, "record": item})

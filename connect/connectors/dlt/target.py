@@ -98,7 +98,7 @@ def _key(value: Any) -> str:
 
 
 def _fraction(text: str) -> float | Decimal:
-    """Return a number as a float, unless that would change its value."""
+    """Return a number as a float, or as a Decimal if a float would change its value."""
     return number if Decimal(repr(number := float(text))) == Decimal(text) else Decimal(text)
 
 

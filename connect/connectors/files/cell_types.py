@@ -57,7 +57,7 @@ def _widest(*kinds: str) -> str:
 
 @dataclass
 class CellTypes:
-    """The column types of all files of a source. FileSource has the settings. ``warn`` takes a subject and a text."""
+    """The column types of all files of a source. See FileSource's settings. ``warn`` takes a subject and a text."""
 
     null_values: frozenset[str]
     text_columns: frozenset[str]
@@ -66,7 +66,7 @@ class CellTypes:
     _reported: set[str] = field(default_factory=set)
 
     def remember(self, types: Mapping[str, str]) -> None:
-        """Record the types of a file."""
+        """Widen the known type of each column to cover its type in one file."""
         for column, kind in types.items():
             self._known[column] = _widest(kind, self._known.get(column, kind))
 

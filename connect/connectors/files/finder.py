@@ -33,7 +33,7 @@ HEAD_BYTES, TAIL_BYTES = 256, 4096
 VERIFIED_BYTES = 8 << 20
 """Up to this position, the checksum of all bytes is compared after each change. Beyond it, only head and tail are."""
 FORMER_MAX = 4
-"""When an inode gets new content, its position keeps this many earlier ones, at which rotated copies continue."""
+"""When an inode gets new content, this many of its earlier positions are kept, so that rotated copies can resume."""
 FS_IOC_GETVERSION = 0x80087601
 COMPRESSIONS: dict[str, Callable[[BinaryIO], Any]] = {"gzip": gzip.open, "bzip2": bz2.open, "xz": lzma.open}
 COMPRESSED = re.compile(r"\.(?:gz|bz2|xz)$")
@@ -57,7 +57,6 @@ class FileOffset(NamedTuple):
 
     @classmethod
     def of(cls, position: StoredPosition) -> "FileOffset":
-        """Return the file offset in a stored position."""
         return cls(position["byte"], position["head"], position.get("tail"), position.get("crc"))
 
     @classmethod
@@ -72,7 +71,7 @@ class FileOffset(NamedTuple):
         return FileOffset.at(file, byte)._replace(crc=_checksum(file, begin, byte, crc))
 
     def fits(self, file: BinaryIO, verified_bytes: int = VERIFIED_BYTES) -> bool:
-        """Return whether the file has the same bytes before the offset."""
+        """Return whether the file's bytes before the offset match the digests. See VERIFIED_BYTES."""
         if size_of(file) < self.byte:
             return False
         now = FileOffset.at(file, self.byte)
@@ -169,7 +168,7 @@ def _listed(directory: str) -> dict[str, os.stat_result]:
 
 
 def _is_log(position: StoredPosition) -> bool:
-    """Return whether a file seems to be a log: it is named so, or has grown and is no JSON document."""
+    """Return whether a file seems to be a log: its name ends in .log, or it has grown and is no JSON document."""
     return bool(
         position["path"].endswith(".log") or (position["byte"] > position["size"] and "elements" not in position)
     )
@@ -225,7 +224,6 @@ class FileFinder:
         self._lock = threading.Lock()
 
     def restore(self, positions: Iterable[Any]) -> None:
-        """Load the stored positions."""
         for position in positions:
             if isinstance(position, dict) and "file" in position:
                 self._positions[position["file"]] = position
@@ -303,7 +301,7 @@ class FileFinder:
         return False
 
     def _is_later_generation(self, path: str, stat: os.stat_result, displaced: StoredPosition) -> bool:
-        """Return whether a file was written and rotated after a position, as happens while the source is stopped."""
+        """Return whether a file was written and rotated after ``displaced``, for example during a source's stop."""
         if displaced["path"] != unrotated(path) or displaced["modified"] > stat.st_mtime_ns:
             return False
         if displaced["byte"]:
@@ -322,7 +320,7 @@ class FileFinder:
         return path if path in self._matched else self._generations.get(path) or unrotated(path)
 
     def is_reused_inode(self, path: str, own: StoredPosition, generation: str | None) -> bool:
-        """Return whether a matching file is a new one with the inode of a position, and not its renamed file."""
+        """Return whether a matching file is a new one that reuses the inode of ``own``, and not that file renamed."""
         generations = {own.get("inode_generation"), generation} - {None}
         return len(generations) > 1 and path in self._matched and path != own["path"]
 

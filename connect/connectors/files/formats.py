@@ -81,7 +81,6 @@ class FileParser:
         return [self._bad(self.encoding.encode(rest), reason)] if rest else [], text.end
 
     def lines(self, begin: int, *, is_json: bool) -> Iterator[ParsedRecords]:
-        """Yield a record for each line."""
         for start, chunk in chunks(self.file, self.encoding, begin, self.is_complete):
             end = start + len(chunk)
             if self.encoding.name == "utf-8":
@@ -183,7 +182,6 @@ class FileParser:
         return text.end
 
     def table(self, begin: int, dialect: Dialect, decimal_comma: list[str]) -> Iterator[ParsedRecords]:
-        """Yield a record for each row."""
         is_begun = "columns" in self.state
         end = begin if is_begun else self._layout(dialect)
         if end is None:

@@ -25,14 +25,14 @@ csv.field_size_limit(1 << 20)
 
 
 class CsvLayout(NamedTuple):
-    """The layout of a table. A position has it, so that rows mean the same after a restart."""
+    """The layout of a table. It is stored in the file's position, so that rows mean the same after a restart."""
 
     separator: str
     columns: list[str]
     is_spaced: bool = False  # whether spaces after a separator belong to it
 
     def row(self, cells: list[str]) -> dict[str, str]:
-        """Return a row by column. Raises ValueError if it has more cells than there are columns."""
+        """Return a row by column. Raises ValueError if a cell beyond the last column is not empty."""
         if len(cells) > len(self.columns):
             if any(cells[len(self.columns) :]):
                 hint = f". {SPACED_QUOTE_HINT}" if any(map(SPACED_QUOTE.match, cells)) else ""

@@ -27,7 +27,7 @@ The size belongs to the file of that name. The offset belongs to the input parti
 records are in other files if a transform routes them.
 """
 NO_OFFSET = "-"
-"""The topic id of a file that has only a size."""
+"""Stands for the topic id in the state of a file for which only a size is stored, and no offset."""
 
 log = logging.getLogger("ottla.connect")
 
@@ -139,7 +139,6 @@ class FileSink(Sink):
         return found
 
     def foreign_positions(self, topic: str) -> dict[str, dict[int, int]]:
-        """See AdoptsPositions."""
         found: dict[str, dict[int, int]] = {}
         with self._locked():
             for name, (_, end, *ids) in self._complete.items():
@@ -150,7 +149,6 @@ class FileSink(Sink):
         return found
 
     def adopt_positions(self, topic: str, former_id: str, offsets: Mapping[int, int]) -> None:
-        """See AdoptsPositions."""
         with self._locked():
             for partition, end in offsets.items():
                 if (state := self._complete.get(self._name(topic, partition), []))[2:] == [former_id]:

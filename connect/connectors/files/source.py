@@ -38,7 +38,7 @@ SUFFIXES = {".csv": "csv", ".tsv": "csv", ".jsonl": "json", ".ndjson": "json", "
 STATE = ("separator", "columns", "is_spaced", "types", "elements")
 """The fields of a position that belong to the format."""
 TIMESTAMP_S = 2.0
-"""The coarsest resolution of modification times. Until then a file may change and keep its time."""
+"""The coarsest resolution of modification times. For this long after a change, another may leave the time as it is."""
 REFUSED_S = 30.0
 """A file that has been unreadable this long is reported in the task's status. Until then a document may just be
 incomplete.

@@ -27,7 +27,6 @@ class FileEncoding(NamedTuple):
 
     @property
     def newline(self) -> bytes:
-        """A line feed in this encoding."""
         return "\n".encode(self.name)
 
     @property
@@ -120,7 +119,7 @@ def _after_hole(file: BinaryIO) -> int:
 
 
 def _last_end(data: bytes, newline: bytes, width: int) -> int:
-    """Return where the last whole line ends, or 0. Its line feed must begin at a character."""
+    """Return where the last whole line ends, or 0. A line feed counts only at a multiple of ``width``."""
     end = data.rfind(newline)
     while end >= 0 and end % width:
         end = data.rfind(newline, 0, end + width - 1)

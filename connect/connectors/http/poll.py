@@ -274,7 +274,7 @@ def _digests(items: list[Any]) -> list[str]:
 
 
 def _unseen(items: list[Any], seen: list[str]) -> list[Any]:
-    """Return the items that are not written yet. Of equal items, each digest stands for one."""
+    """Return the items that are not written yet. A digest that occurs n times in ``seen`` covers n equal items."""
     if not seen:
         return items
     if ":" in seen[0]:
@@ -300,7 +300,7 @@ def _has_secret(pair: str) -> bool:
 def _document(body: bytes, charset: str | None) -> tuple[Any, bool]:
     """Return the JSON of a response, and whether it has neither lone surrogates nor NaN. Raises ValueError.
 
-    The declared charset counts only if it is no JSON in UTF-8.
+    The declared charset is used only if the body is not JSON in UTF-8.
     """
     with suppress(ValueError):
         return decoded(body), True

@@ -47,7 +47,7 @@ PAUSES: dict[tuple[str, str], Pause] = {}
 
 
 def check_url(url: str) -> None:
-    """Raise ConfigError if a URL is not one of HTTP, or if data could choose its server."""
+    """Raise ConfigError if a URL is not HTTP or HTTPS, or has ``{key}`` or ``{cursor}`` before its path."""
     parts = urlsplit(url)
     if parts.scheme not in ("http", "https") or not parts.hostname:
         raise ConfigError("url is not the address of a web server.", hint="It begins with https:// or http://.")
@@ -75,7 +75,7 @@ def _login(url: URL) -> dict[str, str]:
 
 
 def plain_session() -> ClientSession:
-    """Return a client for ``request``."""
+    """Return a client without default headers, for ``request``. It accepts response headers up to HEADER_BYTES_MAX."""
     return ClientSession(max_line_size=HEADER_BYTES_MAX, max_field_size=HEADER_BYTES_MAX)
 
 

@@ -29,7 +29,7 @@ BYTES_MAX = 1 << 20
 BUFFER_BYTES = 64 << 20
 """While bodies of this many bytes are not stored yet, further requests get 503."""
 HEADERS = ("content-type", "user-agent", "idempotency-key", "stripe-signature")
-"""These headers of a request become headers of its record, and those that begin with ``x-``."""
+"""The request headers that a record gets by default, besides those that begin with ``x-``."""
 CREDENTIAL = re.compile(
     r"(api|access|app|application|client|functions|license|master|private|subscription)[-_]?key"
     r"|auth(?!or(?!iz))|token|secret|passw|credential|cookie|session|jwt|assertion|oidc"
@@ -218,7 +218,7 @@ class HttpSource(Source):
 
 
 def _decompressed(body: bytes, coding: str) -> bytes:
-    """Return the whole content of a body. Raises the response for one that is truncated, damaged or too large."""
+    """Return the whole content of a body. Raises HTTP 400 if it is truncated or damaged, and 413 if too large."""
     import cramjam
 
     try:

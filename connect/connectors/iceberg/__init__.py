@@ -23,7 +23,7 @@
 ``reader``            reads tables, for `ottla sql`
 ====================  ==================================================================================================
 
-Only the first two are imported before such a sink starts, since the others need pyiceberg and pyarrow.
+Only ``connector`` and ``settings`` are imported before such a sink starts, since the others need pyiceberg and pyarrow.
 """
 
 from .connector import IcebergSink

@@ -54,7 +54,7 @@ APPEND = 'Set mode = "append".'
 MISTAKEN_KEY_RECORDS = 10
 """If a first batch has this many records and none has a key, the settings are at fault rather than the records."""
 _ConvertedRun = tuple[TableLayout | None, RecordRun, ConvertedBatch | None]
-"""A run with its rows and their layout, if it was converted. Later runs may change the layout."""
+"""``(layout, run, rows)``. Layout and rows are None for an unconverted run. Later runs may change the layout."""
 
 
 class RowEffect(NamedTuple):
@@ -90,7 +90,7 @@ class TopicRows:
     unfit: list[list[str]] = field(default_factory=list)  # the names in ``_rest`` of each row that has any
 
     def refuse_nulls(self, column: str, reason: str, *, in_deletions: bool = True) -> None:
-        """Mark the records as bad that give a column no value."""
+        """Mark records as bad whose row has null in ``column``. Without ``in_deletions``, deletions are exempt."""
         values = self.rows[column] if column in self.rows.column_names else pa.nulls(len(self.rows))
         for index in pc.indices_nonzero(values.is_null()).to_pylist() if values.null_count else ():
             if in_deletions or not (self.effects and self.effects[index].deletes):

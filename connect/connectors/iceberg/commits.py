@@ -4,7 +4,7 @@ pyiceberg's transactions repeat a refused commit on top of the newer snapshot, w
 also delete a refused commit's manifests. But if a proxy has retried the request, the first attempt may have succeeded,
 and the table needs them. So this module sends each commit itself, and only once.
 
-All functions raise CommitFailedException if another writer was first. After any error, the commit may have succeeded.
+A commit raises CommitFailedException if another writer was first. After any error, it may still have succeeded.
 """
 
 from collections.abc import Mapping, Sequence

@@ -127,7 +127,6 @@ class DataFiles:
         self._deleted.append((entry.data_file, pa.chunked_array([*self.deletes.of(entry, replaced).chunks, positions])))
 
     def remove_all(self) -> None:
-        """Remove all rows that the table has."""
         self.removed += (
             entry.data_file for entry in (*self.stored, *live_entries(self.table, ManifestContent.DELETES))
         )
@@ -145,7 +144,7 @@ class DataFiles:
                 self.write(rows)
 
     def finish(self) -> None:
-        """Write the added rows, and the delete files. These are many and small, so they are written in parallel."""
+        """Write the buffered rows and the delete files. Delete files are many and small, so they go in parallel."""
         self.flush()
         table, deleted, self._deleted = self.table, self._deleted, []
         executor = ExecutorFactory.get_or_create()

@@ -2,7 +2,7 @@
 
 A migration that only adds or drops a column changes no row, so the topic shows it only at the next write. The source
 describes it in ``connect-tables`` at once, but that topic has no common order with the records. So a definition is
-offered only after a whole round without a commit to its table: the records of a migration that has any come first.
+applied only after a whole round of checks without a batch for its table. If a migration has records, they come first.
 """
 
 from collections import Counter

@@ -39,7 +39,7 @@ class MetadataFile(NamedTuple):
 
 
 def listed(io: FileIO, location: str, *, recursive: bool = False) -> tuple[FileSystem, list[FileInfo]]:
-    """Return a store, and its files in a directory, which need not exist. Raises OSError."""
+    """Return the file system of a directory, and the files in it. The directory need not exist. Raises OSError."""
     assert isinstance(io, PyArrowFileIO)
     scheme, netloc, path = io.parse_location(location)
     store = io.fs_by_scheme(scheme, netloc)

@@ -1,4 +1,4 @@
-"""Keeps the cost of commits and queries bounded, in the tables that the sink has created. It runs with their commits.
+"""Keeps the cost of commits and queries bounded, in the tables that the sink has created. It runs after their commits.
 
 A compaction merges small files, rewrites those with many deleted rows, and removes obsolete delete files.
 
@@ -25,7 +25,7 @@ from .position_deletes import partition_of
 
 UNUSED_S, SWEEP_EVERY_S = 3 * DAY_S, DAY_S // 4
 MERGED_FILES = 16
-"""This many small files of one partition and size class are merged. Size classes differ by the same factor."""
+"""This many small files of one partition and size class are merged. Size classes differ by a factor of 16."""
 DELETED_PART, REWRITTEN_AT_ONCE = 5, 2
 """A file is rewritten once 1 / DELETED_PART of its rows is deleted. With evenly spread updates all files reach that
 share together, so each commit rewrites only REWRITTEN_AT_ONCE of them.

@@ -27,13 +27,13 @@ from pyiceberg.table import Table
 T = TypeVar("T")
 
 MANIFESTS_MAX, MANIFEST_BYTES, MANIFEST_ENTRIES = 10, 1 << 19, 2000
-"""The number of small manifests that are merged, the size below which one is small, and the most entries in one."""
+"""How many small manifests trigger a merge, the size below which a manifest is small, and the most entries in one."""
 CACHE_BYTES, ENTRY_BYTES = 128 << 20, 6_000
 """The limit of the cache, and about what a manifest entry takes in memory."""
 
 
 class ImmutableFiles:
-    """An LRU cache of parsed manifests and delete files. Each commit needs most of those that the last one has read."""
+    """An LRU cache of parsed manifests and delete files. A commit needs most files that the last one has read."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

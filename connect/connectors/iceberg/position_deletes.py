@@ -1,7 +1,7 @@
 """Reads and writes position delete files, which name the deleted rows of data files by path and row number.
 
 The sink keeps one delete file for a data file, and replaces it when further rows are deleted. Its bounds are that
-data file's path, so readers open it for no other. Other programs may write one for a whole partition.
+data file's path, so readers open it for no other data file. Other programs may write one for a whole partition.
 """
 
 from collections import defaultdict
@@ -76,7 +76,7 @@ class PositionDeletes:
         return [entry.data_file for entry in entries if (entry.sequence_number or 0) >= (data.sequence_number or 0)]
 
     def of(self, data: ManifestEntry, files: Iterable[DataFile] | None = None) -> pa.ChunkedArray:
-        """Return the positions of a data file's deleted rows, in all delete files or in these. They may repeat."""
+        """Return a data file's deleted positions, from ``files`` or from all its delete files. Some may repeat."""
         files = self.files_for(data) if files is None else files
         parts = (_content(file, self._io).get(data.data_file.file_path) for file in files)
         return pa.chunked_array([chunk for part in parts if part is not None for chunk in part.chunks], pa.int64())

@@ -37,11 +37,11 @@ _BOUNDED = (
     *(iceberg.IntegerType, iceberg.LongType, iceberg.DecimalType, iceberg.StringType),
     *(iceberg.DateType, iceberg.TimestampType, iceberg.TimestamptzType),
 )
-"""The types whose bounds skip files. Those of floats leave out NaN, which DuckDB takes for the highest value."""
+"""The types whose bounds are used to skip files. Bounds of floats leave out NaN, DuckDB's highest value."""
 
 
 class AsOf(NamedTuple):
-    """An earlier state of a table. ``name`` is a tag, a branch or a snapshot id; ``time_ms`` applies if it is none."""
+    """An earlier state of a table. ``name`` is tried as a tag, a branch or a snapshot id, and then ``time_ms``."""
 
     name: str
     time_ms: int | None
@@ -168,7 +168,6 @@ class CatalogReader:
         self._catalog = sink.existing_catalog()
 
     def close(self) -> None:
-        """Close the connection to the catalog."""
         self._catalog.close()
 
     def snapshot(self, name: tuple[str, ...], as_of: AsOf | None = None) -> TableSnapshot | None:

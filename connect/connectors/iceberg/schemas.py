@@ -66,7 +66,7 @@ def _primitive(kind: pa.DataType) -> IcebergType:
 
 
 def _is_promotion(present: IcebergType, wanted: IcebergType) -> bool:
-    """Whether the types are equal, or Iceberg can promote one to the other without changing files.
+    """Whether the types are equal, or Iceberg can promote ``present`` to ``wanted`` without changing files.
 
     pyiceberg's own rule also lets the scale of a decimal change, which changes the values in existing files.
     """
@@ -179,7 +179,7 @@ def plan_schema(table: Table | None, state: ColumnState, rows: pa.Schema, *, for
 
 
 def _identifiers(table: Table | None, state: ColumnState, fields: dict[str, NestedField]) -> list[int]:
-    """Return the ids of the identifier fields. In the sink's own tables, only these become required in ``fields``."""
+    """Return the identifier field ids. In the sink's own tables, it also makes just these ``fields`` required."""
     if table and CREATED not in table.properties:
         ids = {field.field_id for field in fields.values()}
         return list(table.schema().identifier_field_ids) if ids >= {*table.schema().identifier_field_ids} else []

@@ -134,7 +134,7 @@ class IcebergWriter(TypedSink):
             await call(catalog.close)
 
     def _connected(self, *, create: bool = True) -> Catalog:
-        """Return the catalog, which is opened on first use: in ``open``, `ottla connect try` would create it too."""
+        """Return the catalog, opened on first use. If ``open`` opened it, `ottla connect try` would create it."""
         if self._catalog is None:
             settings = self._settings
             access = CatalogAccess(
@@ -448,7 +448,7 @@ class IcebergWriter(TypedSink):
     def _for_new_generation(self, table: Table, position: TablePosition) -> Table:
         """Return the table that a new generation empties and fills.
 
-        If a copy replaces existing rows, that is a branch, so that readers keep the old rows until the copy is
+        If a copy replaces existing rows, it gets a branch, so that readers keep the old rows until the copy is
         complete.
         """
         name = name_of(table)

@@ -66,7 +66,7 @@ class ColumnState(msgspec.Struct, frozen=True):
     declared: dict[str, str] = {}
     """The newest column types of a captured table."""
     declared_ms: int = -1
-    """The timestamp of the newest record that had them."""
+    """The timestamp of the newest record that had the types in ``declared``."""
     is_transformed: bool = False
     """Whether records have declared only some of the columns. No column is dropped or renamed then."""
     former: tuple[int, ...] = ()

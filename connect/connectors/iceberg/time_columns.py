@@ -22,13 +22,13 @@ _TIME_TYPES = (
     types.FieldType("timestamp", scale=9),
     types.FieldType("local_timestamp", scale=9),
 )
-"""Of those that fit equally many values, the first is chosen."""
+"""The candidate types for a text column. Of those that parse equally many values, the first is chosen."""
 
 
 def implied_time_columns(
     terms: Sequence[str], registry: SchemaCache, converted: TopicRows, partitions: Sequence[Columns]
 ) -> ColumnState | None:
-    """Return a definition in which the text columns of time partitions are dates or timestamps, or None if none is.
+    """Return a definition in which the text columns of time partitions are dates or timestamps, or None if none fits.
 
     A column gets the type that parses most of its values, if that is more than half of the non-empty ones. The caller
     then converts the first batch again.

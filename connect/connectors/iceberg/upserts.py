@@ -78,7 +78,7 @@ def _unordered(batch: TopicRows, key: Sequence[str]) -> ConfigError:
 
 
 def _reduced(batch: TopicRows, rows: pa.Table, key: Sequence[str]) -> tuple[pa.Table, list[RowEffect], list[int]]:
-    """Return the last row of each key, its effect on the stored row, and its index in the batch."""
+    """Return the last row of each key, its effect on the stored row, and its index in the batch. Raises ConfigError."""
     identities = _identities(rows, key).dictionary_encode().indices.to_pylist()
     effects, rest = list(batch.effects), rows[REST].to_pylist()
     has_spellings = any(pa.types.is_decimal(rows[name].type) for name in key)

@@ -49,9 +49,9 @@ class LogTails:
         return copies[0].offset if copies else self.copy_end, is_equal
 
     def lacking(self, is_whole: bool) -> int | None:
-        """Return how many of the originals the copy lacks, or None if it has a record that is none of them.
+        """Return how many of the originals the copy lacks, or None if it has a record that is not among them.
 
-        Records before the first original count only if the originals are the whole history of the partition.
+        Records before the first original count only with ``is_whole``: if the originals are the partition's whole log.
         """
         originals, index, found = self._newest_first(self.originals), 0, 0
         for record in self._newest_first(self.copies):

@@ -282,7 +282,7 @@ class _Planner:
         return await described(self._admin, sorted(copied))
 
     async def _check_topics(self, topics: dict[str, KafkaTopic], positions: PartitionPositions) -> None:
-        """Queue the partitions that have a copy for the checks, report the others, and compare the topics' settings."""
+        """Mark the partitions that have a copy as pending, report the others, and compare the topics' settings."""
         every = {name: [(name, number) for number in range(topic.partitions)] for name, topic in topics.items()}
         if not positions:
             hint = "Run it first, or name the group of its workers with --workers."
@@ -451,7 +451,7 @@ class _Planner:
 
 
 async def _last_records(client: Client, topic: str, partition: int, count: int) -> tuple[list[RecordHash], int]:
-    """Return the last ``count`` records of a partition here, and its end. ``seek_to_last`` would read them twice."""
+    """Return the last ``count`` records of an Ottla partition, and its end. ``seek_to_last`` would read them twice."""
     async with client.consumer(topic, partitions=[partition]) as consumer:
         start, end = (await consumer.beginning_offsets())[partition], (await consumer.end_offsets())[partition]
         found: list[RecordHash] = []

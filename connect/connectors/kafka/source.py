@@ -101,7 +101,7 @@ class KafkaSource(Source):
         self._client = client
 
     def settings(self) -> dict[str, Any]:
-        """Return the settings of a client for librdkafka. Raises ConfigError."""
+        """Return the settings for a librdkafka client. Raises ConfigError."""
         found: dict[str, Any] = {"bootstrap.servers": self.servers, "log_level": 0}
         for option in self.options:
             name, equals, value = option.partition("=")
@@ -160,7 +160,7 @@ class KafkaSource(Source):
         self._admin = await self.admin()
 
     async def read(self, unit: Any, position: Any) -> AsyncGenerator[Items, None]:
-        """See Source.read. It ends only if a topic or records were deleted, and begins again with a new consumer."""
+        """Read all topics. This returns only if a topic or records were deleted. The next call has a new consumer."""
         consumer = self.reader()
         try:
             async with aclosing(_Reading(self, self._admin, self._client, consumer, position or {}).items()) as items:
@@ -283,7 +283,7 @@ class _Reading:
         }
 
     def _tombstones_ms(self, name: str) -> float:
-        """Return how long Kafka keeps the tombstones of a topic."""
+        """Return how long Kafka keeps the tombstones of a topic, or infinity if the topic is not compacted."""
         config = self._configs.get(name, {})
         return float(config.get("delete.retention.ms", math.inf)) if is_compacted(config) else math.inf
 
@@ -354,7 +354,7 @@ class _Reading:
                 await log_differences(self._client, self._source.target_topic(name), config)
 
     async def _assign(self, topics: dict[str, KafkaTopic], logs: dict[KafkaPartition, range]) -> None:
-        """Read further partitions, whose logs have these offsets, and create them here."""
+        """Assign further partitions to the consumer, and create their copies. ``logs`` has their offsets in Kafka."""
         if not logs:
             return
         if not self._positions and self._client is not None:
@@ -418,7 +418,7 @@ class _Reading:
         return dict(position)
 
     async def _has_lost_copy(self, client: Client, name: str, position: dict[str, Any]) -> bool:
-        """Return whether a topic's copy was deleted. Raises ConfigError if another one has records already."""
+        """Return whether a topic's copy was deleted. Raises ConfigError if the topic in its place has records."""
         here = self._source.target_topic(name)
         current_id = await copy_id(client, here)
         if current_id is None:
@@ -436,7 +436,10 @@ class _Reading:
         return True
 
     def _first_offset(self, name: str, number: int, position: dict[str, Any], offsets: range) -> int:
-        """Return where to read a partition. Raises ConfigError if its log does not have that offset."""
+        """Return where to read a partition. Raises ConfigError if its log lacks that offset.
+
+        With ``skip_deleted``, an offset before the log's start is only a warning.
+        """
         offset: int = position.get(str(number), 0 if ID in position else offsets.start)
         again = f"copy all topics again: ottla connect offsets {self._source.connector_name or 'NAME'} --reset"
         if offset > offsets.stop:

@@ -28,7 +28,7 @@ INHERITED = (
     "max.message.bytes",
     "message.timestamp.after.max.ms",
 )
-"""These settings decide which records a topic accepts and keeps, so they are copied even if they are the broker's."""
+"""These settings decide which records a topic accepts and keeps, so even a broker's defaults for them are copied."""
 TIMESTAMP_TYPE = "message.timestamp.type"
 AGE_LIMITS = ("message.timestamp.before.max.ms", "message.timestamp.difference.max.ms")
 NO_LIMIT = str(2**63 - 1)
@@ -128,7 +128,7 @@ def differences(name: str, wanted: Mapping[str, str], here: Mapping[str, str | N
 
 
 async def copy_id(client: Client, name: str) -> str | None:
-    """Return the id of a topic here, or None if it does not exist."""
+    """Return the id of an Ottla topic, or None if it does not exist."""
     try:
         return str((await client.admin.describe_topic(name)).topic_id)
     except TopicNotFound:

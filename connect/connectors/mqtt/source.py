@@ -32,7 +32,7 @@ REFUSED = {"Bad user name or password", "Not authorized", "Unsupported protocol 
 LOST = "%s may have lost %d messages of QoS 0: it ended before they were stored, and the broker does not repeat them."
 CONNECT_S = 10.0
 BUFFER_BYTES, MESSAGE_BYTES = 16 << 20, 500
-"""The connection is not read while messages of this many bytes wait. Each takes some memory beside its payload."""
+"""The connection is not read while BUFFER_BYTES of messages wait. Each counts as its payload plus MESSAGE_BYTES."""
 
 
 class MqttSource(Source):
@@ -173,7 +173,7 @@ class MqttSource(Source):
             self._loop.call_soon_threadsafe(self._waiting.put_nowait, event)
 
     async def read(self, unit: Any, position: Any) -> AsyncIterator[Record | Bad | Position | CaughtUp]:
-        """See Source.read. A position has the client id, its filters, and the number of the last message."""
+        """Connect, and yield messages. A position has the client id, its filters, and the last message's number."""
         if not isinstance(position, dict | None):  # a position of an earlier release, whose filters are not known
             position = {"number": position, "client": self.client, "filters": []}
         client = self.client
@@ -185,7 +185,7 @@ class MqttSource(Source):
             yield item
 
     async def sample(self, unit: Any) -> AsyncIterator[Record | Bad | Position | CaughtUp]:
-        """See Source.sample. It reads as another client, so that the source's messages stay with the broker."""
+        """Read as another MQTT client, so that the source's messages stay with the broker."""
         await self._connect("", None)
         async for item in self._messages("", 0):
             yield item

@@ -29,7 +29,6 @@ class ObjectFolder:
         self._bucket, self.name_bytes_max = bucket, name_bytes_max
 
     async def create(self, name: str, data: bytes) -> bool:
-        """See Folder."""
         with self._failing(f"{name} cannot be written"):
             with suppress(FileNotFoundError):  # some stores ignore the condition of a write
                 await obstore.head_async(self._bucket.client(), name)
@@ -41,7 +40,6 @@ class ObjectFolder:
             return True
 
     async def read(self, name: str, last_bytes: int | None = None) -> bytes:
-        """See Folder."""
         with self._failing(f"{name} cannot be read"):
             if last_bytes is None:
                 return bytes(await (await obstore.get_async(self._bucket.client(), name)).bytes_async())
@@ -54,7 +52,6 @@ class ObjectFolder:
             )
 
     async def names(self, folder: str) -> list[str]:
-        """See Folder."""
         with self._failing(f"{folder or 'the folder'} cannot be listed"):
             return await names_in(self._bucket, folder)
 

@@ -47,7 +47,7 @@ log = logging.getLogger("ottla.connect")
 
 
 def connected(url: str, credentials: Secret, endpoint: str, region: str, *, is_cloud_login: bool) -> Bucket:
-    """Return a bucket that follows changes of the files in ``credentials``. Raises ConfigError."""
+    """Return a bucket that rereads the secret files which ``credentials`` refers to. Raises ConfigError."""
 
     def keys() -> dict[str, Any]:
         try:
@@ -198,7 +198,6 @@ class ObjectSink(Sink):
         return end
 
     async def files_from_last(self, topic: str, partition: int) -> AsyncIterator[tuple[str, int]]:
-        """See WritesFiles."""
         try:
             for name in await names_from_last(self.name, topic, partition, partial(names_in, self._bucket)):
                 yield name, await self._end_of(name, _origin(topic, partition))

@@ -47,7 +47,7 @@ class OutboxTable(ABC):
         return Unavailable(f"the table {self._name}, which Outbox.create_table or a migration creates")
 
     async def claim(self, new: BatchClaim) -> BatchClaim | None:
-        """Return the table's batch, or None if it has no rows. If it has no batch, its first rows become ``new``."""
+        """Return the claimed batch, or None without rows. If no batch is claimed, ``new`` claims the first rows."""
         table = self._table
         if not await self._execute(f"SELECT id FROM {table} ORDER BY id LIMIT 1"):  # an idle relay never writes
             return None
@@ -74,7 +74,7 @@ class OutboxTable(ABC):
         return await self._execute(f"SELECT {', '.join(RECORD_COLUMNS)} FROM {self._table} ORDER BY id LIMIT {count}")
 
     async def delete(self, batch: int) -> None:
-        """Delete the rows of a batch."""
+        """Delete the rows of a batch. Raises Unavailable if a trigger or rule keeps them."""
         await self._execute(f"DELETE FROM {self._table} WHERE batch = {batch}")
         if await self._execute(f"SELECT id FROM {self._table} WHERE batch = {batch} LIMIT 1"):
             raise Unavailable(f"the removal of a trigger or rule that keeps deleted rows in {self._name}")

@@ -96,7 +96,7 @@ class TopicConverter:
         self._given = given_types(options.columns).fields
 
     async def convert(self, stored: TableLayout | None, partitions: Sequence[Columns]) -> ConvertedTopic:
-        """Convert records of one topic, whose schemas are known. Raises ConfigError if a setting contradicts it."""
+        """Convert a topic's records, whose schemas are known. Raises ConfigError if settings contradict ``stored``."""
         topic = partitions[0].topic
         layout = self._with_settings(topic, stored)
         if layout.key_type.kind == "null" and self._options.keys == "auto":
@@ -108,7 +108,7 @@ class TopicConverter:
     def _convert(self, layout: TableLayout, partitions: Sequence[Columns], is_new: bool) -> ConvertedTopic:
         """Convert records, and grow the layout until they fit.
 
-        Inference is slow. So once a layout is stored, it sees only the records that do not fit, and one of each schema.
+        Inference is slow. Once a layout is stored, only records that do not fit, and one of each schema, are examined.
         """
         if is_new:
             layout = self._grown(layout, partitions)

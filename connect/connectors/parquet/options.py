@@ -38,7 +38,6 @@ class ParquetOptions(NamedTuple):
 
     @classmethod
     def of(cls, sink: Any) -> "ParquetOptions":
-        """Return the settings of a sink."""
         return cls(*(getattr(sink, name) for name in cls._fields))
 
     def check(self) -> None:

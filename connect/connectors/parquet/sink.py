@@ -169,7 +169,6 @@ class ParquetSink(TypedSink):
         return end
 
     async def files_from_last(self, topic: str, partition: int) -> AsyncIterator[tuple[str, int]]:
-        """See WritesFiles."""
         for name in await names_from_last(self._options.name, topic, partition, self._folder.names):
             yield name, (await read_range(self._folder, name)).end
 
@@ -185,9 +184,9 @@ class ParquetSink(TypedSink):
             )
 
     async def _end_of(self, name: str, origin: CoveredRange, first: int) -> int:
-        """Return the end of a file, before records from ``first`` on are written.
+        """Return the end offset in a file's footer. ``first`` is the first offset that the caller is about to write.
 
-        Raises ConfigError if its offsets are those of another partition.
+        Raises ConfigError if the file's offsets are those of another partition.
         """
         found = await read_range(self._folder, name)
         if (found.topic, found.partition) != (origin.topic, origin.partition):

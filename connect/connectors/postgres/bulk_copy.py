@@ -61,7 +61,7 @@ class BulkCopy:
         self._exist = PAUSE
 
     def fail(self) -> None:
-        """Record that the server has rejected a COPY."""
+        """Note that a COPY has failed, so that the next PAUSE batches take the general path."""
         self._pause = PAUSE
 
     def rows_of(self, table: DestinationTable, runs: Sequence[RecordRun]) -> CopyBatch | None:
@@ -182,7 +182,7 @@ def _decoder(fields: tuple[str, ...]) -> Callable[[bytes], Any]:
 
 @lru_cache(maxsize=256)
 def _rounded(declared: str) -> re.Pattern[bytes] | None:
-    """Return a pattern that finds at least the values which a column of this type would round."""
+    """Return a pattern that finds at least the values which a column of this type would round, or None."""
     kind = parse_type(declared)
     if kind is not None and kind.name == "date":
         return re.compile(b":")

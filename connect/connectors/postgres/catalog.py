@@ -241,7 +241,7 @@ class TypeCache:
         self.known: dict[tuple[int, int], TypeInfo] = {}
 
     async def load(self, wanted: Iterable[tuple[int, int]]) -> None:
-        """Look up types. One that has been dropped counts as text."""
+        """Add these types to ``known``. One that has been dropped counts as text."""
         for oid, modifier in wanted:
             await self._type(oid, modifier)
 

@@ -43,7 +43,7 @@ from .snapshot import SnapshotChunk
 log = logging.getLogger("ottla.connect")
 
 TOGETHER_MIN = 16
-"""Fewer successive rows are sent as single records."""
+"""A run of fewer rows than this is sent as single records, and a longer one as one ``Records``."""
 OBSOLETE_MAX, ANY_ROW = 100_000, ("", "")
 """The keys of rows that sinks may lack are tracked, up to OBSOLETE_MAX.
 
@@ -101,7 +101,6 @@ class TableWriter:
         return cls(output, str(table), state, columns, tuple(column.name for column in table.key))
 
     def captured(self, database: str, compaction_risk: str) -> CapturedTable:
-        """Return the description of the table."""
         key, has_envelope = self._format.key_names, self._format is not self.rows
         return CapturedTable(self.schema.topic, database, self._about, key, "", compaction_risk, has_envelope)
 
@@ -252,7 +251,7 @@ class ChangeDecoder:
     # --- tables ------------------------------------------------------------------------------------------------------
 
     def names_of(self, oid: int) -> list[str]:
-        """Return the tables whose rows a relation has. They are two if both a partition and its root are read."""
+        """Return the tables whose rows a relation stores: several if both a partition and its root are read."""
         return [name for name, state in self.states.items() if state.oid == oid or oid in state.partitions]
 
     def bind(self, relation: Relation, ancestors: Iterable[int]) -> None:
@@ -332,7 +331,7 @@ class ChangeDecoder:
     def _columns(
         self, name: str, relation: Relation, table: SourceTable | None
     ) -> tuple[dict[str, TypeInfo], dict[str, int]]:
-        """Return the columns of a table's records, and where those are that the relation has."""
+        """Return the columns of a table's records, and the index in the relation of each one that it has."""
         excluded = self._excluded_columns(name, relation, table)
         wanted = {} if table is None else {column.name: column for column in table.columns}
         generated = set() if table is None else {column.name for column in table.entry.columns if column.generated}
@@ -439,7 +438,7 @@ class ChangeDecoder:
         return missing
 
     def complete(self, entry: Incomplete, found: TextRow | None) -> None:
-        """Create the records of a change with the values that were read, or None if the row is gone."""
+        """Create the records of a change with the values that were read. ``found`` is None if the row is gone."""
         assert entry.change.new is not None
         change = entry.change._replace(new=entry.change.new | (found or {}))
         entry.records = entry.writer.records(change, is_obsolete=found is None)

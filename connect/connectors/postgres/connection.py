@@ -92,7 +92,6 @@ class SourceConnection:
         return await (await self.execute(statement, *arguments)).fetchone()
 
     async def rows(self, statement: sql.Composable | str, *arguments: Any) -> list[Any]:
-        """Return all rows of a query."""
         return await (await self.execute(statement, *arguments)).fetchall()
 
     async def value(self, statement: sql.Composable | str, *arguments: Any) -> Any:
@@ -122,7 +121,6 @@ class SourceConnection:
         return not self.connection.closed
 
     async def aclose(self) -> None:
-        """Disconnect."""
         await self.connection.close()
 
 

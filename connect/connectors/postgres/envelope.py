@@ -41,7 +41,7 @@ class Envelope:
         self._headers: Headers = () if decimals == "precise" else ((debezium.DECIMALS, decimals.encode()),)
 
     def records(self, change: RowChange) -> list[Record]:
-        """See RecordFormat.records. A delete is followed by a tombstone, and a changed key is a delete and a create."""
+        """Return a change's records. A delete is followed by a tombstone. A changed key is a delete and a create."""
         old, new = change.old, change.new
         if change.operation == "t":
             return [Record(self._table.topic, self._value(change, "t", None, None), debezium.TRUNCATE_KEY)]
@@ -178,7 +178,7 @@ def _bits(length: int, text: str) -> Any:
 
 
 def _varying_bits(length: int, text: str) -> Any:
-    """Encode a bit string of any length. Debezium's encoding has no leading zeros, so these need an SQL literal."""
+    """Encode a bit string of any length. One with leading zeros, which Debezium drops, becomes an SQL literal."""
     if length == 1:
         return text == "1" if text else "B''"
     return f"B'{text}'" if text.startswith("0") else _bits(0, text)

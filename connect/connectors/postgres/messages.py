@@ -39,9 +39,10 @@ PlainRow = list[bytes | None]
 
 
 class RowMessage(NamedTuple):
-    """A change of a row. An insert has no old row, a delete no new one, and an update an old one if its key changed.
+    """A change of a row. An insert has no old row, and a delete no new one.
 
-    ``is_whole`` is true if the old row has all columns, as with REPLICA IDENTITY FULL.
+    An update has an old row if its key changed, or with REPLICA IDENTITY FULL. ``is_whole`` is true if the old row has
+    all columns, as it does with that identity.
     """
 
     relation: int
@@ -104,7 +105,7 @@ def decode(data: bytes) -> PgoutputMessage | None:
 
 
 def plain_row(data: bytes, key: Sequence[int]) -> PlainRow | None:
-    """Return the row of an insert or update, or None if it lacks a value or has a new key.
+    """Return the row of an insert or update, or None if it lacks a value or may have a new key.
 
     ``key`` has the indexes of the key's columns.
     """
@@ -121,7 +122,7 @@ def plain_row(data: bytes, key: Sequence[int]) -> PlainRow | None:
 
 
 def _plain_values(data: bytes, position: int, old: PlainRow | None) -> tuple[PlainRow | None, int]:
-    """Return a row, and the position after it. Values that were not sent are those of the old row."""
+    """Return a row and the position after it. Unsent values come from ``old``; without it, the row is None then."""
     row: PlainRow = []
     count = data[position] << 8 | data[position + 1]
     position += 2

@@ -92,7 +92,7 @@ class TableState(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def has_exclusions(self) -> bool:
-        """Whether ``exclude_columns`` names one of its columns."""
+        """Whether ``exclude_columns`` names one of the table's columns."""
         return any(kind == EXCLUDED for _, kind in _pairs(self.columns))
 
     def with_former(self, columns: Iterable[str]) -> "TableState":
@@ -129,7 +129,6 @@ class PositionCodec:
         self._parts: list[dict[str, Any]] = []
 
     def encode(self, checkpoint: Checkpoint) -> dict[str, Any]:
-        """Return a position."""
         if checkpoint.tables is not self._tables:
             self._tables = checkpoint.tables
             count = 1 if len(self._tables) <= INLINE_MAX else PARTS
@@ -284,7 +283,7 @@ def reconcile(
 
 
 def _discontinuity_reason(old: TableState, new: TableState, topic: TableTopic) -> str:
-    """Return why new records cannot continue the earlier ones, whatever the policy is, or nothing."""
+    """Return why new records cannot continue the earlier ones, whatever the policy is, or ""."""
     if old.oid != new.oid:
         return "another table has taken its name" if old.oid else "it was not read for a time"
     if old.member != new.member:
@@ -357,7 +356,7 @@ def _row_loss_reason(
 
 
 def _key_change_reason(old: TableState, new: TableState, table: SourceTable, is_rewritten: bool) -> str:
-    """Return why rows may have other keys now, which would leave those with the old keys in a copy, or nothing."""
+    """Return why rows may have other keys now, which would leave those with the old keys in a copy, or ""."""
     before, after = _pairs(old.columns), _pairs(new.columns)
     is_retyped = any(before[column.number - 1 : column.number] != [after[column.number - 1]] for column in table.key)
     if is_retyped or (is_rewritten and old.versions[0] != new.versions[0]):

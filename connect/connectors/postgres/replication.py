@@ -58,7 +58,6 @@ class Replication:
         return cls(await connected(url, options, replication="database"), timeout_s)
 
     async def close(self) -> None:
-        """Disconnect."""
         self._flushed = None
         await self._session.aclose()
 
@@ -72,7 +71,7 @@ class Replication:
         return Server(system, int(timeline), position_of(flushed))
 
     async def end_of_timeline(self, timeline: int, current: int) -> int | None:
-        """Return where the server has left an earlier timeline, or None if that is not in its history."""
+        """Return the LSN at which the server left an earlier timeline, or None if that is not in its history."""
         result = (await self._session.execute(f"TIMELINE_HISTORY {current}")).pgresult
         assert result is not None
         lines = (line.split() for line in (result.get_value(0, 1) or b"").decode(errors="replace").splitlines())
@@ -128,7 +127,7 @@ class Replication:
             self._connection.flush()
 
     async def _wait(self, wait_s: float) -> None:
-        """Wait for bytes. Only this time counts as the server's silence."""
+        """Wait for bytes. Raises TimeoutError once waits without any add up to ``timeout_s``."""
         loop, ready, socket = asyncio.get_running_loop(), asyncio.Event(), self._connection.socket
         wait_s = min(wait_s, self._timeout_s / 4)
         loop.add_reader(socket, ready.set)

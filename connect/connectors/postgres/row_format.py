@@ -39,7 +39,7 @@ class RowFormat:
         self._kinds = {name: json_kind(column) for name, column in table.columns.items()}
 
     def records(self, change: RowChange) -> list[Record]:
-        """Return the records of a change. A new key is a deleted row and a new one."""
+        """Return the records of a change. A changed key gives a tombstone for the old key, and then the new row."""
         if change.operation == "t":
             return [Record(self._topic, None, TRUNCATE_KEY)]
         old, new = None if change.old is None else self.key(change.old), change.new
@@ -52,7 +52,6 @@ class RowFormat:
         return [*gone, Record(self._topic, msgspec.json.encode(value).decode(), key, nulls_header(nulls))]
 
     def key(self, row: TextRow) -> str:
-        """Return the key of a row's record."""
         return key_of([row[name] for name in self.key_names])
 
     def written(self, rows: Sequence[PlainRow], indexes: Sequence[int]) -> EncodedRows:

@@ -97,13 +97,11 @@ class PostgresSink(TableSink):
                 return await self._writer.offsets(partitions)
 
     async def foreign_positions(self, topic: str) -> dict[str, dict[int, int]]:
-        """See AdoptsPositions."""
         async with self._lock:
             with self._timeout():
                 return await self._writer.foreign_positions(topic)
 
     async def adopt_positions(self, topic: str, former_id: str, offsets: Mapping[int, int]) -> None:
-        """See AdoptsPositions."""
         async with self._lock:
             with self._timeout():
                 await self._writer.adopt_positions(topic, former_id, offsets)

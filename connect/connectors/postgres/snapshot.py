@@ -172,9 +172,10 @@ class SnapshotReader:
     async def columns(
         self, table: SourceTable, key: Sequence[str], rows: Sequence[TextRow], names: Sequence[str]
     ) -> list[TextRow | None]:
-        """Return the current values of some columns for the first of these rows, or None for a row that is gone.
+        """Return the current values of the columns ``names`` for each row, or None for a row that is gone.
 
-        Raises Blocked, and TableChanged if a migration has made that impossible.
+        A query is limited, so the list may cover only a prefix of ``rows``. Raises Blocked, and TableChanged if a
+        migration has changed the key or removed a column.
         """
         rows = rows[: self._counts.get((str(table), False), FIRST_ROWS)]
         async with self._locked(table) as now:
@@ -211,7 +212,7 @@ class SnapshotReader:
     async def _locked(self, table: SourceTable, *, is_unchanged: bool = False) -> AsyncIterator[SourceTable]:
         """Begin a transaction in which no migration can change a table, and yield its definition.
 
-        Raises Blocked, with ``is_unchanged`` also if that is not the definition of ``table``.
+        Raises Blocked. With ``is_unchanged``, raises TableChanged if the definition differs from that in ``table``.
         """
         session, oid = self._session, table.entry.oid
         try:
@@ -352,7 +353,7 @@ class SnapshotReader:
         return json_kind(self._types.known[column.type, column.modifier].type)
 
     def _text(self, column: Attribute) -> sql.Composable:
-        """Return the text that the WAL has for a column. A cast gives another one for types such as inet."""
+        """Return the SQL for a column's text as the WAL has it. A cast gives another text for types such as inet."""
         if column.type in (TEXT, VARCHAR, *NUMBERS):
             return sql.SQL("{}::text").format(_name(column))
         text = "CASE WHEN num_nulls({0}) = 0 THEN format('%s', {0}) END COLLATE \"C\""
@@ -362,7 +363,7 @@ class SnapshotReader:
         return sql.SQL("{}::{}").format(value, sql.SQL(self._types.known[column.type, column.modifier].cast))
 
     def _compared(self, column: Attribute) -> sql.Composable:
-        """Return a column of the key for comparisons. A domain over an enum has no operators."""
+        """Return the SQL to compare a key column by. A domain over an enum has no operators, so it is cast."""
         kind = self._types.known[column.type, column.modifier].type
         return self._cast(column, _name(column)) if kind.is_domain and kind.kind == "e" else _name(column)
 

@@ -176,7 +176,7 @@ class PostgresSource(Source):
             return None if slot is None else slot.held_bytes
 
     async def sample(self, unit: str) -> AsyncIterator[Items]:
-        """See Source.sample. It needs no replication slot, and leaves an existing one alone."""
+        """Yield each table's first rows. This needs no replication slot, and leaves an existing one alone."""
         assert self._session is not None
         context = await self._context(await self._new_origin(self._session))
         catalog_snapshot = await context.read_catalog()
@@ -186,7 +186,7 @@ class PostgresSource(Source):
             yield context.writer(table, state_of(table)).copied(chunk, 0)
 
     async def read(self, unit: str, position: Any) -> AsyncIterator[Items]:
-        """See Source.read. The server is changed only after the checks of tables, rights, slot and publication."""
+        """Yield snapshots and changes. Tables, rights, slot and publication are checked before anything is set up."""
         position = position and joined(position, self.stored_positions)
         origin, stored_publication = await self._configured_origin(position)
         context = await self._context(origin)
@@ -265,7 +265,7 @@ class PostgresSource(Source):
 
     @property
     def _given_slot(self) -> str:
-        """The setting ``slot``, or nothing if it has its default."""
+        """The setting ``slot``, or "" if the user has not set it."""
         return str(vars(self).get("slot", ""))
 
     async def _connect(self) -> SourceConnection:
@@ -573,7 +573,7 @@ def _label(labels: Mapping[NamePattern, str], table: SourceTable) -> str:
 
 
 async def _topic_ids(client: Client | None, names: Collection[str]) -> dict[str, str]:
-    """Return the ids of topics, and an empty one for those that do not exist. Unknown ones are left out."""
+    """Return the ids of topics, with "" for those that do not exist. Topics that cannot be looked up are left out."""
     valid = [name for name in names if re.fullmatch(r"[a-zA-Z0-9._-]{1,249}", name)]
     if client is None or not valid:
         return {}

@@ -120,7 +120,6 @@ class SourceContext(NamedTuple):
         return CatalogSnapshot(publication, tables, problems, missing, await self.topic_ids(topics.keys()))
 
     def reader(self) -> SnapshotReader:
-        """Return a reader of tables."""
         as_texts = self.output.envelope is not None
         return SnapshotReader(self.session, self.selection, self.types, self.publication, as_texts=as_texts)
 
@@ -284,7 +283,7 @@ class ChangeStream:
             self._blocked[activity] = str(reason), self._blocked.get(activity, ("", time.monotonic()))[1]
 
     def _progress(self, *, has_backlog: bool) -> list[Items]:
-        """Return what the source waits for if that has changed, or that it has read everything."""
+        """Return a Waiting if what the source waits for has changed, a CaughtUp if all is read, or else no item."""
         reasons = [reason for reason, since_s in self._blocked.values() if time.monotonic() - since_s >= REPORT_S]
         problems = {} if self._catalog_snapshot is None else self._catalog_snapshot.problems
         reasons += (
@@ -490,7 +489,7 @@ class ChangeStream:
         self._copy_s = time.monotonic() + max(RETRY_S, 2 * (time.monotonic() - began_s))
 
     async def _completed(self) -> AsyncIterator[Items]:
-        """Read the columns that changes lack. If those are large, yield the first records meanwhile."""
+        """Read the columns that changes lack. Before each query, yield the finished records that come first."""
         changes = self._changes
         while waiting := [
             entry for entry in changes.produced if isinstance(entry, Incomplete) and entry.records is None

@@ -107,7 +107,11 @@ class PostgresTables:
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[None]:
-        """See Database.transaction. Deferred constraints are checked at once, so that their rows can wait."""
+        """Begin a transaction, or within one a savepoint.
+
+        Deferred constraints are checked at once. A violation then fails the statement that causes it, instead of the
+        commit, so that the writer can find that change and keep it pending.
+        """
         self._depth += 1
         try:
             with self._errors(of_rows=True):
@@ -132,7 +136,7 @@ class PostgresTables:
             return await cursor.fetchall() if cursor.description else []
 
     async def own_table(self, name: str, definition: str = "") -> int | None:
-        """See Database.own_table. CREATE TABLE IF NOT EXISTS would need the right to create one."""
+        """Look the table up first: CREATE TABLE IF NOT EXISTS needs the right to create one, even if it exists."""
         select = "SELECT to_regclass(?)::oid::bigint"
         if (await self.query(select, name))[0][0] is None and definition:
             await self.lock(TableName("", name), is_exclusive=True)
@@ -174,7 +178,7 @@ class PostgresTables:
         return {b'"': "text", b"t": "boolean", b"f": "boolean", b"{": "jsonb", b"[": "jsonb"}.get(value[:1], "numeric")
 
     def changed_type(self, table: DestinationTable, column: Column, declared: str, dialect: str) -> str | None:
-        """See Database.changed_type. The declared types of SQLite imply too little about the values."""
+        """Never change a type for a SQLite source, whose declared types imply too little about the values."""
         return None if dialect == "sqlite" else widened(column.type, declared)
 
     def key_type(self, column: Column) -> str:
@@ -239,7 +243,7 @@ class PostgresTables:
         return not await self._run(f"SELECT 1 FROM {qualified(table.name)} LIMIT 1")
 
     async def delete_all(self, table: DestinationTable) -> None:
-        """See Database.delete_all. TRUNCATE would need another right, block readers, and fail for a foreign key."""
+        """Use DELETE, since TRUNCATE would need another right, block readers, and fail for a foreign key."""
         await self._restrict(table)
         await self._run(f"DELETE FROM {qualified(table.name)}", of_rows=True)
         if table.has_row_security and not await self.is_empty(table):
@@ -275,7 +279,7 @@ class PostgresTables:
         await self._check_policy(rows, rows.match(changes[0]), "DELETE")
 
     async def _check_policy(self, rows: "_Rows", condition: str, command: str, done: Set[int] = frozenset()) -> None:
-        """Raise TableError if row-level security has let a command skip rows. ``done`` numbers the other rows."""
+        """Raise TableError if row-level security has let a command skip rows. ``done``: indexes of applied rows."""
         if rows.table.has_row_security:
             visible = await self._run(f"SELECT r.n FROM {rows.target}, {rows.source} WHERE {condition}", rows.json())
             if any(number not in done for (number,) in visible):
@@ -310,7 +314,7 @@ class PostgresTables:
                 await self._insert(table, [was | row for was, row in zip(old, rows.cells, strict=True) if was])
 
     async def _update(self, rows: "_Rows", first: KeyChange) -> set[int]:
-        """Update the rows that exist, and return their numbers."""
+        """Update the rows that exist, and return their indexes in ``rows``."""
         names = [name for name in rows.written if name not in first.key and not rows.table.columns[name].is_identity]
         if names:
             updates = ", ".join(f"{quoted(name)} = {rows.value(name)}" for name in names)
@@ -333,7 +337,7 @@ class PostgresTables:
         return rows.by_number(names, found)
 
     async def vacate(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[Cells]:
-        """See Database.vacate. Rows to which others refer are not deleted, since that could cascade."""
+        """If foreign keys refer to the table, set unique columns to NULL, since deleting the rows could cascade."""
         rows = _Rows(table, [change.key for change in changes])
         if not table.is_referenced:
             return await self._removed(rows, rows.match(changes[0]))
@@ -388,7 +392,10 @@ def _can_upsert(table: DestinationTable, change: KeyChange) -> bool:
 
 
 class _Rows:
-    """Rows with the same columns as the argument of a statement. They are ``r`` in it, and the table is ``t``."""
+    """Rows that all have the same columns, and are passed to a statement as one JSON argument.
+
+    In the statement, their alias is ``r``, and that of the table is ``t``.
+    """
 
     def __init__(self, table: DestinationTable, cells: list[Cells]) -> None:
         self.table, self.cells = table, cells

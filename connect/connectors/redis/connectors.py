@@ -70,7 +70,7 @@ class RedisSource(Source):
         return self.streams
 
     async def read(self, unit: str, position: Any) -> AsyncIterator[list[Any] | CaughtUp]:
-        """See Source.read. A position has the id of the last entry that was read, and two checks.
+        """Yield a stream's new entries. A position has the id of the last entry that was read, and two checks.
 
         ``count`` is the number of entries ever added up to that one, if known. It reveals entries that were trimmed
         unread. The entry's checksum reveals a recreated stream, since entries never change.

@@ -180,7 +180,7 @@ class SearchSink(Sink):
 async def _keys_between(
     client: Client, topic: str, partition: int, first: int, last: int
 ) -> dict[tuple[str, int, int], bytes | None]:
-    """Return the keys of the records that a partition has between two offsets."""
+    """Return the keys of a partition's records from the offset ``first`` up to and including ``last``."""
     found: dict[tuple[str, int, int], bytes | None] = {}
     async with client.consumer(topic, partitions=[partition]) as consumer:
         if first >= (await consumer.end_offsets())[partition]:
@@ -200,7 +200,7 @@ def _identity(record: Record) -> str:
 
 
 def _check(record: Record, result: dict[str, Any], target: str) -> None:
-    """Raise Bad if the index refuses this document, DestinationError if all, and ConnectionError if it is busy."""
+    """Raise Bad if the index refuses this document, DestinationError if it refuses all, ConnectionError if busy."""
     status = result["status"]
     if status < 300 or (record.value is None and status == 404):
         return

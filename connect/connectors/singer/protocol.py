@@ -115,7 +115,7 @@ def _ascii(text: str) -> bytes:
 
 
 def file_of(config: str) -> Path | None:
-    """Return the file that has these settings, if a program can read it as it is."""
+    """Return the file that ``config`` names. None for JSON text, a missing file, or a file with a byte-order mark."""
     if not config or config.lstrip().startswith("{") or not (path := Path(config).absolute()).is_file():
         return None
     return None if path.read_bytes().startswith(codecs.BOM_UTF8) else path

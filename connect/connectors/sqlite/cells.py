@@ -57,7 +57,7 @@ class CellConverter:
             )
 
     def convert(self, value: msgspec.Raw) -> Cell:
-        """See Database.converter."""
+        """Return the cell for a JSON value. Raises RoundedError and ValueError."""
         data = bytes(value)
         if self._takes_integers and data.isdigit() and len(data) < 19:
             return int(data)
@@ -128,14 +128,14 @@ def is_integer(text: str, kind: str) -> bool:
 
 
 def _text(text: str, kind: str) -> str:
-    """Return a text for a column of this affinity. Raises RoundedError if that would make another text of it."""
+    """Return a text for a column of this affinity. Raises RoundedError if it would be read back as another text."""
     if kind in NUMERIC and LOOKS_NUMERIC.fullmatch(text) and not is_integer(text, kind):
         raise RoundedError(text)
     return text
 
 
 def _numeric_text(text: str, kind: str) -> str:
-    """Return a text that may be stored as a number. Raises RoundedError if that would be another number."""
+    """Return a text that may be stored as a number. Raises RoundedError if storing it would change the number."""
     is_converted = kind in NUMERIC and LOOKS_NUMERIC.fullmatch(text)
     if is_converted and _exact_number(re.sub(r"^\+?0*(?=[0-9])", "", text.strip()), kind) is None:
         raise RoundedError(text)

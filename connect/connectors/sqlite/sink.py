@@ -111,17 +111,14 @@ class Definition:
         return next(item for item in columns if folded(_unquoted(item[0])) == folded(name))
 
     def set_type(self, name: str, kind: str) -> None:
-        """Replace the type of a column."""
         item = self._column(name)
         end = next((n for n, word in enumerate(item) if n and word.upper() in _COLUMN_CONSTRAINTS), len(item))
         item[1:] = [kind, *(word for word in item[end:] if word.upper() != "AUTOINCREMENT")]
 
     def allow_null(self, name: str) -> None:
-        """Remove the NOT NULL constraint of a column."""
         _remove(self._column(name), "NOT", "NULL")
 
     def set_primary_key(self, key: Sequence[str]) -> None:
-        """Replace the primary key."""
         for item in self._items:
             _remove(item, "PRIMARY", "KEY")
         self._items = [*filter(None, self._items), ["PRIMARY", "KEY", f"({', '.join(map(quoted, key))})"]]
@@ -211,16 +208,16 @@ class SqliteTables:
         return self._run(statement, *arguments)
 
     async def own_table(self, name: str, definition: str = "") -> int | None:
-        """See Database.own_table. The id is always 1.
+        """Return 1 as the id of any table that exists.
 
-        It only serves to detect a restored dump, and in SQLite the ids of tables survive that.
+        That id only serves to detect a restored dump, which changes tables' ids. In SQLite, their marker ids survive.
         """
         if definition:
             self._run(f"CREATE TABLE IF NOT EXISTS {name} ({definition}) WITHOUT ROWID")
         return 1 if self._run("SELECT 1 FROM sqlite_master WHERE name = ?", name) else None
 
     async def lock(self, name: TableName, *, is_exclusive: bool) -> None:
-        """See Database.lock. A transaction has locked the whole file already."""
+        """Do nothing, since a transaction has locked the whole file already."""
 
     async def describe(self, name: TableName) -> DestinationTable | None:
         select = "SELECT name, type, sql FROM sqlite_master WHERE type IN ('table', 'view') AND name = ? COLLATE NOCASE"
@@ -287,7 +284,7 @@ class SqliteTables:
         return sqlite_type(declared, dialect)
 
     def inferred_type(self, value: bytes, *, is_key: bool) -> str:
-        """See Database.inferred_type. A column without a type keeps every value as it is."""
+        """Give a type only to key columns. A column without a type keeps every value as it is."""
         return "" if not is_key else "INT" if value.lstrip(b"-").isdigit() else "TEXT"
 
     def changed_type(self, table: DestinationTable, column: Column, declared: str, dialect: str) -> str | None:
@@ -376,7 +373,7 @@ class SqliteTables:
         return self._run(f"SELECT {texts} FROM {quoted(table.name.table)}")
 
     async def delete(self, table: DestinationTable, changes: Sequence[KeyChange]) -> None:
-        """See Database.delete. A key without types is text, whereas its row may have a number or another text."""
+        """Delete rows. A key without declared types is text, so each form in which it may be stored is tried."""
         statement = f"DELETE FROM {quoted(table.name.table)} WHERE {_match(table, changes[0])}"
         kinds = [affinity(table.columns[name].type) for name in changes[0].key]
         with explained(table):
@@ -387,10 +384,10 @@ class SqliteTables:
                         break
 
     async def write(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[KeyChange]:
-        """See Database.write.
+        """Update or insert rows, as ``Database.write`` describes.
 
         OR ABORT overrides a table's ON CONFLICT clauses, which would drop rows. It also overrides those of the
-        statements in triggers, so it is only used if needed. A row that is found by its primary key cannot violate it.
+        statements in triggers, so it is only used if needed. A row found by its primary key cannot violate that key.
         """
         first, target = changes[0], quoted(table.name.table)
         abort = _conflict_override(table, first)
@@ -418,7 +415,7 @@ class SqliteTables:
         return absent
 
     async def vacate(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[Cells]:
-        """See Database.vacate. The sink's connection does not enforce foreign keys, so nothing cascades."""
+        """Always delete the rows. The sink's connection does not enforce foreign keys, so nothing cascades."""
         names = [column.name for column in table.columns.values() if not column.is_generated]
         rows = f"FROM {quoted(table.name.table)} WHERE {_match(table, changes[0])}"
         old: list[Cells] = []
@@ -431,7 +428,7 @@ class SqliteTables:
     async def copy(
         self, table: DestinationTable, runs: Sequence[RecordRun], delete: Callable[[list[bytes]], list[KeyChange]]
     ) -> bool:
-        """See Database.copy. SQLite has no faster path."""
+        """Return False, since SQLite has no faster path."""
         return False
 
 
@@ -526,11 +523,9 @@ class SqliteSink(TableSink):
         return _finished(self._writer.offsets(partitions))
 
     def foreign_positions(self, topic: str) -> dict[str, dict[int, int]]:
-        """See AdoptsPositions."""
         return _finished(self._writer.foreign_positions(topic))
 
     def adopt_positions(self, topic: str, former_id: str, offsets: Mapping[int, int]) -> None:
-        """See AdoptsPositions."""
         _finished(self._writer.adopt_positions(topic, former_id, offsets))
 
     def copy_empty_table(self, table: CapturedTable) -> None:  # type: ignore[override]

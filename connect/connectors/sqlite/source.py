@@ -309,7 +309,7 @@ class SqliteSource(Source):
         return self.tables
 
     def read(self, unit: str, position: Any) -> Iterator[list[Record] | Position]:  # type: ignore[override]
-        """See Source.read. No transaction is open while it yields, since that could block the application."""
+        """Yield a table's new rows. No transaction is open during a yield, since it could block the application."""
         topic, counts = self.topic.replace("{table}", unit), time.monotonic() >= self._count_at_s.get(unit, 0.0)
         with closing(open_database(self.file, writes=False)) as database:
             database.text_factory = _text
@@ -391,7 +391,7 @@ def _definition(database: sqlite3.Connection, table: str) -> dict[str, Any]:
 
 
 def _outdated(database: sqlite3.Connection, table: str, position: Any, definition: dict[str, Any]) -> str:
-    """Return why the rows before a position must be read again, or nothing. Old positions have no definition."""
+    """Return why the rows before a position must be read again, or "". Old positions have no definition."""
     if position is None:
         return ""
     known = definition | (position if isinstance(position, dict) else {})

@@ -14,7 +14,7 @@ from .destination import ConflictError, Database, DestinationTable, KeyChange, R
 from .records import spelling
 
 ROUNDS = 8
-"""This many passes are made over conflicting changes in one transaction."""
+"""The most passes that are made over conflicting changes in one transaction."""
 
 
 class ChangeError(Exception):

@@ -139,7 +139,7 @@ class Database(Protocol):
         """Take an advisory lock on a table, which other sinks respect, until the transaction ends."""
 
     async def describe(self, name: TableName) -> DestinationTable | None:
-        """Return the current definition of a table."""
+        """Return the current definition of a table, or None if it does not exist."""
 
     def column_type(self, declared: str, dialect: str) -> str | None:
         """Return the type for a source's column, or None if ``declared`` is no type."""
@@ -184,10 +184,10 @@ class Database(Protocol):
         """Return these columns of all rows, as the texts that keys have."""
 
     async def delete(self, table: DestinationTable, changes: Sequence[KeyChange]) -> None:
-        """Delete the rows of changes whose keys have the same columns."""
+        """Delete the rows of these changes. The keys of all of them must have the same columns."""
 
     async def write(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[KeyChange]:
-        """Update or insert rows with the same columns. Returns the changes that lack columns and have found no row."""
+        """Upsert rows that all have the same columns. Returns the partial or obsolete changes that found no row."""
 
     async def vacate(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[Cells]:
         """Delete rows, or set their unique columns to NULL, so that other rows can take those values.

@@ -48,7 +48,7 @@ class RecordShape(NamedTuple):
     has_quoted_key: bool = False
 
     def schema_type(self, name: str) -> str:
-        """Return a type of PostgreSQL that holds a field's values according to the record's schema, or nothing."""
+        """Return a type of PostgreSQL that holds a field's values according to the record's schema, or ""."""
         return "bytea" if name in self.blobs and self.table is None else dict(self.schema_types).get(name, "")
 
     def has_bytes(self, name: str, *, is_binary: bool) -> bool:
@@ -150,7 +150,7 @@ def _schema_types(header: bytes) -> Iterator[tuple[str, str]]:
 
 
 def unwrapped(run: RecordRun, types: Mapping[str, str], dialect: str, decimals: Decimals | None) -> Iterator[RecordRun]:
-    """Return change events of Debezium as rows. ``types`` are those of the destination. Raises RecordError."""
+    """Yield change events of Debezium as rows. ``types`` are those of the destination. Raises RecordError."""
     rows = []
     for index, record in enumerate(Batch.of([run.records])):
         try:

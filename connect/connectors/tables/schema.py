@@ -50,7 +50,7 @@ class TableDefinition:
             facts.put_key(topic, shape.key)
 
     def _renamed(self, run: RecordRun, before: Sequence[str]) -> list[tuple[str, str]]:
-        """Return the old and new names of key columns if renames alone explain the new key, and otherwise nothing."""
+        """Return the old and new names of key columns if renames alone explain the new key, and otherwise []."""
         renamed = [(old, new) for old, new in zip(before, run.shape.key, strict=False) if old != new]
         is_renamed = all(old not in run.shape.types and self.table.column(new) is None for old, new in renamed)
         return renamed if is_renamed and len(before) == len(run.shape.key) else []

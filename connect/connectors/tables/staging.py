@@ -40,7 +40,7 @@ class AwaitedCopy(NamedTuple):
 
     @classmethod
     def of(cls, header: TableHeader) -> "AwaitedCopy":
-        """Return the generation of a record."""
+        """Return the generation that a table header names, with no topics yet."""
         return cls((header.source, header.schema, header.table), header.generation, header.is_copy, ())
 
 
@@ -73,7 +73,6 @@ class StagedBatches:
         return msgspec.json.decode(await self._column("awaited", len(self) - 1), type=AwaitedCopy)
 
     async def append(self, runs: Sequence[RecordRun], read: ReadRecords, awaited: AwaitedCopy) -> None:
-        """Store a batch."""
         if not self:  # somebody may have abandoned a copy by deleting its fact
             await self.clear()
         wanted = ((*records[:2], offset) for _, records in (runs if read else ()) for offset in records.offsets)
@@ -90,7 +89,6 @@ class StagedBatches:
         return runs, {each: [Record(*fields) for fields in records] for each, records in origins}
 
     async def clear(self) -> None:
-        """Delete all batches."""
         await self._database.query(f"DELETE FROM {STAGED} WHERE destination = ?", self._destination)
         self._facts.put(Fact.STAGED, self._owner, 0)
 

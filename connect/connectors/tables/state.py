@@ -82,13 +82,11 @@ class Facts:
         return self.known.get((kind, about))
 
     def put(self, kind: Fact, about: Sequence[str], value: int) -> None:
-        """Set a fact."""
         if self.get(kind, *about) != value:
             self.known[kind, tuple(about)] = value
             self.changed.add((kind, tuple(about)))
 
     def all(self, kind: Fact) -> dict[tuple[str, ...], int]:
-        """Return the facts of one kind."""
         return {about: value for (each, about), value in self.known.items() if each == kind}
 
     def inferred(self) -> list[str]:
@@ -107,7 +105,7 @@ class Facts:
 
 
 def advance_generations(facts: Facts, runs: Sequence[RecordRun]) -> list[RecordRun]:
-    """Store each source table's highest generation. Returns a run of each one whose earlier rows it replaces."""
+    """Put each source table's highest generation into ``facts``. Returns a run of each new one that replaces rows."""
     replacing: dict[tuple[str, ...], RecordRun] = {}
     headed = [(run.shape.table, run) for run in runs if run.shape.table is not None]
     for header, run in sorted(headed, key=lambda each: (each[0].generation, each[1].records.timestamps_ms[0])):
@@ -123,7 +121,7 @@ def advance_generations(facts: Facts, runs: Sequence[RecordRun]) -> list[RecordR
 
 
 def current(facts: Facts, run: RecordRun) -> RecordRun | None:
-    """Return the records of a run that no later generation has superseded."""
+    """Return the records of a run that no later generation has superseded, or None if all are superseded."""
     header, records = run.shape.table, run.records
     if header is not None:
         highest = facts.get(Fact.GENERATION, header.source, header.schema, header.table) or 0
@@ -218,7 +216,6 @@ class PendingChanges:
         self._stored: dict[str, str] = {}
 
     async def load(self) -> dict[str, KeyChange]:
-        """Read the pending changes from the destination."""
         if self._facts.get(Fact.PENDING):
             select = f"SELECT id, change FROM {PENDING} WHERE destination = ? ORDER BY id"
             self._stored = dict(await self._database.query(select, self._destination))
@@ -226,7 +223,7 @@ class PendingChanges:
         return {identity: KeyChange(**fields | {"lacks": tuple(fields.get("lacks", ()))}) for identity, fields in found}
 
     async def store(self, changes: Mapping[str, KeyChange]) -> None:
-        """Replace the loaded changes with these. Raises TableError if there are too many."""
+        """Replace the loaded changes with these. Raises TableError if they grow beyond the PENDING limits."""
         rows = {
             hashlib.blake2b(identity.encode(), digest_size=16).hexdigest(): (
                 identity,

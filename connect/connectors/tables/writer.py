@@ -191,7 +191,6 @@ class DatabaseWriter:
                     self.pending[name] = 1
 
     async def facts(self, name: TableName) -> Facts:
-        """Read the facts about a table."""
         return await Facts.load(self.database, self._canonical(name))
 
     async def describe(self, name: TableName) -> DestinationTable | None:
@@ -215,7 +214,7 @@ class DatabaseWriter:
         return bool(known) and known != (table and table.id) and not is_restored
 
     async def offsets(self, partitions: Iterable[TopicPartitionKey]) -> dict[TopicPartitionKey, int]:
-        """See Sink.offsets. A topic starts from its beginning if one of its tables was dropped."""
+        """Return the stored offsets. A topic starts from its beginning if one of its tables was dropped."""
         wanted, offsets = set(partitions), dict[TopicPartitionKey, int]()
         for topic in sorted({topic for topic, _ in wanted}):
             topic_id = self.sink.topic_ids.get(topic, "")
@@ -255,12 +254,10 @@ class DatabaseWriter:
             self.staged[self._canonical(name)] = awaited.topics
 
     async def foreign_positions(self, topic: str) -> dict[str, dict[int, int]]:
-        """See AdoptsPositions."""
         async with self.database.transaction():
             return await self.positions.foreign(self.database, topic, self.sink.topic_ids[topic])
 
     async def adopt_positions(self, topic: str, former_id: str, offsets: Mapping[int, int]) -> None:
-        """See AdoptsPositions."""
         async with self.database.transaction():
             await self.positions.adopt(self.database, topic, self.sink.topic_ids[topic], former_id, offsets)
 
@@ -286,7 +283,7 @@ class DatabaseWriter:
             self.positions.seen[self.sink.topic_ids.get(topic, ""), topic, partition] = end
 
     async def copy_empty_table(self, captured: CapturedTable) -> None:
-        """See Sink.copy_empty_table. Once a table has had records, only records change it."""
+        """Create or extend the copy of an empty table. Once a table has had records, only records change it."""
         key = self.sink.key_columns or captured.key
         if not key or not set(key) <= captured.header.columns.keys():
             self.warn(f"the empty table {captured.name} gets no copy, because it lacks the columns of a key")
@@ -426,7 +423,7 @@ class DatabaseWriter:
 
 
 def _first_topic(runs: Sequence[RecordRun], routes: ReadRecords) -> str:
-    """Return the topic from which the first record was read, or nothing."""
+    """Return the topic from which the first record was read, or "" without records."""
     if not runs:
         return ""
     records = runs[0].records
@@ -573,7 +570,7 @@ class _TableWrite:
         )
 
     def _rows(self, runs: list[RecordRun], table: DestinationTable | None) -> list[RecordRun]:
-        """Return the records with Debezium's change events as rows. Raises TableError if ``format`` does not say so."""
+        """Convert Debezium's change events to rows. Raises TableError if there are any, and ``format`` is ``rows``."""
         if self._sink.format == "debezium":
             types = {name: column.type for name, column in table.columns.items()} if table else {}
             decimals = None if self._sink.decimals == "auto" else self._sink.decimals
@@ -646,7 +643,7 @@ class _TableWrite:
         return kept
 
     async def _truncate(self, run: RecordRun, earlier: set[str]) -> None:
-        """Delete all rows. ``earlier`` are the topics of previous batches."""
+        """Apply a TRUNCATE or a new generation. ``earlier`` are the topics of previous batches. Raises TableError."""
         topic, table = run.records.topic, self._schema.table
         self._exclusively()
         self._is_new = True
