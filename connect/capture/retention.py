@@ -18,9 +18,9 @@ UNLIMITED = {"retention.ms": "-1", "retention.bytes": "-1"}
 SHARED = "several tables may have the same keys in it"
 
 
-def is_compacted(config: TopicConfig) -> bool:
+def is_compacted(config: Mapping[str, str | None]) -> bool:
     """Whether a topic with this config is compacted."""
-    return "compact" in config.get("cleanup.policy", "")
+    return "compact" in (config.get("cleanup.policy") or "")
 
 
 def _is_unlimited(config: TopicConfig) -> bool:

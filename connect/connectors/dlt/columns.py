@@ -42,7 +42,7 @@ class DltColumns:
     """
 
     def __init__(self, schema: Schema, capabilities: Any, stored: Callable[[str], Mapping[str, DltColumn]]) -> None:
-        self._schema, self._capabilities, self._stored = schema, capabilities, cache(stored)
+        self._capabilities, self._stored = capabilities, cache(stored)
         self._name = cache(lambda field: schema.naming.normalize_path(field) if field.strip() else "_empty")
         self._nested = cache(schema.naming.normalize_tables_path)
         self._joined = cache(schema.naming.shorten_fragments)

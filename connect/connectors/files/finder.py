@@ -8,7 +8,6 @@ import bz2
 import fcntl
 import gzip
 import hashlib
-import logging
 import lzma
 import os
 import re
@@ -41,7 +40,6 @@ NUMBER = r"[._-]\d[\d._T:-]*"
 ROTATED = re.compile(rf"(.+?)(?:{NUMBER})?(?:\.old)?(?:{COMPRESSED.pattern})?", re.DOTALL)
 NUMBERED = re.compile(rf"(.+?){NUMBER}(\.[A-Za-z]\w*)", re.DOTALL)
 
-log = logging.getLogger("ottla.connect")
 
 StoredPosition = dict[str, Any]
 """A position: a FileOffset, the inode (``file``), the name before rotation (``path``), and the state of the format."""

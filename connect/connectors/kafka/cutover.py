@@ -18,6 +18,7 @@ from confluent_kafka.admin import AdminClient
 
 from ottla.client import Client, ConfigError, OttlaError
 
+from ...capture.retention import is_compacted
 from ...tasks.offset_store import config_if_allowed, positions_if_any
 from .comparison import LogTails, RecordHash
 from .positions import COPY_ID, RECREATED, PartitionPositions, diverged, is_recreated, scan
@@ -32,7 +33,6 @@ from .topics import (
     described,
     differences,
     exports,
-    is_compacted,
     offsets_of,
     results_of,
 )

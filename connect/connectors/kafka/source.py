@@ -16,6 +16,7 @@ from confluent_kafka.admin import AdminClient
 from ottla.client import Client, ConfigError, OttlaError
 from ottla.common.connect_topics import OWN_OFFSETS_PREFIX
 
+from ...capture.retention import is_compacted
 from ...connector import Source
 from ...model import CaughtUp, Items, Position, Record, Waiting
 from ...secrets import Secret
@@ -38,7 +39,6 @@ from .topics import (
     copy_id,
     create_topic,
     described,
-    is_compacted,
     log_differences,
     offsets_of,
 )

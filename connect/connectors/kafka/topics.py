@@ -102,11 +102,6 @@ async def configs_of(kafka: admin.AdminClient, names: Iterable[str]) -> dict[str
     return configs
 
 
-def is_compacted(config: Mapping[str, str | None]) -> bool:
-    """Return whether a topic with these settings is compacted."""
-    return "compact" in (config.get("cleanup.policy") or "")
-
-
 def deferred(config: dict[str, str]) -> dict[str, str]:
     """Return the settings that a copy must not get before the cutover: they would replace or refuse old timestamps."""
     found = {name: config[name] for name in AGE_LIMITS if config.get(name, NO_LIMIT) != NO_LIMIT}

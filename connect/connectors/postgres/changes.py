@@ -94,12 +94,6 @@ class TableWriter:
         )
         self._headers = (KEY, msgspec.json.encode(self._format.key_names)), (TABLE, msgspec.json.encode(about))
 
-    @classmethod
-    def of(cls, output: OutputSettings, table: SourceTable, state: TableState, types: TypesByOid) -> "TableWriter":
-        """Return the writer for a table as the catalog has it."""
-        columns = {column.name: types[column.type, column.modifier] for column in table.columns}
-        return cls(output, str(table), state, columns, tuple(column.name for column in table.key))
-
     def captured(self, database: str, compaction_risk: str) -> CapturedTable:
         key, has_envelope = self._format.key_names, self._format is not self.rows
         return CapturedTable(self.schema.topic, database, self._about, key, "", compaction_risk, has_envelope)

@@ -125,7 +125,8 @@ class SourceContext(NamedTuple):
 
     def writer(self, table: SourceTable, state: TableState) -> TableWriter:
         """Return the writer for a table as the catalog has it."""
-        return TableWriter.of(self.output, table, state, self.types.known)
+        columns = {column.name: self.types.known[column.type, column.modifier] for column in table.columns}
+        return TableWriter(self.output, str(table), state, columns, tuple(column.name for column in table.key))
 
     def _topic(self, table: SourceTable, catalog_snapshot: CatalogSnapshot) -> TableTopic:
         name = self.output.topic_of(table.entry.schema, table.entry.name)

@@ -177,7 +177,7 @@ class PostgresTables:
     def inferred_type(self, value: bytes, *, is_key: bool) -> str:
         return {b'"': "text", b"t": "boolean", b"f": "boolean", b"{": "jsonb", b"[": "jsonb"}.get(value[:1], "numeric")
 
-    def changed_type(self, table: DestinationTable, column: Column, declared: str, dialect: str) -> str | None:
+    def changed_type(self, column: Column, declared: str, dialect: str) -> str | None:
         """Never change a type for a SQLite source, whose declared types imply too little about the values."""
         return None if dialect == "sqlite" else widened(column.type, declared)
 

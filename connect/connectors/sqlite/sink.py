@@ -287,7 +287,7 @@ class SqliteTables:
         """Give a type only to key columns. A column without a type keeps every value as it is."""
         return "" if not is_key else "INT" if value.lstrip(b"-").isdigit() else "TEXT"
 
-    def changed_type(self, table: DestinationTable, column: Column, declared: str, dialect: str) -> str | None:
+    def changed_type(self, column: Column, declared: str, dialect: str) -> str | None:
         if self._is_numeric_decimal(declared, dialect):
             return _changed_decimal_type(column, sqlite_decimal_type(declared))
         return self._changed_affinity(column, declared, dialect)

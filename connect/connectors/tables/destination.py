@@ -147,7 +147,7 @@ class Database(Protocol):
     def inferred_type(self, value: bytes, *, is_key: bool) -> str:
         """Return the type for a field without a declared type that has this JSON value."""
 
-    def changed_type(self, table: DestinationTable, column: Column, declared: str, dialect: str) -> str | None:
+    def changed_type(self, column: Column, declared: str, dialect: str) -> str | None:
         """Return the type that a column needs for a source's column, or None if it can stay."""
 
     def key_type(self, column: Column) -> str:

@@ -74,9 +74,7 @@ class TableDefinition:
             column = self.table.column(name)
             if column is None:
                 await self._add(name, declared_type(self._database, run, name))
-            elif not column.is_generated and (
-                kind := self._database.changed_type(self.table, column, declared, run.shape.dialect)
-            ):
+            elif not column.is_generated and (kind := self._database.changed_type(column, declared, run.shape.dialect)):
                 await self._set_type(column, kind)
 
     async def _set_type(self, column: Column, kind: str) -> None:
