@@ -1,12 +1,12 @@
 """Lists and retries the dead letters of a connector. A retry writes them into their topics again.
 
-A retry appends a record, so it would undo every newer record of the same key. Therefore the topic is read first. The
+A retry appends a record, which would override every newer record of the same key. So the topic is read first. The
 dead letter of a sink names the offset of its record, and newer records come after that. The record of a source's dead
 letter was never written, so timestamps decide. A dead letter is skipped if it is superseded, or if that cannot be ruled
 out.
 
-A sink may identify a row by fields of the value. Its dead letter then names them, and they are compared like keys. A
-dead letter of a source may precede its transforms or its schema. These are applied first.
+A sink may identify a row by fields of the value. Its dead letter then names them, and they are compared like keys. If
+a source's record failed before or in its transforms or its serialization, a retry first applies these steps.
 """
 
 import logging
@@ -69,7 +69,7 @@ class DeadLetter(NamedTuple):
 
     @property
     def is_whole(self) -> bool:
-        """Whether the value was short enough to be kept as a whole."""
+        """Whether the dead letter has the whole value. Earlier releases truncated large ones."""
         return all(name != SIZE for name, _ in self.record.headers)
 
     def number(self, name: str) -> int | None:
@@ -90,7 +90,7 @@ class DeadLetter(NamedTuple):
 
 
 def _canonical(key: bytes | None) -> bytes | None:
-    """Return the same bytes for all spellings of a key that is a JSON object or list."""
+    """Normalize the whitespace and field order of a key that is a JSON object or list. Other keys stay as they are."""
     if key is not None and key.lstrip()[:1] in (b"{", b"["):
         with suppress(msgspec.DecodeError, UnicodeDecodeError):
             return msgspec.json.encode(msgspec.json.decode(key), order="sorted")
@@ -182,7 +182,7 @@ async def expired_dead_letters(client: Client, name: str) -> int:
 async def _handled_offsets(client: Client, name: str, dead_letters: Sequence[DeadLetter]) -> dict[tuple[str, int], int]:
     """Return the offsets to commit once these dead letters are handled.
 
-    They also pass the transaction markers that follow, which ``expired_dead_letters`` would otherwise count.
+    The offsets skip the transaction markers that follow, which ``expired_dead_letters`` would otherwise count.
     """
     done: dict[int, int] = {}
     for dead_letter in dead_letters:
@@ -200,7 +200,7 @@ async def _handled_offsets(client: Client, name: str, dead_letters: Sequence[Dea
 
 
 async def waiting_dead_letters(client: Client, name: str) -> list[DeadLetter]:
-    """Return the dead letters of a connector that were not retried yet, with the timestamps of their records."""
+    """Return a connector's dead letters that were not retried yet. Each has the timestamp of the original record."""
     records = await waiting_records(client.cluster, dead_letter_topic(name), _group(name))
     return [_parse_dead_letter(record) for record in records]
 
@@ -213,9 +213,9 @@ def _parse_dead_letter(record: ConsumerRecord[bytes, bytes]) -> DeadLetter:
 
 
 class _History:
-    """The records of a topic that are newer than some dead letters.
+    """Collects from a topic what is needed to decide whether its dead letters are superseded.
 
-    ``add`` gets all its records, each partition in order.
+    Call ``add`` with all records of the topic, each partition in order.
     """
 
     def __init__(self, dead_letters: Sequence[DeadLetter]) -> None:
@@ -411,7 +411,7 @@ async def _read_topic(client: Client, topic: str, dead_letters: Sequence[DeadLet
 
 
 class _Overtaken(OttlaError):
-    """A record with the key of a dead letter was written while the topic was read."""
+    """A record with the key or row of a dead letter was written after the retry began to read the topic."""
 
 
 async def retry(
@@ -445,7 +445,7 @@ def _retry_needs(name: str, dead_letters: Sequence[DeadLetter]) -> Iterator[Need
 
 
 async def check_may_list(client: Client, name: str, *, for_retry: bool = False) -> None:
-    """Raise NotAuthorized if the client cannot list the dead letters. Their topics are not known before that."""
+    """Raise NotAuthorized if the client cannot list the dead letters. ``retry`` checks their original topics later."""
     needs = [Need("read", "topic", dead_letter_topic(name)), Need("describe", "group", _group(name))]
     await require_all(
         client.cluster, f"handling the dead letters of {name}", [*needs, *(_retry_needs(name, ()) if for_retry else ())]
@@ -538,7 +538,6 @@ async def _retry_once(client: Client, name: str, given: list[DeadLetter], source
 
 
 async def _read_histories(client: Client, dead_letters: Sequence[DeadLetter]) -> dict[str, _History]:
-    """Read the history of each topic that the dead letters belong to."""
     return {
         topic: await _read_history(client, topic, [letter for letter in dead_letters if letter.topic == topic])
         for topic in {letter.topic for letter in dead_letters if letter.topic}
@@ -548,7 +547,7 @@ async def _read_histories(client: Client, dead_letters: Sequence[DeadLetter]) ->
 def _requeued_headers(kept: StoredDeadLetter) -> Headers:
     """Return the headers for a dead letter that has failed again, and is appended to its topic once more.
 
-    They have its first offset and timestamp, so that a later retry still knows its place in the order.
+    The headers keep its first offset and timestamp, so that a later retry still knows its place in the order.
     """
     first = str(kept.offset).encode()
     marked = tuple((key, value or first) if key == ORDER else (key, value) for key, value in kept.headers)

@@ -59,7 +59,7 @@ def class_of(connector: ConnectorOverview) -> str:
 
 
 def shown_config(connector: ConnectorOverview) -> dict[str, str]:
-    """Return the settings without the secrets that an earlier release or Kafka Connect has stored."""
+    """Return the settings with literal secrets hidden. An earlier release or Kafka Connect may have stored some."""
     return shown_settings(connector.properties)
 
 

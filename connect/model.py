@@ -210,7 +210,7 @@ class DestinationError(Exception):
 
 @contextmanager
 def blaming(topic: str, kind: type[Exception] = Exception) -> Iterator[None]:
-    """Note in a sink's error that it concerns only one topic, so that the task can hold that and write the others."""
+    """Note in a sink's error that it concerns only one topic, so that the task pauses only that topic."""
     try:
         yield
     except kind as error:

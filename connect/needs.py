@@ -78,7 +78,7 @@ def connector_needs(each: Configured, offsets: str, transactional_id: str) -> It
 def _stores_topic_ids(sink: Sink) -> bool:
     """Whether a sink may store the ids of its topics in the offsets topic. See ``sink_positions.TopicIds``.
 
-    If its settings select another class, as for Parquet, that class is not known here, so it is assumed to.
+    It is also True if the sink's settings may select another class, as for Parquet, since that is not known here.
     """
     return stops_at_recreated_topic(sink) or type(sink).implementation is not Sink.implementation
 

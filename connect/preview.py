@@ -23,7 +23,7 @@ QUIET_S = 5.0
 
 
 async def preview(connector: Configured, servers: str, count: int) -> list[str]:
-    """Return the first ``count`` records as text. Reads and commits no positions.
+    """Return the first ``count`` records as text. Stored positions are neither read nor changed.
 
     Raises OttlaError if the connector fails, for example since its system does not respond.
     """
@@ -95,7 +95,7 @@ async def _of_source(source: Source, transform: Transform, form: Form | None, co
 
 
 async def _until_quiet(items: AsyncGenerator[Any, None]) -> AsyncGenerator[Any, None]:
-    """Yield items up to the first pause, since many sources wait for new data indefinitely."""
+    """Yield items until none arrives for QUIET_S, since many sources wait for new data indefinitely."""
     async with aclosing(items):
         while True:
             limit = asyncio.timeout(QUIET_S)

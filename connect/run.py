@@ -33,7 +33,7 @@ log = logging.getLogger("ottla.connect")
 async def run(
     connectors: Sequence[Configured], servers: str, metrics: str | None = None, group: WorkerGroup | None = None
 ) -> None:
-    """Run connectors until cancelled. One that cannot work stops alone. Raises ConfigError if none is left.
+    """Run connectors until cancelled. A ConfigError stops only its connector, and is raised once all have stopped.
 
     ``metrics`` is the address, HOST:PORT, at which /metrics is served. The positions are those of the workers'
     ``group``. Raises NotAuthorized if all connectors lack permissions.
@@ -57,7 +57,7 @@ async def run(
 async def _check_permissions(client: Client, connectors: Sequence[tuple[Configured, ClusterOffsetStore]]) -> None:
     """Raise NotAuthorized, with all missing permissions, if no connector can work.
 
-    If at least one can, the error is only logged, so that this one runs.
+    If at least one can work, the error is only logged.
     """
     try:
         await check_connectors(client, connectors)

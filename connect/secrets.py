@@ -239,7 +239,7 @@ def shown_settings(settings: Mapping[str, str]) -> dict[str, str]:
 
 
 def hide_from_now_on(settings: Mapping[str, Any]) -> None:
-    """Let ``hide`` mask the secrets that are written in these settings."""
+    """Let ``hide`` mask the secrets that these settings contain literally."""
     for name, value in settings.items():
         _known.update(*map(_spellings, written_secrets(name, value)))
 

@@ -17,7 +17,7 @@ from .connector import Connector, Sink, Source
 from .secrets import HIDDEN, Secret, UrlOrPath, check_reference, check_url_login, hide, resolve, written_secrets
 
 BUILT_IN = "ottla.connect.connectors."
-"""The package of the connectors whose drivers are known."""
+"""The package of the built-in connectors. Only for these is it known how the driver parses ``url``."""
 
 
 class ConnectorSetting(NamedTuple):
@@ -29,12 +29,11 @@ class ConnectorSetting(NamedTuple):
 
     @property
     def is_required(self) -> bool:
-        """Whether it has no default."""
         return self.default is inspect.Parameter.empty
 
 
 def settings_of(kind: type[Connector]) -> dict[str, ConnectorSetting]:
-    """Return the settings of a connector by name: the annotated fields of its class without an underscore."""
+    """Return the settings of a connector by name: the public annotated fields of its class."""
     missing = inspect.Parameter.empty
     hints = {name: hint for name, hint in get_type_hints(kind).items() if not name.startswith("_")}
     return {name: ConnectorSetting(name, hint, getattr(kind, name, missing)) for name, hint in hints.items()}
@@ -138,7 +137,7 @@ class SettingDescription(NamedTuple):
 
 
 def describe_settings(kind: type[Connector]) -> list[SettingDescription]:
-    """Return the settings of a connector. Their meaning is the text below the field in its class."""
+    """Return the settings of a connector. Each ``meaning`` is the docstring of the field in its class."""
     meanings = {name: text for each in reversed(kind.__mro__) for name, text in _texts(each).items()}
     return [
         SettingDescription(

@@ -93,7 +93,7 @@ class MemorySourceOutputs:
 
 
 MemoryLedger, MemoryOutputs = MemoryOffsetStore, MemorySourceOutputs
-"""The released names."""
+"""The names that these classes had in earlier releases."""
 
 
 async def read_source(
@@ -164,7 +164,7 @@ async def check_source(
 
 
 async def _check_refusal(make: Callable[[], Source], expected: list[Seen], tolerance: str) -> None:
-    """Refuse the record in the middle once. It must be a dead letter, or come when the source is started again."""
+    """Refuse the middle record once. It must become a dead letter, or be written when the source restarts."""
     numbers, refused = count(), list[Seen]()
 
     def refuse(record: Record) -> list[Record]:

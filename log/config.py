@@ -74,14 +74,14 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def roll_ms(self) -> int:
-        """Longest time span of the records in one segment. Compaction never reads the newest segment."""
+        """The time after which a segment is rolled. The compaction lag caps it, as the active one is never cleaned."""
         return min(self.segment_ms, self.max_compaction_lag_ms) if self.compacts else self.segment_ms
 
     @property
     def flushes_before_ack(self) -> bool:
         """Whether records are synced before they are acknowledged.
 
-        Kafka has no ``flush``; flush.messages=1 means this.
+        Kafka has no setting ``flush``, so its ``flush.messages=1`` has the same effect.
         """
         return self.flush == "ack" or self.flush_messages == 1
 

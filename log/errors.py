@@ -53,7 +53,7 @@ class BatchTooLarge(LogError):
 
 
 class OutOfOrderSequence(LogError):
-    """A batch of an idempotent producer before this one is missing (KIP-98)."""
+    """The sequence of an idempotent producer's batch does not follow that of its last batch (KIP-98)."""
 
     code = "OUT_OF_ORDER_SEQUENCE_NUMBER"
 

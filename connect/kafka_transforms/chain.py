@@ -27,7 +27,7 @@ FIELD_TRANSFORMS: dict[str, Callable[[KeyOrValue, TransformOptions], ChainLink]]
     "ReplaceField": transforms.replace_field,
     "TimestampConverter": transforms.timestamp_converter,
 }
-"""Their names end with ``$Key`` or ``$Value``."""
+"""The transforms that apply to the key or the value. A setting names one with the suffix ``$Key`` or ``$Value``."""
 RECORD_TRANSFORMS: dict[str, Callable[[TransformOptions], ChainLink]] = {
     "DropHeaders": transforms.drop_headers,
     "Filter": transforms.filter_out,

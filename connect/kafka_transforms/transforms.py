@@ -72,7 +72,6 @@ class KeyOrValue:
         self.name = name
 
     def read(self, record: Record) -> Any:
-        """Return the decoded key or value."""
         found = getattr(record, self.name)
         if not isinstance(found, bytes | str):
             return found
@@ -150,7 +149,6 @@ class TimeFormat:
                 raise ConfigError(f"the time format {pattern!r:.50} has {found[0]}.", hint=f"Use {', '.join(CODES)}.")
 
     def write(self, time_ms: int) -> str:
-        """Return a time as text."""
         time = datetime.fromtimestamp(time_ms / 1000, UTC)
         return "".join(f"{time_ms % 1000:03}" if part is MILLISECONDS else time.strftime(part) for part in self._parts)
 
@@ -213,7 +211,7 @@ def replace_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform
 
 
 def mask_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
-    """Replace the values of fields by ``replacement`` if that has their type, and otherwise by an empty value."""
+    """Replace the values of fields by ``replacement``, converted to their type, or else by an empty value."""
     names, replacement = options.texts("fields"), options.text("replacement", "")
     options.text("replace.null.with.default", "true")
 
@@ -371,7 +369,7 @@ def regex_router(options: TransformOptions) -> RecordTransform:
 
 
 def timestamp_router(options: TransformOptions) -> RecordTransform:
-    """Add the time of a record to its topic."""
+    """Add a record's formatted timestamp to the name of its topic."""
     name, format_ = (
         options.text("topic.format", "${topic}-${timestamp}"),
         TimeFormat(options.text("timestamp.format", "yyyyMMdd")),

@@ -32,7 +32,7 @@ DROPPED = (errno.ECONNRESET, errno.ECONNABORTED, errno.EPIPE)
 DROPS, DROP_PAUSE_S = 3, 1.0
 """A record is suspect after this many connection resets while it is written, with this pause between the attempts."""
 DROPPED_MAX = 5
-"""This many successive records may be suspect for this reason. Then the destination is at fault."""
+"""If a record resets the connection when there are already this many suspects, the destination is at fault."""
 
 
 class WriteResult(NamedTuple):
@@ -70,14 +70,14 @@ class FailurePolicy(NamedTuple):
     replays: bool = False
     """Whether records may be written again after later ones."""
     before_write: Callable[[Sequence[Bad], Sequence[Bad]], Awaitable[None]] | None = None
-    """Gets the bad records and the suspects that the next write passes. Its errors are raised."""
+    """Called before a write with the bad records and the suspects that precede it. Its errors are not caught."""
 
 
 async def write_bisecting(write: WriteBatch, batch: Batch, policy: FailurePolicy | None = None) -> WriteResult:
     """Write a batch, and if it fails its halves, down to the records that fail alone.
 
     If the destination does not respond or raises DestinationError, no later record is tried. But if it repeatedly
-    resets the connection at one record, later ones are tried directly after that.
+    resets the connection at one record, that record becomes a suspect, and later ones are tried.
     """
     return await _Bisection(write, batch, policy or FailurePolicy()).run()
 
@@ -128,8 +128,8 @@ class _Bisection:
     def _next_part(self) -> Batch | None:
         """Return the records to write next, or None if the bisection must stop.
 
-        A sink that cannot go back may pass suspects only in a write that has their witnesses. So parts are merged until
-        they have them.
+        A sink that stores its offsets may move past suspects only with a write that includes their witnesses. So parts
+        are merged until one part has all witnesses.
         """
         part = self._parts.pop()
         while not self._policy.replays and _without_witness(self._unproven, part):
@@ -191,7 +191,7 @@ class _Bisection:
         return True
 
     async def _suspects_fail_again(self) -> bool:
-        """Try each suspect once more.
+        """Try each suspect once more, and return whether all fail again while the destination is available.
 
         If one is written, the destination was at fault, and all are redelivered in order.
         """
@@ -210,7 +210,7 @@ class _Bisection:
 
 
 def index_of(record: Record, part: Batch) -> int | None:
-    """Return the index of a record in a batch. A sink that reads columns creates its own object for it."""
+    """Find a record in a batch by identity, or else by offset: a sink that reads columns makes its own objects."""
     found = next((index for index, each in enumerate(part) if each is record), None)
     if found is None and record.offset is not None:
         coordinates = record.topic, record.partition, record.offset

@@ -20,7 +20,7 @@ HANDOFF_S = 0.1
 
 
 def _end_if_cancelled() -> None:
-    """Raise CancelledError if the task was cancelled, although a library has caught that error."""
+    """Raise CancelledError if the task was cancelled, in case a library has swallowed that error."""
     task = asyncio.current_task()
     if task is not None and task.cancelling():
         raise asyncio.CancelledError
@@ -37,7 +37,7 @@ async def _finished(working: "asyncio.Future[Any]") -> Any:
 
 
 async def call(method: Callable[..., Any], *arguments: Any) -> Any:
-    """Call a method, and wait for its result."""
+    """Call a connector's method, in a thread unless it is a coroutine function, and return its result."""
     if inspect.iscoroutinefunction(method):
         result = method(*arguments)
     else:

@@ -2,8 +2,8 @@
 
 A source stores the end offsets of a copy in the table's description, after the copy's last transaction (see
 ``CaptureTopics.report_copy``). A sink has the copy if it has passed these offsets in all partitions. Its destination
-has only the offset after the last record that it wrote. What follows may be transaction markers, aborted or compacted
-records, which a read of the topic shows, or dead letters and dropped records, which the commit of its group shows.
+has only the offset after the last written record, which may stay below the end. The group's commit then shows whether
+the rest are dead letters or dropped records, and a read whether they are markers, or aborted or compacted records.
 
 A table is described before its first record. So if there is a description, a source will report the end, or begin a
 later generation, and the sink waits. Without one, nobody will: the sink then takes a pause in the topic for the end.

@@ -43,7 +43,7 @@ TIME = f"{PREFIX}timestamp"
 counts.
 """
 TEXT_MAX = 2_000
-"""Longer reasons are cut."""
+"""The error message in a dead letter's header is truncated to this many characters."""
 
 
 def dead_letter_record(name: str, bad: Bad, partitions: int | None = None) -> Record:
@@ -107,7 +107,7 @@ def _bytes(given: Any) -> bytes | None:
 
 
 def write_dead_letter_in_transaction(name: str, outputs: SourceOutputs, bad: Bad) -> None:
-    """Write a dead letter together with the records around it. Raises ConfigError if it is too large."""
+    """Add a dead letter to the source's open transaction. Raises ConfigError if it is too large."""
     try:
         outputs.send(dead_letter_record(name, bad))
     except Bad as error:

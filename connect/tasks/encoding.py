@@ -16,7 +16,7 @@ from ottla.common.non_finite import encode_json
 from ..model import Bad, Headers, Position, Record, Records
 
 RECORD_BYTES = 200
-"""The memory of a record without its key and value."""
+"""The estimated memory of a record without its key, value and headers."""
 TEXTS = (bytes, str)
 _JSON = msgspec.json.Encoder(decimal_format="number", uuid_format="canonical")
 

@@ -34,7 +34,7 @@ SESSION_S = 6.0
 CHECK_INTERVAL_S = 1.0
 """The interval at which new topics are looked for, and the positions of an idle sink are committed."""
 BLOCKED_S = 5.0
-"""A sink reports that it waits for an open transaction once this has blocked its reads for this long."""
+"""A sink reports that it is waiting once an open transaction has blocked its reads for this long."""
 READ_BYTES = 16 << 20
 """The bytes that a sink reads at once, unless its batches are larger."""
 

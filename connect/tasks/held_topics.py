@@ -43,7 +43,6 @@ class HeldTopics:
         return topic in self._holds and self._holds[topic].retry_s is not None
 
     def without_paused(self, batch: Batch) -> Batch:
-        """Return the records of the topics that may be written."""
         return Batch.of([each for each in batch.columns if not self.is_paused(each.topic)]) if self else batch
 
     def hold(self, error: Exception, unwritten: Mapping[int, int] | None = None, *, is_costly: bool = False) -> str:

@@ -68,10 +68,10 @@ Offsets = Mapping[int, int]
 
 @runtime_checkable
 class AdoptsPositions(Protocol):
-    """A sink whose destination has the topic's id with each position. Both methods may also block instead."""
+    """A sink whose destination has the topic's id with each position. Its methods may be async or blocking."""
 
     async def foreign_positions(self, topic: str) -> Mapping[str, Offsets]:
-        """Return, by id, the positions for this name that have another id than that in ``topic_ids``."""
+        """Return, by id, the positions stored under this topic name whose id differs from that in ``topic_ids``."""
 
     async def adopt_positions(self, topic: str, former_id: str, offsets: Offsets) -> None:
         """Replace the positions that still have the former id by these, with the id in ``topic_ids``."""
@@ -196,7 +196,7 @@ def files_beyond_fork(topic: str, origin: TopicOrigin, ends: Offsets, names: Seq
 async def find_conflict(
     sink: Sink, name: str, topic: str, partitions: int, origin: TopicOrigin, *, may_route: bool
 ) -> ForkConflict | None:
-    """Return a conflict unless a destination with offsets of the origin has none beyond the fork.
+    """Return a conflict if the destination has offsets beyond the fork, or if that cannot be ruled out.
 
     If transforms ``may_route`` records, the destination has them under names that are not known here.
     """

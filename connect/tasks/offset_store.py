@@ -83,7 +83,7 @@ class SourceOutputs(Protocol):
         """Store the position of a unit."""
 
     def savepoint(self) -> Callable[[], None]:
-        """Return a function that takes back the records that are written from now on. ``drain`` ends its validity."""
+        """Return a function that discards the records that are sent from now on. It is valid until ``drain``."""
 
     async def drain(self) -> None:
         """Pass the buffered records to the producer, and wait while its buffer is full."""
@@ -215,8 +215,8 @@ def _size(value: bytes | None, key: bytes | None, headers: Headers) -> int:
 class ClusterOffsetStore:
     """The offset store of a connector in a topic of the cluster. Use the same one for all its attempts.
 
-    It remembers in ``limits`` which topics have refused a record for its size. Later ones of such a size are dead
-    letters. ``topics`` has all topics that it has written to.
+    ``limits`` has the size limit of each topic that has refused a record as too large. Later records above that limit
+    become dead letters. ``topics`` has all topics that the store has written to.
     """
 
     def __init__(self, client: Client, name: str, group: str = "connect", offsets: str = OFFSETS) -> None:
@@ -252,7 +252,7 @@ class ClusterOffsetStore:
     async def fetch_metadata(self, topics: Collection[str]) -> None:
         """Fetch the metadata of new topics, so that the producer knows their size limits before it sends.
 
-        It then refuses a record that is too large at once, and ``limits`` records the limit. Otherwise a worker's task,
+        The producer then refuses an oversized record at once, and ``limits`` gets the limit. Otherwise a worker's task,
         which is a new process in each attempt, would fail at that record for ever.
         """
         if unknown := [topic for topic in topics if self._client.cluster.known_topic(topic) is None]:
@@ -350,7 +350,7 @@ async def move_to_group(client: Client, name: str, old: tuple[str, str], new: tu
 
 
 async def _check_move(client: Client, name: str, old: tuple[str, str], new: tuple[str, str]) -> None:
-    """Raise ConfigError unless only the old group has positions. Never advise deleting the only ones."""
+    """Raise ConfigError unless only the old group has positions. The hint advises a reset only if both have some."""
     (old_group, old_topic), (new_group, new_topic) = old, new
     if old_topic == new_topic:
         raise ConfigError(

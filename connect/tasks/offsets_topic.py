@@ -118,7 +118,7 @@ def newest(copies: Copies) -> dict[bytes, bytes]:
 
 
 def positions_in(values: dict[bytes, bytes]) -> list[tuple[Any, Any]]:
-    """Return each unit with its position."""
+    """Decode the keys and values of an offsets topic into units and positions. Null positions are left out."""
     found = {key: position_of(value) for key, value in values.items()}
     return [(msgspec.json.decode(key)[1], position) for key, position in found.items() if position is not None]
 

@@ -66,7 +66,7 @@ class TaskProgress:
         self._complete_s = min(self._complete_s, since_s)
 
     def lag_s(self, is_idle: bool) -> float:
-        """Return the time since the task had stored everything."""
+        """Return the time since the task was last caught up. With ``is_idle``, it counts as caught up now."""
         if is_idle:
             self.complete(self.now_s())
             return 0.0
@@ -175,12 +175,11 @@ class ConnectorTask:
 
     @property
     def unfit(self) -> int:
-        """The number of rows that the connector has written with values outside of their columns."""
+        """The number of rows that the connector has written with values that do not fit their columns."""
         return self._connector.unfit_records
 
     @property
     def dead_letters(self) -> int:
-        """The number of dead letters that the task has stored."""
         return self.progress.dead_letters
 
     @contextmanager
@@ -197,7 +196,7 @@ class ConnectorTask:
 
 
 def name_of(record: Record) -> str:
-    """Return how messages name a record. They never show its key or value."""
+    """Return how messages name a record. Messages never show its key or value."""
     if record.offset is None:
         return f"a record for {record.topic}"
     return f"the record at offset {record.offset} of {record.topic}-{record.partition or 0}"

@@ -2,9 +2,9 @@
 
 A sink has the commit of its group, which names the topic's id, and perhaps an offset in its destination. The commit
 also passes transaction markers, dead letters and dropped records, so it may be ahead. Its metadata is a
-``CommitMetadata`` that relates the two. A commit disappears with its topic, so the ids of the topics of a sink that
-depends on offsets are stored like the positions of a source. A restored or promoted topic has a new id, but
-continues the positions of its origin: see ``inherited_positions``.
+``CommitMetadata`` that relates the two. A commit is deleted with its topic. So a sink that depends on offsets also
+stores its topics' ids in the offsets topic. A restored or promoted topic has a new id, but continues the positions of
+its origin: see ``inherited_positions``.
 
 Invariant: a sink never begins after a record that is neither written nor a dead letter, unless its group was moved.
 """
@@ -63,8 +63,8 @@ class CommitMetadata(msgspec.Struct, frozen=True, omit_defaults=True):
     before the committed offset.
     """
     suspects_end: int | None = None
-    """The records from the committed offset up to this one have failed, and are no dead letters yet. If the
-    destination has passed them after a crash, they were skipped, and become dead letters.
+    """The records from the committed offset up to this offset have failed, and are not dead letters yet. If a task
+    finds after a crash that the destination is past them, they were skipped, and it makes them dead letters.
     """
     partitions: int | None = None
     """The topic's partition count. The sink must read partitions that were added later from offset 0."""
@@ -155,7 +155,6 @@ class TopicIds:
         self._known: dict[str, str] = {}
 
     async def load(self) -> None:
-        """Read the stored ids."""
         if not self._is_needed:
             return
         try:

@@ -98,14 +98,14 @@ class HoldingInputs(Protocol):
         """Pause the topic that an error blames. Returns False if the task must fail instead."""
 
     async def maintain(self, check: Callable[[bool], Awaitable[None]]) -> None:
-        """Resume the held topics that are due, and then call ``check``, with True if there were any."""
+        """Retry the held topics that are due, and then call ``check``, with True if any of them was resumed."""
 
 
 @runtime_checkable
 class ChecksDestination(Protocol):
     """A sink that has work without new records, such as noticing a rollback.
 
-    It is called about every ``check_every_s`` seconds if it has that attribute, and never during a write.
+    ``check_destination`` is never called during a write. An attribute ``check_every_s`` may set its interval.
     """
 
     def check_destination(self) -> object:

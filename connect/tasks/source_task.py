@@ -43,7 +43,7 @@ from .progress import SLOW_S, ConnectorTask, TaskProgress, not_tolerated
 from .transforms import UNCHANGED, AwaitableTransform, Transform
 
 COMMIT_S, QUIET_COMMIT_S = 1.0, 0.1
-"""The duration of a transaction while items keep arriving, and otherwise."""
+"""A transaction is committed after COMMIT_S, or already after QUIET_COMMIT_S if no items are buffered."""
 POLL_INTERVAL_S = 1.0
 """The pause before ``read`` is called again after it has returned, and between calls of ``units``."""
 BUFFER_ITEMS, BUFFER_BYTES = 20_000, 16 << 20
@@ -381,7 +381,7 @@ class SourceTask(ConnectorTask):
 
 
 def _as_bad(record: Record, error: Exception) -> Bad:
-    """Return the error of a step as a Bad that has the record as it was before that step."""
+    """Return the error of a transform, a serialization or a send as a Bad for ``record``, that step's input."""
     if not isinstance(error, Bad):
         return Bad(record, f"{type(error).__name__}: {error}")
     error.record = record

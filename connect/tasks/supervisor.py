@@ -21,7 +21,7 @@ GOOD_S = 60.0
 HELD_PAUSE_MAX_S = 5.0
 """The maximum backoff after a DestinationError. The destination responds, and an operator may be repairing it."""
 REPORT_EVERY_S = 60.0
-"""The same failure is logged again after this time. One that differs is logged at once."""
+"""A repeated failure is logged again after this time. A failure with another message is logged at once."""
 
 
 class ConnectorStatus(StrEnum):
@@ -104,7 +104,7 @@ def notes_of(error: BaseException) -> str:
 
 
 def is_invalid_topic(error: BaseException | None) -> bool:
-    """Whether an error, or the one behind it, is about a name that no topic can have."""
+    """Whether an error, or one in its chain of causes, reports an invalid topic name."""
     return error is not None and (
         getattr(error, "code", "") == "OTTLA-INVALID-TOPIC" or is_invalid_topic(error.__cause__)
     )

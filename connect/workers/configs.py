@@ -87,7 +87,6 @@ class Configs:
             self.restarts[name, int(number)] = Restart(offset, only_failed=False)
 
     def target(self, name: str) -> TargetState:
-        """Return the target state of a connector."""
         return self.targets.get(name, TargetState.STARTED)
 
     def tasks(self) -> list[ConnectorTaskId]:
@@ -128,7 +127,7 @@ def removed(name: str, properties: Properties) -> ConfigRecords:
 
 
 def restarted(name: str, *, include_tasks: bool, only_failed: bool) -> ConfigRecords:
-    """Return the record that restarts a connector. Without ``include_tasks`` only its failed tasks are concerned."""
+    """Return the record that restarts a connector. Without ``include_tasks``, only its failed tasks restart."""
     return {RESTART + name: {"include-tasks": include_tasks, "only-failed": only_failed}}
 
 

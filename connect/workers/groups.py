@@ -74,7 +74,7 @@ def completing_hints(name: str, group: WorkerGroup) -> Iterator[None]:
 
 
 async def create_topics(client: Client, group: WorkerGroup, *, validate_only: bool = False) -> None:
-    """Create the topics that are missing. Raises ConfigError if one of them would lose records."""
+    """Create the topics that are missing. Raises ConfigError if an existing one is not compacted."""
     for name, partitions in zip(group[1:], (1, OFFSETS_PARTITIONS, 5, SLOTS), strict=True):
         if name == OFFSETS and (access := await connect_access(client.cluster)) and not access.writes_offsets:
             continue  # each connector gets a topic of its own
@@ -82,12 +82,12 @@ async def create_topics(client: Client, group: WorkerGroup, *, validate_only: bo
 
 
 def transactional_id_of(group: WorkerGroup) -> str:
-    """Return the id with which connectors are changed."""
+    """Return the transactional id with which clients write to the group's config topic."""
     return f"connect-cluster-{group.name}"
 
 
 def grant_warning(group: WorkerGroup) -> str:
-    """Return the line that must precede advice to grant permissions on a group. Only the default group has one."""
+    """Return the warning that precedes advice to grant permissions on the default group, or "" for another group."""
     if group.configs != group_of().configs:
         return ""
     return (
@@ -148,7 +148,7 @@ def assign_slots(
 ) -> dict[ConnectorTaskId, int]:
     """Return the slot of each task. ``owners`` has the worker of each slot.
 
-    Tasks stay where they are. A new one goes to the worker with the fewest tasks, there into the emptiest slot. While
+    Tasks stay where they are. A new one gets the emptiest slot of the worker with the fewest tasks. While
     no worker is known, new tasks wait.
     """
     result = {task: assignment[task] for task in wanted if task in assignment}

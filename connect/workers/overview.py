@@ -19,7 +19,7 @@ from .topic_reader import Replay, replay
 
 
 class ConnectorOverview(NamedTuple):
-    """The overview of a connector. ``state`` is the worst state of its tasks."""
+    """The overview of a connector. ``state`` is PAUSED or STOPPED if so requested, else its tasks' worst state."""
 
     name: str
     properties: Properties
@@ -139,7 +139,7 @@ TIMEOUT_S = 10.0
 """The transaction timeout. If a process dies during a change, others see no further changes for this time."""
 
 DecideConfigChange = Callable[[Configs], ConfigRecords]
-"""Reads the connectors, and returns what is to be written. May raise an error."""
+"""Gets the current desired state, and returns the records to write to the config topic. May raise an error."""
 
 
 def encoded(value: Any) -> bytes | None:
@@ -148,7 +148,7 @@ def encoded(value: Any) -> bytes | None:
 
 
 async def change(servers: str, group: WorkerGroup, decide: DecideConfigChange) -> int:
-    """Write what ``decide`` returns for the newest connectors, and return the last offset, or -1 without a change."""
+    """Read the config topic, and append what ``decide`` returns for it. Returns the last offset, or -1 if nothing."""
     return await change_through(lambda: connect(servers), group, decide)
 
 

@@ -40,7 +40,7 @@ def full_class(use: str) -> str:
 
 
 def use_of(properties: Properties) -> str:
-    """Return the name of the connector. Raises ConfigError."""
+    """Return the connector's class, from ``connector.class`` or ``use``. Raises ConfigError if both are missing."""
     use = properties.get(CLASS) or properties.get("use")
     if not use:
         raise ConfigError(f"{CLASS} is missing.", hint='Name a connector, such as "files-source".')
@@ -76,7 +76,7 @@ def check_properties(name: str, properties: Properties) -> None:
 def check_storable(properties: Properties, stored: Properties) -> None:
     """Check that no setting brings a secret into the config topic. Raises ConfigError.
 
-    Those that are ``stored`` already pass, so that a connector of an earlier release can still be changed.
+    Settings with the same value in ``stored`` pass, so that a connector of an earlier release can still be changed.
     """
     for name, value in properties.items():
         if stored.get(name) != value and (secrets := written_secrets(name, value)):
@@ -118,7 +118,7 @@ def _check_secret(name: str, value: str) -> None:
 
 
 def properties_of(name: str, given: Mapping[str, Any]) -> dict[str, str]:
-    """Return the settings of a connector in a file as texts."""
+    """Convert a connector's settings from a file to the string properties that workers store."""
     ours = {normal_name(each): each for each in ("tasks.max", "errors.tolerance", MEMORY)}
     own = {ours.get(normal_name(key), key): _text(value) for key, value in given.items() if key != "use"}
     return {"name": name, CLASS: given["use"], **own}

@@ -28,7 +28,7 @@ class Status(NamedTuple):
     failure: str = ""
 
     def without_secrets(self, settings: Mapping[str, str]) -> "Status":
-        """Mask the secrets that are written in the connector's settings. Workers of earlier releases report them."""
+        """Mask the literal secrets of the connector's settings, which workers of earlier releases do not mask."""
         if not (self.trace or self.waiting or self.failure):
             return self
         secrets = [secret for name, value in settings.items() for secret in written_secrets(name, value)]
@@ -73,7 +73,6 @@ class Statuses:
         self.owners: dict[int, str] = {}
 
     def replay(self, key: str, value: Any, offset: int) -> None:
-        """Apply a record."""
         if key.startswith(CONNECTOR):
             _put(self.connectors, key.removeprefix(CONNECTOR), value)
         elif key.startswith(TASK):

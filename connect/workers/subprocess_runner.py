@@ -38,7 +38,7 @@ async def separately(function: Callable[P, T], *arguments: P.args, **named: P.kw
 
 
 def _call(responses: Connection, function: Callable[..., Any], arguments: Any, named: Any) -> None:
-    """Send a result or an error as text, since errors with a hint do not pass between processes."""
+    """Send the result, or a ConfigError as its message and hint, since errors with a hint do not pass as objects."""
     try:
         responses.send((function(*arguments, **named), None))
     except ConfigError as error:

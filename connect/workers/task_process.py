@@ -68,7 +68,6 @@ class OtherPython:
         self._started().kill()
 
     def join(self) -> None:
-        """Wait until the process has ended."""
         self._started().wait()
         os.close(self.sentinel)
 
@@ -128,7 +127,7 @@ class TaskProcess:
         return self.report.waiting
 
     def memory_bytes(self) -> int:
-        """Return the memory that belongs to its process alone, without what it shares with others."""
+        """Return the private memory of the task's process, or 0 while it has no process."""
         pid = None if self._process is None else self._process.pid
         return 0 if pid is None else private_bytes(pid)
 
@@ -166,7 +165,7 @@ class TaskProcess:
         return process, ours
 
     async def _once(self) -> None:
-        """Run one process until it ends. Raises ConfigError or TaskFailed, unless it has removed a source."""
+        """Run one process until it ends. Raises its failure, and returns only if it has cleaned up a removed source."""
         try:
             process, channel = await self._start()
         except OSError as error:

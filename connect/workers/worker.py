@@ -121,7 +121,7 @@ class ConnectWorker:
         self._needs_report.set()
 
     async def run(self) -> None:
-        """Work until cancelled. All tasks have ended then."""
+        """Work until cancelled, and stop all tasks before returning."""
         await create_topics(self._client, self.location.group)
         async with self._client.producer(linger_ms=0) as self._producer:
             background = [self.config_reader.run(), self._status_reader.run(), self._manage(), self._report()]
@@ -135,7 +135,6 @@ class ConnectWorker:
                 await asyncio.wait(running)
 
     async def cluster_id(self) -> str:
-        """Return the id of the cluster."""
         return (await self._client.admin.describe_cluster()).cluster_id
 
     def set_level(self, logger: str, level: int) -> None:
@@ -198,7 +197,6 @@ class ConnectWorker:
                 self._reconcile()
 
     def _owned_tasks(self) -> set[ConnectorTaskId]:
-        """Return the tasks in the slots of this worker."""
         assignment = self.configs.assignment()
         return {task for task in self.configs.tasks() if assignment.get(task) in self._slots}
 
@@ -286,7 +284,6 @@ class ConnectWorker:
         return Status(process.state, me, VERSION, process.trace, process.waiting, failure)
 
     async def write_statuses(self, records: Iterable[tuple[str, Any]]) -> None:
-        """Write into the status topic."""
         await self._write(self._status_reader, self.location.group.status, records)
 
     async def _write(self, reader: TopicReader, topic: str, records: Iterable[tuple[str, Any]]) -> None:

@@ -71,8 +71,8 @@ class BatchBuilder:
     """Collects records and encodes them as one record batch.
 
     ``_values`` has the value of each record. ``_keys`` has the keys up to the last record with one, or is empty.
-    ``_headers`` has the encoded headers of the records with any, by index. ``_times`` has the first timestamps. All
-    records without one there have ``_time``.
+    ``_headers`` has the encoded headers of the records with any, by index. ``_times`` has the timestamps of the first
+    records. All later records have the timestamp ``_time``.
     """
 
     __slots__ = (
@@ -174,7 +174,6 @@ class BatchBuilder:
 
     @property
     def record_count(self) -> int:
-        """Number of records added so far."""
         return len(self._values)
 
     def build(

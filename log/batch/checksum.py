@@ -13,7 +13,7 @@ class _Checksum(Protocol):
 
 
 def _by_crc32c_extension() -> _Checksum:
-    """Load only the extension of the package crc32c. The rest, its command and metadata, takes 20 times as long."""
+    """Load only the extension of the package crc32c. The whole package takes 20 times as long to import."""
     package = find_spec("crc32c")
     spec = package and PathFinder.find_spec("crc32c._crc32c", package.submodule_search_locations or [])
     if spec is None or spec.loader is None:

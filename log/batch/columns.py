@@ -62,12 +62,10 @@ class DecodedColumns:
         return found
 
     def extend(self, more: "DecodedColumns") -> None:
-        """Add the records of ``more`` at the end."""
         for name in self.__slots__:
             getattr(self, name).extend(getattr(more, name))
 
     def row(self, number: int) -> tuple[int, int, bytes | None, bytes | None, tuple[Header, ...]]:
-        """Return the fields of one record."""
         return (
             self.offsets[number],
             self.timestamps[number],
@@ -91,7 +89,10 @@ class DecodedColumns:
 
 
 def encode_run(values: Values, keys: Values, times: Sequence[int]) -> list[bytes | bytearray] | None:
-    """Encode records of one size without headers, or return None if they differ. ``keys`` may be one None for all."""
+    """Encode records without headers as one run. ``keys`` may be one None for all.
+
+    Returns None for keys or values of different lengths, over TABLE_SIZE records, or a timestamp delta outside 0-63.
+    """
     count = len(values)
     key_length, value_length = _shared_length(keys), _shared_length(values)
     if count > TABLE_SIZE or key_length is None or value_length is None:
@@ -114,7 +115,7 @@ def encode_run(values: Values, keys: Values, times: Sequence[int]) -> list[bytes
 
 
 def _short_deltas(times: Sequence[int], count: int) -> bytes | None:
-    """Return the timestamp delta of each record, or None if one takes more than a byte."""
+    """Return the timestamp delta of each record, or None if one is negative or takes more than a byte."""
     base = times[0]
     if times.count(base) == len(times):
         return bytes(count)
@@ -265,7 +266,7 @@ def _alike(data: bytes, layout: _Layout, count: int, first: int) -> int:
     """Return how many of ``count`` records share the first one's layout.
 
     They must have equal bytes at the shared positions, consecutive offsets, and timestamp deltas of one byte. Returns 0
-    if some that have equal bytes break one of the other two rules.
+    if a record has the equal bytes, but another offset or a longer timestamp delta.
     """
     position, stride = layout.position, layout.end - layout.position
     for index in layout.shared:

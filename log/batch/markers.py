@@ -39,7 +39,7 @@ def build_marker(marker: Marker, timestamp_ms: int) -> bytes:
 
 
 def read_marker(batch: RecordBatch) -> Marker | None:
-    """Return the marker in a control batch with its content.
+    """Return the marker in a control batch. The batch must have its records, not only a parsed header.
 
     Returns None if there is none: compaction removed the record, or the batch controls something else. Raises
     CorruptBatch.

@@ -174,7 +174,7 @@ def rebuilt(
 ) -> bytes:
     """Return the batch with only the records ``kept``. ``horizon_ms`` is a delete horizon to set, or None.
 
-    Without ``compressed``, the records of a compressed batch stay as they are in ``data``.
+    ``data`` has the decompressed records. They are compressed with the batch's codec, unless ``compressed`` is false.
     """
     attributes, base_timestamp = batch.attributes, batch.base_timestamp
     records, view = bytearray(), memoryview(data)
@@ -339,7 +339,7 @@ def _copy_problem(batch: RecordBatch, expected: int | None) -> str | None:
 
 
 def in_epoch(data: Buffer, epoch: LeaderEpoch) -> bytearray:
-    """Return batches as a leader stores them in this epoch. The CRC does not cover it. Raises CorruptBatch."""
+    """Return a copy of the batches with this leader epoch, which the CRC does not cover. Raises CorruptBatch."""
     stamped, position = bytearray(data), 0
     for batch in batches_in(data):
         _EPOCH.pack_into(stamped, position + _EPOCH_POSITION, epoch)

@@ -145,7 +145,6 @@ class RecordBatch:
 
     @property
     def is_transactional(self) -> bool:
-        """Whether the batch belongs to a transaction."""
         return bool(self.attributes & TRANSACTIONAL_BIT)
 
     @property
@@ -203,7 +202,7 @@ class RecordBatch:
         _CRC.pack_into(header, CRC_POSITION, self.crc)
 
     def with_create_time(self, max_timestamp: int) -> bytearray:
-        """Return a copy of the batch with this largest timestamp, whose records have their own timestamps."""
+        """Return a copy of the batch with the timestamp type CreateTime, this ``max_timestamp``, and a new CRC."""
         copy = bytearray(self.buffer)
         _ATTRIBUTES.pack_into(copy, ATTRIBUTES_POSITION, self.attributes & ~LOG_APPEND_TIME_BIT)
         _OFFSET.pack_into(copy, MAX_TIMESTAMP_POSITION, max_timestamp)

@@ -112,7 +112,7 @@ def needs_validation(batch: RecordBatch, rules: BatchRules, now_ms: int) -> bool
 def validate_records(
     batch: RecordBatch, rules: BatchRules, now_ms: int, max_bytes: int = MAX_DECOMPRESSED_BYTES
 ) -> Buffer:
-    """Return the bytes to store of a batch with a valid header: its own buffer, or a copy with a corrected header.
+    """Validate the records of a batch with a valid header. Returns its buffer, or a copy with a corrected header.
 
     Raises InvalidBatch, and DecompressionLimitExceeded if the records have more than ``max_bytes``. Call this from an
     executor unless ``max_bytes`` is small.

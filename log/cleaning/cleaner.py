@@ -34,7 +34,6 @@ class CleanableSegment:
 
     @classmethod
     def of(cls, segment: Segment) -> "CleanableSegment":
-        """Return the current path, offsets and size of ``segment``."""
         return cls(segment.path, segment.base_offset, segment.next_offset, segment.size_bytes)
 
 

@@ -7,10 +7,10 @@ A tombstone stays until its batch's delete horizon has passed. The first cleanin
 horizon into the batch: it sets bit 6 and stores the horizon as base_timestamp, which consumers of all versions can read
 (KIP-534).
 
-Records of aborted transactions are removed at once. The marker that ended a transaction stays as long as records of
-that, and then until its own delete horizon has passed: a follower may have copied the records before they were removed.
+Records of aborted transactions are removed at once. A transaction's marker stays while any of its records stays, and
+then until its own delete horizon has passed: a follower may have copied the records before they were removed.
 
-The caller may postpone the removal of both (``keeps_expired``), and learns of each one (``CleaningStats``).
+The caller may postpone the removal of tombstones and markers (``keeps_expired``). ``CleaningStats`` reports removals.
 """
 
 from array import array

@@ -51,7 +51,7 @@ def range_width(start: int, end: int) -> int:
 
 
 class BatchDigest:
-    """A digest of the batches in each range of offsets. If retention deletes some meanwhile, the others stay valid."""
+    """A digest of the batches in each range of offsets. Retention invalidates only the ranges that it deletes from."""
 
     def __init__(self, start: Offset, end: Offset) -> None:
         self.start, self.end = start, end
@@ -65,11 +65,9 @@ class BatchDigest:
         digest.update(b"a" if is_aborted else b"c")
 
     def end_pass(self) -> bool:
-        """Return False, because one pass over the batches is enough."""
         return False
 
     def result(self) -> tuple[bytes, ...]:
-        """Return the digest of each range."""
         return tuple(digest.digest() for digest in self._ranges)
 
 
@@ -89,7 +87,6 @@ class KeyDigest:
         self._total = 0
 
     def add(self, batch: RecordBatch, is_aborted: bool) -> None:
-        """Add the records of a batch. Raises CorruptBatch."""
         if batch.is_control or is_aborted:
             return
         data, spans = spans_of(batch)
@@ -125,7 +122,6 @@ class KeyDigest:
         return True
 
     def result(self) -> tuple[bytes, ...]:
-        """Return the one digest."""
         return (self._total.to_bytes(DIGEST_BYTES, "big"),)
 
 

@@ -50,7 +50,6 @@ class KeyMap:
 
     @property
     def size_bytes(self) -> int:
-        """Size of the table."""
         return self._slots * SLOT_BYTES
 
     def put(self, key: bytes, offset: int) -> bool:

@@ -5,7 +5,7 @@ registered, a partition that none of the directories has may be lost instead of 
 or was lost or replaced.
 
 A directory that appears at the path of another one may be a new disk, or the mount point of a disk that is not mounted.
-It takes the lost replicas at once, because they have other copies. New partitions avoid it for ``PROBATION_MS``: a
+Lost replicas are recreated there at once, since they have other copies. New partitions avoid it for ``PROBATION_MS``: a
 later mount would hide their records.
 """
 
@@ -152,7 +152,7 @@ class LogDirectories:
         """``remember`` stores the list of directories. It is called only once the quorum knows which logs are lost.
 
         ``on_probation`` returns whether a directory has recently replaced another. ``free_ballast`` deletes the
-        ballast.
+        placeholder file that reserves space for a full disk.
         """
         assert managers
         self.on_probation = on_probation
@@ -346,7 +346,7 @@ class LogDirectories:
         return [manager for manager in proven if _has_space(manager)] or healthy
 
     def path_of(self, topic_partition: TopicPartition) -> Path | None:
-        """Return the directory that has the partition's log, or None if no directory is known to have it."""
+        """Return the log directory that has the partition, or None if none is known to have it."""
         home = self._homes.get(topic_partition)
         return None if home is None else home.path
 

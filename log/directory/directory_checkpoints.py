@@ -34,7 +34,6 @@ class LogOffsets(NamedTuple):
 
     @classmethod
     def of(cls, log: PartitionLog, high_watermark: Offset) -> "LogOffsets":
-        """Return the log's current offsets."""
         return cls(log.recovery_point, high_watermark, log.log_start_to_checkpoint, _first_dirty(log))
 
 
@@ -80,7 +79,7 @@ class DirectoryCheckpoints:
     def note_loss(self, topic_partition: TopicPartition) -> None:
         """Prepare for an empty log that replaces a lost one.
 
-        The lost log's recovery point stays in the file until the loss is reported. Otherwise a node that dies before
+        The lost log's recovery point stays in the file until the loss is reported. Otherwise a node that dies first
         would come back as a replica that seems to have every record.
         """
         self.unreported[topic_partition] = self.recovery_points.get(topic_partition) or Offset(1)
@@ -90,7 +89,7 @@ class DirectoryCheckpoints:
     def losses_reported(self) -> None:
         """Drop the recovery points of lost logs, after the quorum has learned of their loss.
 
-        Damaged files are replaced only now, so that a start that ends before its registration leaves them to the next.
+        Damaged files are replaced only now, so that the next start still sees the damage if this one never registers.
         """
         with self._starts_lock:
             if not self.has_log_starts:
@@ -167,7 +166,7 @@ class DirectoryCheckpoints:
                 known[name] = offset
 
     def write_high_watermarks(self, high_watermarks: Mapping[TopicPartition, Offset]) -> None:
-        """Store these high watermarks, and write all of them unless the file has them."""
+        """Update these high watermarks, and write the file unless it is up to date."""
         self.high_watermarks.update(high_watermarks)
         self._high_watermark_file.write(lambda: dict(self.high_watermarks))
 

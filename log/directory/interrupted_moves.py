@@ -58,7 +58,6 @@ class MoveNote(msgspec.Struct, frozen=True):
 
     @property
     def topic_partition(self) -> TopicPartition:
-        """The partition that is moved."""
         return TopicPartition(self.topic, self.partition)
 
     def name(self, kind: str) -> str:

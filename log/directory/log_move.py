@@ -88,7 +88,7 @@ class LogMove:
         self._storage.sync_directory(self._target.path)
 
     async def catch_up(self) -> None:
-        """Copy the log until little is left.
+        """Copy the log in passes, until one had at most NEAR_BYTES to copy.
 
         After each piece it pauses for as long as that took, unless the last pass has not halved the distance.
         """
@@ -159,7 +159,10 @@ class LogMove:
         return CorruptLog(f"{self._log.directory / gone.name} is missing, or shorter than it was written")
 
     async def _close_in(self) -> FileList | None:
-        """Sync the copy, then copy new bytes until few are left. Returns the log's current files if it only grew."""
+        """Sync the copy, then copy new bytes until at most LAST_BYTES are left, and return the log's current files.
+
+        Returns None if the log has changed other than by appends, or if LAST_PASSES passes were not enough.
+        """
         files = FileList.of(self._log)
         for number in range(LAST_PASSES):
             if not await self._follow(files, durable=number == 0):

@@ -283,7 +283,6 @@ class LogManager:
         return self._logs.get(topic_partition)
 
     def logs(self) -> list[PartitionLog]:
-        """Return all open logs."""
         return list(self._logs.values())
 
     def get_or_create(
@@ -451,13 +450,13 @@ class LogManager:
         return target
 
     def path_of(self, topic_partition: TopicPartition) -> Path:
-        """Return the directory that has the partition's log."""
+        """Return this data directory, for any partition. It matches ``LogDirectories.path_of``."""
         return self.path
 
     def quarantine_log(self, topic_partition: TopicPartition, topic_id: TopicId, error: LogError) -> None:
         """Quarantine a damaged log while the node runs. Its next ``get_or_create`` creates an empty one. Blocks.
 
-        One that only lacks its first segment is deleted: it shows nothing, and its disk may have no space for two.
+        A log that only lacks its first segment is deleted: it has no damage to inspect, and two copies may not fit.
         """
         self._close_log(topic_partition)
         if self._storage.exists(self.path / str(topic_partition)):
@@ -556,7 +555,7 @@ class LogManager:
 
     @failpoint("log.checkpoint")
     def checkpoint_high_watermarks(self, high_watermarks: Mapping[TopicPartition, Offset]) -> None:
-        """Store these high watermarks and write all. Call it from an executor."""
+        """Update these high watermarks, and write the checkpoint file. Call it from an executor."""
         self._checkpoints.write_high_watermarks(high_watermarks)
 
     @failpoint("log.checkpoint_starts")

@@ -65,7 +65,7 @@ class LoadableFile(Protocol):
         ...
 
     def loading(self) -> Callable[[int, int], bool]:
-        """Return a blocking function that reads a position and size into the cache, also after ``close``.
+        """Return a blocking function ``(position, size)`` that loads bytes into the cache, even after ``close``.
 
         It returns ``is_cached``, and raises OSError.
         """
@@ -79,7 +79,7 @@ class _Attempt(threading.local):
 ATTEMPT = _Attempt()
 """Has a ``loader`` during an attempt. A file that would have to wait for the disk calls its ``on_miss``.
 
-It is no context variable, because callbacks that are scheduled during an attempt would inherit that.
+It is thread-local, because callbacks that are scheduled during an attempt would inherit a context variable.
 """
 
 _Chunk: TypeAlias = tuple[Hashable, int]

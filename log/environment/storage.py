@@ -37,7 +37,7 @@ class DiskSpace(NamedTuple):
 
 
 class File(Protocol):
-    """An open file. Appends are written at its end; reads give a position. All calls block, if only for a copy."""
+    """An open file. Appends are written at its end; reads give a position. All calls are blocking."""
 
     def append(self, data: Buffer) -> None:
         """Write all of ``data`` at the end. On OSError (ENOSPC, EIO) a part of it may have been written."""
@@ -119,7 +119,7 @@ class Storage(Protocol):
     def mkdir(self, path: Path, *, private: bool = False) -> None:
         """Create a directory and its parents. An existing one is no error.
 
-        Other users of the machine cannot open a new directory, and with ``private`` neither one that exists.
+        Only the owner may access a new directory. With ``private``, an existing one is restricted in the same way.
         """
         ...
 

@@ -108,7 +108,6 @@ class SystemFile:
         return status.st_dev, status.st_ino
 
     def is_cached(self, position: int, size: int) -> bool:
-        """Return whether these bytes can be read without the disk."""
         if is_resident(self.descriptor, position, size):
             return True
         is_recent = position >= max(self._opened_size, self._size - RECENT_BYTES)

@@ -38,7 +38,7 @@ TOPIC_ID_LENGTH = 22
 
 
 def write_atomically(storage: Storage, path: Path, data: bytes, *, durable: bool = True) -> None:
-    """Replace the content of ``path`` by ``data``. After an OSError the old content is still there.
+    """Replace the content of ``path`` by ``data``. After an OSError it has the old content, or all of the new.
 
     ``durable`` waits for two syncs. Without it a power failure may leave the file torn, so use that only for files that
     the reader checks and can rebuild."""

@@ -82,8 +82,8 @@ def _is_batch(segment: Segment, window: bytes, window_start: int, at: int) -> bo
 def restore_topic_id(storage: Storage, directory: Path, topic_id: TopicId, *, compacts: bool) -> bool:
     """Write the missing ``partition.metadata`` of a log that is known to be this topic's. Returns whether it did.
 
-    It is the oldest file of a log, so whatever deletes files by age has taken others too. Recovery notices missing
-    segments, but not a transaction index that is gone together with its CRC. So it must rebuild all indexes.
+    That file is the oldest of a log, so a tool that deletes files by age may have taken others too. Recovery would miss
+    a transaction index that is gone with its CRC. So the offset and time indexes are deleted, which forces a rebuild.
     """
     if not storage.exists(directory) or storage.exists(directory / METADATA_FILE):
         return False

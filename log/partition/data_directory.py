@@ -29,7 +29,7 @@ UNSYNCED_BYTES_MAX = 256 << 20
 
 
 EPOCH_FILES_AT_ONCE = 50
-"""The leader epoch files that one step may write, in about 20 ms. After a failover, thousands may be due."""
+"""The most epoch files that the event loop writes at once, in about 20 ms. After a failover, thousands may be due."""
 
 
 class CheckpointLimit:
@@ -127,7 +127,7 @@ class DataDirectory:
         """Translate errors of the storage into LogErrors.
 
         A full disk or the limit of open files is StorageFull, and the log accepts appends again once there is space.
-        Any other error marks the directory as failed. ``fatal`` does so for these too, because a step is half done.
+        Any other error marks the directory as failed. With ``fatal`` every error does, since a step is half done.
         """
         try:
             yield

@@ -121,7 +121,7 @@ class Durability:
         return point.recovery_point
 
     def _sync_beside(self) -> None:
-        """Sync the files beside the segments that recovery reads, before the recovery point passes their records."""
+        """Sync the epoch file and the producer snapshots, before the recovery point passes their records."""
         if not self._epochs.is_synced:
             self._segments.note_names_changed()
             self._epochs.sync()
@@ -164,7 +164,7 @@ class Durability:
         return offset < self._sync_point.recovery_point and not is_limited
 
     def limit_checkpoint(self, offset: Offset) -> Callable[[], None]:
-        """Let checkpoints have no recovery point above ``offset``. Returns a blocking function that writes one."""
+        """Cap the checkpointed recovery point at ``offset``. Returns a blocking function that writes the checkpoint."""
         limit = self.checkpoint_limit = CheckpointLimit(offset)
         shared = self._shared
         shared.unwritten_limits.append(limit)
@@ -185,7 +185,6 @@ class Durability:
         return write
 
     def prepare_clean_stop(self, producers: ProducerStateManager) -> None:
-        """Prepare the log for a clean stop. See ``PartitionLog.prepare_clean_stop``."""
         with self._shared.guarded():
             self._epochs.try_to_save()
             active = self._segments.active

@@ -1,6 +1,6 @@
 """Checks a segment's indexes against its batches, for the scrub.
 
-Most index entries are checked at each use. But no use shows that entries are missing: aborted transactions, or the
+Most index entries are checked at each use. But a lookup cannot notice a missing entry: an aborted transaction, or the
 largest timestamp, by which lookups skip a segment and retention deletes it.
 """
 

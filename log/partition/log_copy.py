@@ -168,7 +168,7 @@ class LogCopy:
             self.end_offset = Offset(base + (file.next_offset - base) * copied // file.size_bytes)
 
     def _follow_small_files(self, cuts: int) -> Iterator[None]:
-        """Copy the producer snapshots and the marks of the directory. They rarely change, and are always synced."""
+        """Copy the producer snapshots, ``partition.metadata`` and the marker files. They are always synced."""
         names = list(filter(_is_small_file, self._storage.listdir(self._source)))
         wanted = dict.fromkeys(names, cuts)  # after a cut, a snapshot of the same name may have another content
         if wanted == self._small_files:

@@ -242,7 +242,7 @@ class PartitionLog:
 
     @property
     def log_start_to_checkpoint(self) -> Offset:
-        """The log start offset for the checkpoint. It stays lower while first segments are missing, as evidence."""
+        """The log start offset for the checkpoint. It stays at ``missing_from``, so the next start sees the loss."""
         return self.log_start_offset if self.missing_from is None else self.missing_from
 
     @property
@@ -252,7 +252,6 @@ class PartitionLog:
 
     @property
     def active_segment(self) -> Segment:
-        """The last segment."""
         return self._segments.active
 
     @property
@@ -366,7 +365,7 @@ class PartitionLog:
     def bytes_between(self, offset: Offset, upper_bound: Offset) -> int | None:
         """Return the size of the batches from the one with ``offset`` to below ``upper_bound``. Raises CorruptLog.
 
-        Returns None if ``offset`` is in an older segment.
+        Returns None if ``offset`` is in an older segment than ``upper_bound``.
         """
         segment = self._segments.containing(upper_bound)
         return None if offset < segment.base_offset else segment.position_of(upper_bound) - segment.position_of(offset)
@@ -377,9 +376,9 @@ class PartitionLog:
         return sum(segment.size_bytes - segment.position_of(max(offset, segment.base_offset)) for segment in segments)
 
     def loading(self, offset: Offset, max_bytes: int) -> Callable[[], None]:
-        """Return a function that prefetches this part of the log into the page cache, so that ``read`` is quick.
+        """Return a function that prefetches ``max_bytes`` from ``offset`` into the page cache, for a later ``read``.
 
-        Call it from an executor. Raises CorruptLog.
+        Call that function from an executor. Raises CorruptLog.
         """
         segment = self._segments.containing(offset)
         storage, path, position = self._storage, segment.path, segment.position_of(offset)
@@ -484,7 +483,7 @@ class PartitionLog:
         return self._producers.ids()
 
     def producer_snapshot(self, offset: Offset) -> tuple[Offset, Iterator[SnapshotEntry]]:
-        """Return the newest snapshot of the producers that is not above ``offset``, with its offset."""
+        """Return the offset and entries of the newest producer snapshot up to ``offset``; without one, 0 and none."""
         return self._snapshots.newest(offset) or (Offset(0), iter(()))
 
     @property
@@ -635,8 +634,8 @@ class PartitionLog:
 
         If all records are synced, the epoch is stored in memory only: a broker may take over thousands of partitions in
         one step. An epoch without a record means nothing after a crash. The file is written with the next record,
-        before the recovery point passes it. This also applies if the disk is full, because the leader must be able to
-        serve reads, and to lead again once there is space.
+        before the recovery point passes it. On a full disk, too, the epoch stays in memory, because the leader must
+        still serve reads, and accept writes again once there is space.
         """
         if self.unsynced_bytes:
             with suppress(StorageFull), self._shared.guarded():
@@ -669,7 +668,7 @@ class PartitionLog:
         return len(self._producers) + batches_max > ON_LOOP_ITEMS_MAX
 
     def end_truncation(self) -> None:
-        """Let checkpoints have the recovery point again, after a prepared truncation is done or given up."""
+        """Lift the cap on the checkpointed recovery point, after a prepared truncation is done or given up."""
         self._durability.checkpoint_limit = None
 
     @failpoint("log.truncate")
@@ -796,7 +795,7 @@ class PartitionLog:
         self._save_start()
 
     def _save_start(self) -> None:
-        """Write the log start offset into the file of the epochs, unless the checkpoint has it. See recovery.py."""
+        """Store the log start offset as the first epoch's start, unless the checkpoint has it. See recovery.py."""
         if self.missing_from is None and self.written_log_start < self.log_start_offset:
             self._epochs.cache.truncate_from_start(self.log_start_offset)
             self._epochs.try_to_save(force=True)

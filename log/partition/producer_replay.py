@@ -44,7 +44,7 @@ def _batches(segments: Iterable[Segment], start: Offset, end: Offset) -> Iterato
 class PreparedReplay:
     """The state of the producers at ``end``. It stays valid until the log is truncated.
 
-    ``producers`` is None until ``run`` has succeeded. The truncation must then do the work itself.
+    ``producers`` is None until ``run`` has succeeded. If it is still None, the truncation replays the log itself.
     """
 
     def __init__(

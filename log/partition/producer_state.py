@@ -60,8 +60,8 @@ class _Ended(NamedTuple):
 class OpenTransactions:
     """First offsets of the open transactions by producer, oldest first.
 
-    After a restart, ended transactions are not remembered. A leader that has just started may so show committed records
-    whose marker its followers do not have yet; their coordinator has decided permanently.
+    After a restart, ended transactions are not remembered. So a leader that has just started may show committed records
+    whose marker its followers do not have yet. That is safe, because the coordinator's decision is final.
     """
 
     __slots__ = ("_ended", "open")
@@ -119,9 +119,9 @@ EXPIRATION_MS = 24 * 3600 * 1000
 EXPIRATION_MIN_MS = 600_000
 """Default of producer.id.expiration.min.ms: twice the longest default delivery timeout, which is librdkafka's."""
 IDLE_PRODUCERS_MAX = 10_000
-"""A partition with more producers forgets them after the minimum time already."""
+"""A partition with more producers than this forgets idle ones after producer.id.expiration.min.ms."""
 PRODUCERS_MAX = 120_000
-"""Limit per partition, which takes about 45 MB."""
+"""The most producers that a partition remembers. They take about 45 MB."""
 STEP_PRODUCERS = 1000
 """The most producers that one append expires or examines, and the most refused producers that are remembered."""
 
@@ -440,7 +440,7 @@ class ProducerStateManager:
         return transactions
 
     def markers_of(self, producer_id: ProducerId) -> int:
-        """Return the number of transactions of a producer that ended here since the start. It never falls."""
+        """Return how many markers of a producer this state has seen, or 0 if the producer is unknown or expired."""
         producer = self._producers.get(producer_id)
         return 0 if producer is None else producer.markers
 

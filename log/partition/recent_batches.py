@@ -78,11 +78,10 @@ class RecentBatches:
         return data if len(data) <= max_bytes else None
 
     def evict_older_half(self) -> None:
-        """Forget at least one batch. Many at once cost less than one at each append."""
+        """Forget half of the batches, rounded up. That costs less than evicting one at each append."""
         self._evict((len(self._batches) + 1) // 2)
 
     def clear(self) -> None:
-        """Forget all batches."""
         if self._batches:
             self._evict(len(self._batches))
 

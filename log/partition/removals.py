@@ -1,7 +1,7 @@
 """The offset below which compaction may have removed tombstones and transaction markers from a log.
 
-A replica whose log ends below that offset may have the records that they deleted or ended, and would never learn of
-it. So the offset is durable before anything is removed, and a replica that copies such a log takes it over.
+A replica whose log ends below that offset may have records whose tombstone or marker it will never receive. So the
+offset is durable before anything is removed, and a replica that copies such a log adopts the offset.
 
 The file has one line, ``<offset> <CRC-32C of the offset's digits>``. If it is missing or damaged, every closed segment
 counts as affected. That costs an unnecessary copy at worst.

@@ -61,7 +61,7 @@ def read_keys(file: Path | None, environment: Mapping[str, str], hint: str) -> d
 
 
 def _read(file: Path) -> dict[str, str]:
-    """Return the keys of the section ``default``, as in the file of Amazon's tools. Lines without a section count."""
+    """Return the keys in the section ``default`` of an AWS credentials file. The section header may be omitted."""
     parser = configparser.ConfigParser(interpolation=None)
     try:
         text = file.read_text()
@@ -90,7 +90,6 @@ class StoreThreads:
         self._unfinished = 0
 
     def __call__(self, call: Callable[[], T], /) -> Awaitable[T]:
-        """Run ``call`` in one of the threads."""
         future: Future[T] = Future()
         with self._lock:
             if self._threads < min(self._unfinished + 1, self._threads_max):

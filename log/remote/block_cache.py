@@ -46,7 +46,7 @@ class _Entry:
 
 
 class BlockCache:
-    """A cache of one size. ``on_size`` gets the bytes that it holds whenever they change."""
+    """A cache of downloads, limited to ``bytes_max``. ``on_size`` is called with its size after each change."""
 
     def __init__(self, bytes_max: int, now_s: Callable[[], float], on_size: Callable[[int], None]) -> None:
         self.size_bytes = 0

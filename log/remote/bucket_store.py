@@ -58,7 +58,7 @@ EXAMPLES = {
 RETRY_WINDOW = timedelta(seconds=10)
 """The library repeats a request only within this time, so a store that hangs occupies a thread for one timeout."""
 SILENCE_S, TIMEOUT_FACTOR = 60, 4
-"""The shortest timeout, and the factor between those of two clients."""
+"""The shortest timeout. Each client for larger uploads has TIMEOUT_FACTOR times that of the previous one."""
 UPLOADS_AT_ONCE, DELETIONS_AT_ONCE = 4, 8
 LIBRARY_ERRORS = (exceptions.BaseError, OSError, ValueError)
 MESSAGE_MAX = 500
@@ -205,7 +205,7 @@ class Bucket:
 
 
 def _status(text: str) -> str:
-    """Return the HTTP status in an error of the library, or "" if it is about no response."""
+    """Return the HTTP status in an error of the library, or "" if the message has none."""
     found = re.search(r"status code: (\d{3})", text)
     return found[1] if found else ""
 

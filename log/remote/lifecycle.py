@@ -1,6 +1,6 @@
 """When tiered records expire, which objects are unused, and whether a local log fits the store. Pure functions.
 
-Only the pointer counts for the log and its retention, never an object that merely exists.
+The partition's RemotePointer alone decides which parts belong to the log, not the objects that the store has.
 """
 
 from collections.abc import Callable, Collection, Sequence

@@ -106,7 +106,6 @@ class PartName(NamedTuple):
 
     @classmethod
     def of(cls, part: RemotePart) -> "PartName":
-        """Return the name of a part."""
         return cls(part.number, part.leader_epoch, part.suffix)
 
     @classmethod
@@ -200,7 +199,7 @@ def next_index(previous: Footer, log_start_offset: Offset) -> tuple[RemotePart, 
 
 
 def substitute_footer(lost: RemotePart, previous: Footer | None, log_start_offset: Offset) -> Footer:
-    """Return a footer with only the part and the index, for a part whose own is lost. It has no blocks.
+    """Return a stand-in for a lost footer. It has the part and the index, but no blocks.
 
     ``lost`` may be the entry of a group. ``previous`` is None if the earlier parts have expired.
     """

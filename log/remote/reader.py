@@ -263,7 +263,7 @@ def indexed_name(remote: RemoteLog, number: int) -> PartName | None:
 
 
 def unindexed_parts(names: Collection[PartName], remote: RemoteLog) -> list[PartName]:
-    """Return the ``names`` that the log does not use, such as failed uploads, but no expired parts still to delete."""
+    """Return the ``names`` that the log does not use, such as failed uploads, except parts that await deletion."""
     pointer, objects = remote.pointer, Counter(name.number for name in names)
 
     def is_unindexed(name: PartName) -> bool:

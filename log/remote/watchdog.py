@@ -15,7 +15,7 @@ from .store import StoreError
 T = TypeVar("T")
 
 RATE_MIN = 10_000
-"""Bytes per second. A slower transfer is dropped."""
+"""The lowest speed that timeouts allow for, in bytes per second."""
 SLOWDOWN_MAX = 32
 """A transfer may be this many times slower than the last one, because as many downloads may share the link."""
 MEASURED_BYTES_MIN = 256 << 10

@@ -85,7 +85,6 @@ class EntryFile:
         self._unwritten.clear()
 
     def entries(self) -> list[IndexEntry]:
-        """Return all entries."""
         in_file: list[IndexEntry] = []
         if self.written:
             with suppress(OSError), closing(self._storage.open(self.path)) as file:
@@ -262,7 +261,6 @@ class TimeIndex:
 
     @property
     def entries(self) -> list[TimedOffset]:
-        """All entries."""
         return [TimedOffset(timestamp, Offset(self._base_offset + delta)) for timestamp, delta in self.file.entries()]
 
     @property

@@ -176,7 +176,7 @@ class Segment:
         return self._read(offset, max_bytes, upper_bound, may_be_piece=True)
 
     def _extent(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> tuple[int, int]:
-        """Return position and size of the batches that ``read`` would return. Size 0: only ``read`` can find out."""
+        """Return position and size of the batches to send. Size 0: there are none, or the index lacks their end."""
         start = self._find(offset)
         end = self.size_bytes if upper_bound >= self.next_offset else self._find(upper_bound)
         if start is None or end is None:
@@ -555,7 +555,6 @@ class Segment:
         self.index.flush()
 
     def close(self) -> None:
-        """Close the file."""
         self.closed = True
         self._file.close()
 

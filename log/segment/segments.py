@@ -20,8 +20,8 @@ from .segment_names import DELETED
 class SegmentList:
     """The segments of one log.
 
-    Invariant: there is at least one segment, and each starts where the one before it ends. Only ``sync_above`` is
-    called outside the event loop.
+    Invariant: there is at least one segment, and each starts where the one before it ends. Only the methods that a
+    sync uses, such as ``sync_above``, are called outside the event loop.
     """
 
     def __init__(self, storage: Storage, directory: Path, config: LogConfig, segments: Sequence[Segment]) -> None:

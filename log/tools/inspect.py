@@ -34,8 +34,8 @@ class NotALog(ValueError):
 def dump(storage: Storage, path: Path, *, records: bool = False) -> Iterator[DumpRow]:
     """Yield the content of a file in its order. ``records`` adds a row for each record of a ``.log`` after its batch.
 
-    The first damaged position is a row with ``problem``, and the last row. Raises OSError, and NotALog for a file of an
-    unknown kind.
+    Damage is reported as a row with ``problem``. That ends the dump, unless only the records of a batch are damaged.
+    Raises OSError, and NotALog for a file of an unknown kind.
     """
     if path.suffix == ".log":
         return _batches(storage, path, records)

@@ -44,7 +44,6 @@ class VerificationResult:
     found: int = 0
 
     def add(self, problem: str) -> None:
-        """Add a problem."""
         self.found += 1
         if len(self.problems) < PROBLEMS_MAX:
             self.problems.append(problem)

@@ -233,7 +233,7 @@ def _paths(value: str) -> Iterator[str]:
 
 
 def _local_path(text: str) -> str:
-    """Return a path or the path in a URL, unless that is on another machine."""
+    """Return a plain path, or the path in a local URL. Returns "" for a URL of a remote host."""
     scheme, colon, rest = text.partition("://")
     if not colon:
         return text.removeprefix("file:")
