@@ -424,10 +424,8 @@ async def retry(
     """
     await require_all(client.cluster, f"a retry for {name}", _retry_needs(name, dead_letters))
     for _ in range(ATTEMPTS - 1):
-        try:
+        with suppress(_Overtaken):
             return await _retry_once(client, name, dead_letters, source)
-        except _Overtaken:
-            continue
     return await _retry_once(client, name, dead_letters, source)
 
 

@@ -82,7 +82,7 @@ def _value(setting: ConnectorSetting, given: Any, resolves: bool) -> Any:
         return Secret(resolve(setting.name, given), (setting.name, given)) if resolves else Secret(given)
     if resolves:
         given = _resolved(setting.name, given)
-    if isinstance(given, str) and _is_list(setting.type):
+    if isinstance(given, str) and (get_origin(setting.type) or setting.type) is list:
         given = _listed(given)
     elif isinstance(given, str) and (get_origin(setting.type) or setting.type) is dict:
         given = _json(given, given)
@@ -118,10 +118,6 @@ def _resolved(name: str, given: Any) -> Any:
     if isinstance(given, dict):
         return {key: _resolved(name, each) for key, each in given.items()}
     return given
-
-
-def _is_list(kind: Any) -> bool:
-    return kind is list or getattr(kind, "__origin__", None) is list
 
 
 # --- descriptions of settings -----------------------------------------------------------------------------------------

@@ -191,6 +191,3 @@ def _cleaned_data(batch: RecordBatch, rules: CompactionRules, stats: CleaningSta
     if horizon_ms is None and any(span.is_tombstone for span in compress(spans, stays)):
         return rebuilt(batch, data, compress(spans, stays), rules.now_ms + rules.delete_retention_ms)
     return batch.buffer if count == len(spans) else rebuilt(batch, data, compress(spans, stays), None)
-
-
-__all__ = ["CleaningStats", "CompactionRules", "cleaned", "note_keys"]

@@ -164,7 +164,7 @@ class LogDirectories:
         self.unused = list(unused)
         self.returned = list(returned)
         self.full: frozenset[LogManager] = frozenset()  # new partitions avoid them; the broker sets this
-        self.on_failed: Callable[[LogManager], None] = _nothing
+        self.on_failed: Callable[[LogManager], None] = lambda manager: None
         self._registered = False  # once true, a partition without a directory is new
         self._lock = threading.Lock()  # several executors open logs
         self._homes: dict[TopicPartition, LogManager] = {}
@@ -521,10 +521,6 @@ def _has_space(manager: LogManager) -> bool:
         return manager.usable_bytes() > 0
     except OSError:
         return False
-
-
-def _nothing(manager: LogManager) -> None:
-    """Default ``on_failed``: do nothing."""
 
 
 def parse_paths(text: str) -> tuple[Path, ...]:

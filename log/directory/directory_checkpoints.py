@@ -83,7 +83,8 @@ class DirectoryCheckpoints:
         would come back as a replica that seems to have every record.
         """
         self.unreported[topic_partition] = self.recovery_points.get(topic_partition) or Offset(1)
-        self._forget_high_watermarks([topic_partition])
+        if self.high_watermarks.pop(topic_partition, None) is not None:
+            self._high_watermark_file.write(lambda: dict(self.high_watermarks))
         self.write_recovery_points()
 
     def losses_reported(self) -> None:
@@ -202,10 +203,6 @@ class DirectoryCheckpoints:
             known.update(now)
             for name in known.keys() - now.keys():
                 known.pop(name, None)
-
-    def _forget_high_watermarks(self, names: Sequence[TopicPartition]) -> None:
-        if _drop(self.high_watermarks, names):
-            self._high_watermark_file.write(lambda: dict(self.high_watermarks))
 
 
 def _drop(offsets: CheckpointOffsets, names: Sequence[TopicPartition]) -> int:

@@ -134,14 +134,9 @@ class Flusher:
         self._shared.unsynced_bytes = sum(log.unsynced_bytes for log in self._logs())
         self._flushed.set()
 
-    @property
-    def has_capacity(self) -> bool:
-        """Whether ``wait_for_capacity`` would return at once."""
-        return self._shared.has_capacity()
-
     async def wait_for_capacity(self) -> None:
         """Wait until unsynced bytes are below the limit. See ``LogManager.wait_for_capacity``."""
-        while not self.has_capacity and self._shared.failed is None:
+        while not self._shared.has_capacity() and self._shared.failed is None:
             self.wanted.set()
             self._flushed.clear()
             await self._flushed.wait()
@@ -630,7 +625,7 @@ class LogManager:
     @property
     def has_capacity(self) -> bool:
         """Whether ``wait_for_capacity`` would return at once."""
-        return self._flusher.has_capacity
+        return self._shared.has_capacity()
 
     def capacity_check(self) -> Callable[[], bool]:
         """Return a function that evaluates ``has_capacity`` with the fewest calls, for the hot path."""

@@ -23,7 +23,7 @@ class EpochFile:
         self._storage = storage
         self._directory = directory
         self.is_saved = saved
-        self._synced = False
+        self.is_synced = False  # whether the file has been synced since its last change
 
     @property
     def entries(self) -> tuple[EpochStart, ...]:
@@ -76,27 +76,22 @@ class EpochFile:
     def continue_in(self, directory: Path) -> None:
         """Use the file in ``directory`` from now on. It has the current epochs, but may not be synced."""
         self._directory = directory
-        self.is_saved, self._synced = True, False
+        self.is_saved, self.is_synced = True, False
 
     def sync(self) -> None:
         """Sync the file but not its name: the caller must sync the directory. Call it from an executor."""
-        if self._synced:
+        if self.is_synced:
             return
-        self._synced = True  # set first, so that a change during the sync clears it again
+        self.is_synced = True  # set first, so that a change during the sync clears it again
         must_exist = bool(self.cache.entries) and self.is_saved  # the event loop may write the first epoch meanwhile
         try:
             with closing(self._storage.open(self._directory / EPOCHS_FILE)) as file:
                 file.sync()
         except OSError as error:
             if must_exist or not isinstance(error, FileNotFoundError):
-                self._synced = False
+                self.is_synced = False
                 raise
-
-    @property
-    def is_synced(self) -> bool:
-        """Whether the file has been synced since its last change."""
-        return self._synced
 
     def _write(self, epochs: LeaderEpochCache) -> None:
         write_epochs(self._storage, self._directory, epochs.entries)
-        self.is_saved, self._synced = True, False
+        self.is_saved, self.is_synced = True, False

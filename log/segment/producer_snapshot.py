@@ -120,12 +120,9 @@ class ProducerSnapshots:
         for offset, entries in taken:
             temporary = self._path(offset).with_suffix(SNAPSHOT_SUFFIX + UNWRITTEN_SUFFIX)
             self._storage.remove(temporary)
-            file = self._storage.open(temporary, create=True)
-            try:
+            with closing(self._storage.open(temporary, create=True)) as file:
                 file.append(encode_snapshot(entries))
                 file.sync()
-            finally:
-                file.close()
             with self._lock:
                 if self._unwritten.get(offset) is entries:
                     self._storage.replace(temporary, self._path(offset))

@@ -48,13 +48,13 @@ class TxnIndex:
     They are read at the first use and then stay in memory, encoded. New ones are in memory until ``flush``.
     """
 
-    __slots__ = ("_base_offset", "_entries", "_exists", "_path", "_saved", "_storage", "lacks_crc")
+    __slots__ = ("_base_offset", "_entries", "_path", "_saved", "_storage", "exists", "lacks_crc")
 
     def __init__(self, storage: Storage, path: Path, base_offset: Offset, *, exists: bool) -> None:
         self._path = str(path)  # each partition has one, and a Path takes 400 bytes more
         self._storage = storage
         self._base_offset = base_offset
-        self._exists = exists
+        self.exists = exists  # whether there is a file, perhaps an empty one
         self._entries: bytearray | None = None if exists else bytearray()
         self._saved = 0  # leading bytes of the entries that the file has too
         self.lacks_crc = False  # the file with the CRC is known to be missing or out of date
@@ -78,11 +78,6 @@ class TxnIndex:
         return path.with_name(path.name.replace(TXN_INDEX_SUFFIX, TXN_CRC_SUFFIX))
 
     @property
-    def exists(self) -> bool:
-        """Whether there is a file, perhaps an empty one."""
-        return self._exists
-
-    @property
     def may_have_entries(self) -> bool:
         """Whether there is a file that was not read yet, or any entry. This never reads the file."""
         return self._entries is None or bool(self._entries)
@@ -95,7 +90,7 @@ class TxnIndex:
 
     def is_valid(self) -> bool:
         """Return whether the file of a sealed segment can be used. Without any file, there are no entries."""
-        if not self._exists:
+        if not self.exists:
             return True
         try:
             crc = self._crc()
@@ -152,10 +147,10 @@ class TxnIndex:
     def flush(self) -> None:
         """Write new entries to the file, without a sync. After an OSError the next flush writes them."""
         entries = self._entries
-        if entries is None or (not entries and not self._exists):
+        if entries is None or (not entries and not self.exists):
             return
         with closing(self._storage.open(self.path, create=True)) as file:
-            self._exists = self.lacks_crc = True
+            self.exists = self.lacks_crc = True
             if file.size() != self._saved:
                 file.truncate(self._saved)
             if len(entries) > self._saved:
