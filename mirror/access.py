@@ -220,7 +220,7 @@ class AccessFollower:
     async def _follow_tokens(
         self, here: Security, there: Security, users: Collection[str], kept: Collection[str]
     ) -> None:
-        """Follow the tokens of ``users``. Those of the ``kept`` ones, which the source has removed, stay."""
+        """Follow the tokens of ``users``. The ``kept`` users keep their tokens, although the source removed them."""
         now_ms = self._client.cluster.clock.now_ms()
         for digest, token in sorted(there.tokens.items()):
             if token.user in users and token.expires_at_ms > now_ms and digest not in here.tokens:

@@ -82,7 +82,7 @@ class Chunks:
 class HoleFinder:
     """Finds the batches below ``end`` whose transactions have no marker below it.
 
-    It must see the batches in their order, from one below which no transaction is open. Repeating some does no harm.
+    ``note`` must get the batches in order, starting where no transaction is open. Repeated batches do no harm.
     """
 
     def __init__(self, end: int) -> None:

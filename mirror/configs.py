@@ -23,7 +23,7 @@ INHERITED = (
     "message.timestamp.after.max.ms",
     "compression.type",
 )
-"""These decide what a topic accepts and keeps, so they are set if the source's default is not that of this cluster."""
+"""These decide what a topic accepts and keeps. So a copy also sets an inherited value, if the default here differs."""
 _NEVER_COPIED = frozenset({MIRROR_WRITER, RESTORE_BACKUP, *OF_OLD_NODES})
 _TIERING = ("remote.", "local.retention.")
 
@@ -49,7 +49,7 @@ def accepted(values: Mapping[str, str], rules: Mapping[str, ConfigRule]) -> Foll
 def topic_configs(
     source: ResourceConfigs, present: Mapping[str, str], defaults: Mapping[str, str], *, has_store: bool
 ) -> Followed:
-    """Return all configs of a mirrored topic, which has those in ``present`` now.
+    """Return all configs that a mirrored topic should have. ``present`` has its current configs.
 
     ``defaults`` has what topics inherit here. Tiering is each cluster's own choice, so only a new topic copies it.
     """

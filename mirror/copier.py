@@ -93,7 +93,7 @@ class PartitionCopy:
 
     @property
     def last_epoch(self) -> int:
-        """The source's leader epoch of the batch before the position."""
+        """The source's leader epoch of the batch before the position, or NO_EPOCH if it is unknown."""
         if self.skip_to > self.end:
             return NO_EPOCH
         return next((epoch for epoch, first in reversed(self.epochs) if first < self.end), NO_EPOCH)
@@ -117,7 +117,7 @@ class PartitionCopy:
         self.start, self.end, self.is_end_known = found.start, found.end, True
 
     def converted(self, data: bytes, aborted: Iterable[tuple[int, int]], now_ms: int) -> Chunks:
-        """Return the batches of a fetch as they are appended, and note their epochs. Raises Stopped, CorruptBatch."""
+        """Convert the batches of a fetch for the log here, and note their epochs. Raises Stopped, CorruptBatch."""
         chunks = Chunks(self.end or self.skip_to)  # a new log begins where that of the source does
         epochs = [each for each in self.epochs if each[1] < self.end][-EPOCHS_KEPT:]
         may_lack_tombstones = self.tombstones_ms is not None and 0 < self.complete_ms < now_ms - self.tombstones_ms
@@ -186,14 +186,12 @@ class Copier:
         return min(FETCH_BYTES, share, self._bytes_per_s or share)
 
     def add(self, copy: PartitionCopy) -> None:
-        """Begin to copy a partition."""
         self.copies[copy.key] = copy
         self.added_s = self.clock.monotonic()
         if not copy.is_stopped:
             self._waiting[copy] = None
 
     def remove(self, is_removed: Callable[[PartitionCopy], bool]) -> None:
-        """Stop copying the partitions for which ``is_removed`` is true."""
         for copy in list(filter(is_removed, self.copies.values())):
             del self.copies[copy.key]
             copy.is_removed = True

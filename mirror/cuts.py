@@ -126,7 +126,7 @@ class CutTaker:
         return known | {group: queues[group] for group in selected}
 
     async def _groups(self, previous: Cut | None) -> dict[str, SourceGroup]:
-        """Return the source's groups. Its list omits those whose coordinator is moving, so earlier ones are added."""
+        """Return the source's groups and those of ``previous``, since listings omit groups whose coordinator moves."""
         groups: dict[str, SourceGroup] = {}
         if previous is not None:
             groups |= {group: SourceGroup(group, CLASSIC, has_members=False) for group in previous.groups}
@@ -190,7 +190,7 @@ def _apply_share_lags(
     ends: Mapping[Key, int],
     previous: Cut | None,
 ) -> list[Notice]:
-    """Raise the start offsets of share groups as far as their lags prove, and report those that will repeat jobs.
+    """Raise the start offsets of share groups as far as their lags prove, and report groups that will repeat jobs.
 
     Kafka reports an outdated start offset, but an exact lag. The lag was read after the previous cut, so a lag of 0
     proves that the group has finished everything up to that cut.

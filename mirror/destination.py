@@ -59,7 +59,6 @@ class LogAppend(NamedTuple):
 
     @property
     def size(self) -> int:
-        """The bytes of all batches."""
         return sum(map(len, self.batches))
 
 
@@ -106,7 +105,6 @@ class Destination:
 
     @property
     def cluster_id(self) -> str:
-        """The id of this cluster."""
         assert self.client.cluster.latest is not None
         return self.client.cluster.latest.cluster_id
 
@@ -171,7 +169,7 @@ class Destination:
         return response.logs
 
     async def logs(self, writer: str, targets: Iterable[TopicIdPartition]) -> dict[TopicIdPartition, MirroredLog]:
-        """Return the extent of mirrored logs, once their leaders accept only this writer and have committed all."""
+        """Return the extent of mirrored logs, once they are fully committed and their leaders know this writer."""
         missing, found = list(targets), dict[TopicIdPartition, MirroredLog]()
 
         async def attempt() -> None:

@@ -1,6 +1,6 @@
 """Writes the progress of the source's groups here, and keeps local groups from being ahead of their data.
 
-A group moves back only if it has done so in the source. So one whose consumers have moved here early repeats nothing.
+Copying lowers a group's offsets only if they fell in the source. So consumers that have come here early repeat nothing.
 """
 
 import logging
@@ -162,7 +162,7 @@ class GroupWriter:
         return unwritten
 
     async def delete(self, deleted: Mapping[tuple[str, bool], list[GroupPosition]]) -> None:
-        """Delete progress that the source has deleted, unless the group has moved here or has members."""
+        """Delete progress that the source has deleted, unless the group has other offsets here, or has members."""
         queues = await queue_states(self._destination.nodes) if any(is_share for _, is_share in deleted) else {}
 
         async def delete(group: str, is_share: bool) -> None:
@@ -204,7 +204,7 @@ class GroupWriter:
         compared: Collection[tuple[str, bool]],
         rewound: Collection[str] = (),
     ) -> Unwritten:
-        """Write progress. That of the groups in ``compared`` is merged with what they have here."""
+        """Write each group's ``wanted`` offsets. For groups in ``compared``, first merge them with the offsets here."""
         unwritten, to_compare = Unwritten([], {}, {}), set(compared)
         queues = await queue_states(self._destination.nodes) if any(is_share for _, is_share in compared) else {}
 

@@ -36,7 +36,7 @@ SILENCE_S = 10.0
 RESPONSE_BYTES_MAX = 256 << 20
 PART_BYTES = 256 << 10
 SESSION_SHARE = 0.8
-"""After this share of a login's lifetime, the connection is replaced."""
+"""A connection is replaced after this fraction of its SASL session's lifetime."""
 _LENGTH = struct.Struct(">i")
 _HASHES = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
 
@@ -232,7 +232,6 @@ class BrokerConnections:
         self._responsive: Address | None = None  # the last broker that responded to a request for any
 
     def close(self) -> None:
-        """Close all connections."""
         for connection in self._connections.values():
             connection.close()
 

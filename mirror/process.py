@@ -63,7 +63,7 @@ async def run(client: Client, settings: MirrorSettings) -> None:
 
 
 async def _connect(source: SourceCluster, settings: MirrorSettings, destination: Destination) -> OttlaSource | None:
-    """Reach the source. A mirror that has run before waits for it, and a new one fails, since it may be mistyped."""
+    """Connect to the source; None means Kafka. Only an existing mirror retries: a new one's address may be mistyped."""
     logged = ""
     while True:
         try:
@@ -175,7 +175,7 @@ class MirrorProcess:
             await asyncio.sleep(min(WATCH_S, left_s))
 
     async def _report(self, problem: str) -> None:
-        """Store why there is no new cut. A failure to store that is only logged, unless it is Replaced."""
+        """Store why there is no new cut. Raises Replaced, and only logs any other OttlaError."""
         if problem.partition(" (")[0] != self._problem.partition(" (")[0] and not problem.startswith("the next cut"):
             log.warning("No cut is taken: %s", problem)
         self._problem = problem

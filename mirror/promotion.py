@@ -83,7 +83,7 @@ def chosen_topics(destination: Destination, state: MirrorState, pattern: str | N
 
 
 def check_promoted(state: MirrorState, pattern: str | None) -> None:
-    """Raise NotReady if a matching topic was promoted here, but later in the source, or is returning to Kafka.
+    """Raise NotReady if a matching topic was promoted here and then again in the source, or is returning to Kafka.
 
     A script that repeats the promotion must not take such a topic for the primary one.
     """
@@ -206,7 +206,7 @@ def _uncopied(state: MirrorState, topics: Collection[str]) -> list[str]:
 async def begin(
     destination: Destination, store: StateStore, topics: tuple[str, ...], pattern: str | None, *, is_forced: bool
 ) -> None:
-    """Store a promotion, unless one has begun. Raises OttlaError."""
+    """Store a promotion, unless another has begun or one of the topics is promoted already. Raises OttlaError."""
     promotion = Promotion(topics, is_forced, stamp_of(destination.clock.now_ms()), pattern=pattern)
 
     def change(state: MirrorState) -> MirrorState:
@@ -254,7 +254,7 @@ def _uncut(cuts: Mapping[str, Mapping[int, PartitionCut]], ends: Mapping[tuple[s
 
 
 def _cuts_of(state: MirrorState, topic: TopicMetadata) -> dict[int, PartitionCut]:
-    """Return the cut of each partition for a forced promotion. A partition that is newer than the cut is emptied."""
+    """Return the partitions' cuts if the promotion is forced. A partition newer than the cut gets an empty one."""
     if state.cut is None or state.promotion is None or not state.promotion.is_forced:
         return {}
     known = state.cut.topics.get(topic.name, ())

@@ -210,7 +210,7 @@ async def set_mode(cluster: Cluster, mode: str) -> None:
 
 
 async def set_config(cluster: Cluster, subject: str, settings: dict[str, Any], *, validate_only: bool = False) -> None:
-    """Give a subject the settings that it has in the other registry, unless it has them."""
+    """Set a subject's settings, unless they are empty or unchanged. The subject "" stands for the whole registry."""
     path = ("config", *filter(None, (subject,)))
     ours = await _get_from_cluster(cluster, *path)
     if settings and settings != ours:

@@ -66,7 +66,7 @@ class Removal:
         self._stamp = stamp
 
     def saved_topics(self, names: Iterable[str]) -> list[str]:
-        """Return the topics that have records which were removed from these."""
+        """Return the saved topics in which this removal has put records of the topics ``names``."""
         saved = (saved_name(REMOVED, self._stamp, name) for name in names)
         return [name for name in saved if name in self._destination.topics]
 
@@ -172,7 +172,7 @@ class Removal:
         return common
 
     async def replaced_offsets(self, name: str, common: Mapping[int, int]) -> tuple[tuple[int, int], ...]:
-        """Return ``TopicOrigin.replaced`` after a rewind. It comes from the saved topic, which a retry still finds."""
+        """Return ``TopicOrigin.replaced`` after a rewind. It is read from the saved topic, so a retry gets the same."""
         if (saved := self._destination.topics.get(saved_name(REMOVED, self._stamp, name))) is None:
             return ()
         logs = await self._destination.nodes.describe_logs(targets := partitions_of(saved))
@@ -199,7 +199,7 @@ class Removal:
     # --- saving ------------------------------------------------------------------------------------------------------
 
     async def _save(self, topic: TopicMetadata, number: int, kind: str, offsets: range, keeps: Keeps) -> None:
-        """Copy some batches of a partition to the same offsets of a saved topic, which is created for the first."""
+        """Copy the batches that ``keeps`` selects to the same offsets of a saved topic, which is created on demand."""
         name = saved_name(kind, self._stamp, topic.name)
         if (saved := self._destination.topics.get(name)) is not None and not writer_of(saved):
             return  # an earlier attempt has completed it

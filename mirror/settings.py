@@ -75,7 +75,7 @@ class MirrorSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def bytes_per_s(self) -> int | None:
-        """The rate limit. Raises ValueError."""
+        """The rate limit, or None if there is none. Raises ValueError."""
         return amount(self.rate, SIZE) or int(self.rate) if isinstance(self.rate, str) else self.rate
 
     def selected(self, names: Iterable[str]) -> set[str]:
@@ -112,7 +112,7 @@ def _text_of(path: Path) -> str:
 
 
 def read_settings(path: Path | None, source: str | None = None, name: str | None = None) -> MirrorSettings:
-    """Return the settings in a file, with those of the command line in their place. Raises ConfigError."""
+    """Return the settings in a file. ``source`` and ``name`` override them, unless None. Raises ConfigError."""
     try:
         tables: dict[str, Any] = {} if path is None else tomllib.loads(_text_of(path))
         tables |= {key: value for key, value in (("from", source), ("name", name)) if value is not None}

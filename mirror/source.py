@@ -80,7 +80,6 @@ class SourceCluster:
         self._refreshing = asyncio.Lock()
 
     def close(self) -> None:
-        """Close all connections."""
         self.kafka.close()
 
     async def refresh(self) -> None:
@@ -108,7 +107,7 @@ class SourceCluster:
             raise NotSupported("a mirror needs Apache Kafka 3.1 or later, or Ottla.", hint=hint) from error
 
     async def may_describe_all(self) -> tuple[bool, bool]:
-        """Return whether the user sees all topics, and all groups. Listings omit the others without an error."""
+        """Return whether the user sees all topics, and all groups. Listings silently omit what the user may not see."""
         probe = await self._metadata(["topic-that-shows-the-permissions-of-a-mirror"])
         cluster = await self.kafka.ask_any("describe_cluster", 0, include_cluster_authorized_operations=True)
         sees_groups = not cluster.error_code and bool(cluster.cluster_authorized_operations & _DESCRIBE)

@@ -82,7 +82,7 @@ class _Pair(NamedTuple):
         )
 
     def is_failback(self, cluster_id: str, topic_id: str) -> bool:
-        """Return whether the source's topic was copied from the one here, and after any copy in the other direction."""
+        """Return whether the source's topic was copied from the local one, and later than any copy the other way."""
         if self.their is None or (self.their.cluster_id, self.their.topic_id) != (cluster_id, topic_id):
             return False
         return self.own is None or not self.is_copy or self.own.generation < self.their.generation
@@ -314,7 +314,7 @@ class TopicFollower:
         return await self._execute(pending, writer, wanted)
 
     async def _execute(self, rewinds: Mapping[str, Rewind], writer: str, wanted: dict[str, TopicOrigin]) -> list[str]:
-        """Rewind topics, and complete their origins in ``wanted``. Returns those that failed."""
+        """Rewind topics, and set ``replaced`` in their ``wanted`` origins. Returns the topics that failed."""
         destination, ends, saved = self._destination, dict[tuple[str, int], int](), list[str]()
 
         async def rewind(name: str) -> bool:

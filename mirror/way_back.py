@@ -48,7 +48,7 @@ _ALREADY_SENT = frozenset({"out_of_order_sequence_number", "duplicate_sequence_n
 class Plan(NamedTuple):
     """The topics to send, each with its origin, and those that stay here because Kafka has no topic of that name.
 
-    ``ends`` has the ends in Kafka of those whose return has not begun. ``foreign`` names records that only Kafka has.
+    ``ends`` has Kafka's end offsets of topics whose return has not begun. ``foreign`` names records only Kafka has.
     """
 
     topics: dict[str, TopicOrigin]
@@ -75,7 +75,7 @@ class WayBack:
         self._writer = f"{store.state.name}/returned"
 
     async def plan(self, pattern: str | None, *, appends: bool) -> Plan:
-        """Choose the topics, and refuse if Kafka cannot take them. With ``appends``, it may have later records."""
+        """Choose the topics, or raise NotReady. With ``appends``, Kafka may have records beyond the fork offsets."""
         state, here = await self._store.refresh(), self._destination.topics
         await self._kafka.refresh()
         if self._kafka.cluster_id != state.source_id:
@@ -137,7 +137,7 @@ class WayBack:
             raise NotReady(f"{each_of(names)} has an open transaction here.", hint="Stop its producers, and try again.")
 
     async def _progress(self, topics: Collection[str]) -> dict[tuple[str, str], list[GroupPosition]]:
-        """Return the progress in these topics, by group and type. Refuses if one of the groups has members."""
+        """Return the progress in these topics, by group and type. Raises NotReady if one of the groups has members."""
         found, active = {}, []
         for group, progress in await local_progress(self._destination):
             if kept := [each for each in progress if each.topic in topics]:

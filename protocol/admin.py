@@ -282,6 +282,6 @@ class ConfigEntry(Message):
 
 
 class DescribeConfigsResponse(Message, tag="describe_configs"):
-    """All configs of the topic or broker."""
+    """All configs of the group, topic or broker."""
 
     configs: tuple[ConfigEntry, ...]

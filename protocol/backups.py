@@ -25,7 +25,7 @@ _Data = Annotated[bytes, msgspec.Meta(max_length=RESTORED_BYTES_MAX)]
 class RestoreLogRequest(Message, tag="restore_log"):
     """Append batches to a log that is being restored.
 
-    They keep their offsets and timestamps. Only its leader handles it.
+    The batches keep their offsets and timestamps. Only the partition's leader handles the request.
 
     The log must end at ``offset``: OFFSET_OUT_OF_RANGE means that it does not. Records below ``start`` cannot be read.
     """
@@ -90,7 +90,7 @@ class HeldForBackup(Message, tag="held_for_backup"):
 
 
 class BackupMadeRequest(Message, tag="backup_made"):
-    """Notify a node that a backup of the whole cluster is complete. Its age is a metric. The response is MadeNoted."""
+    """Report a complete backup of the cluster, so that the node has a metric of its age. The response is MadeNoted."""
 
 
 class MadeNoted(Message, tag="backup_made"):
@@ -206,7 +206,7 @@ class RestorePointersRequest(Message, tag="restore_pointers"):
 
 
 class AdvancePointersRequest(RestorePointersRequest, tag="advance_pointers"):
-    """Restore pointers, and also replace those that end earlier, whose logs are dropped. It needs feature level 4."""
+    """Restore pointers. A present pointer that ends earlier is replaced, and its log dropped. From feature level 4."""
 
 
 class PointersRestored(Message, tag="pointers_restored"):
@@ -261,7 +261,7 @@ class ListDeletionsRequest(Message, tag="list_deletions"):
 
 
 class PendingDeletion(msgspec.Struct, frozen=True):
-    """A deletion note without its list of objects, its object ``name``, and the number and size of remaining parts."""
+    """A deletion note, stored as the object ``name``, with the count and size of its remaining parts but no list."""
 
     name: str
     note: DeletionNote

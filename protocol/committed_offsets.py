@@ -105,7 +105,7 @@ class OffsetFetchRequest(Message, tag="offset_fetch"):
 class FetchedOffset(Message):
     """A partition's committed offset; None if there is none. ``topic_id`` is that of the commit, if it had one.
 
-    ``pending`` is a newer one that counts once its transaction is committed, if the request requests it.
+    ``pending`` is a newer offset in an open transaction. It is set only for a request with ``with_pending``.
     """
 
     topic: str

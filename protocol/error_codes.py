@@ -115,7 +115,7 @@ class ErrorCode(IntEnum):
 
     @classmethod
     def named(cls, name: str) -> "ErrorCode":
-        """Return the code with this name; UNKNOWN_SERVER_ERROR if Kafka has no such name."""
+        """Return the code with this name; UNKNOWN_SERVER_ERROR if no member has that name."""
         return cls.__members__.get(name, cls.UNKNOWN_SERVER_ERROR)
 
 

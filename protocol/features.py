@@ -1,7 +1,7 @@
 """The table of feature levels: the level of the cluster from which on each feature is used.
 
 A feature level is what all members of a cluster understand, like Kafka's ``metadata.version``. During an upgrade, nodes
-use nothing that the older release would not know. The levels of the quorum's commands are beside those, in
+use nothing that the older release would not know. The levels of the quorum's commands are defined in
 raft/metadata/feature_levels.py. docs/internals/contributing.md explains how to add a feature.
 """
 

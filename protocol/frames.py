@@ -92,7 +92,7 @@ def _correlation_id(header: Buffer) -> int | None:
 
 
 def _invalid_field(header: Buffer, message_type: object, problem: str) -> str:
-    """Return the name of the message's field that ``problem`` gives only by its position, in parentheses, or ""."""
+    """Return " (the field NAME of TAG)" for the field that ``problem`` gives only by its position, or else ""."""
     if (position := re.search(r" - at `\$\[1\]\[(\d+)\]", problem)) is None:
         return ""
     try:
@@ -250,7 +250,7 @@ class PartitionNumbers:
         self._next = 0
 
     def name(self, key: TopicIdPartition) -> int:
-        """Return the partition's number, which is the next one at first. Each end calls this in the stream's order."""
+        """Return a partition's number; a new partition gets the next one. Both ends call this in the stream's order."""
         number = self._numbers.get(key)
         if number is None:
             number = self._numbers[key] = self._next

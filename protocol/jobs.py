@@ -43,7 +43,7 @@ class SettledJobs(Message):
     ``how`` is "ack", "retry" (after ``delay_ms``, or the group's default delay), "reject" (to the dead letters, with a
     reason), "renew" (the lock's timeout restarts), "give_back" (the acquisition does not count as an attempt) or
     "postpone" (the same, with the delay of "retry"). Below POSTPONE_LEVEL, a leader may refuse a whole request that has
-    the last one.
+    a "postpone".
     """
 
     partition: Int32
@@ -101,7 +101,7 @@ class TakeJobsRequest(Message, tag="take_jobs"):
 class TakenJobs(Message):
     """Consecutive jobs that the worker has acquired. ``attempt`` begins at 1, and ``is_last`` marks the last attempt.
 
-    ``together`` is set if these jobs may have crashed a worker: the most jobs that this one should then hold at once.
+    If these jobs may have crashed a worker, ``together`` is the most jobs that their new worker should hold at once.
     """
 
     first: Offset
@@ -205,7 +205,7 @@ class DescribedJobs(Message):
 class DescribeJobsResponse(Message, tag="describe_jobs"):
     """Response to DescribeJobsRequest, in its order.
 
-    ``keys`` has those that block the most jobs, if the user may read the topic.
+    ``keys`` has the keys that block the most jobs, if the user may read the topic.
     """
 
     partitions: tuple[DescribedJobs, ...]

@@ -15,7 +15,7 @@ SEED = 0x9747B28C
 
 
 def key_hash(key: bytes) -> int:
-    """Return the unsigned 32-bit murmur2 hash. Each product has at most 63 bits."""
+    """Return the unsigned 32-bit murmur2 hash. Each product has at most 63 bits, so it fits an i64 when compiled."""
     data = key if type(key) is bytes else bytes(key[:])  # the slice refuses a number, of which bytes() makes zeros
     length, mask, state = len(data), MASK, SEED
     state ^= length & mask
@@ -58,7 +58,7 @@ def partitions_for_keys(keys: Collection[bytes], partition_count: int) -> dict[b
 
 
 def misplaced_keys(keys: Iterable[bytes | None], partition: int, partition_count: int) -> dict[bytes, int]:
-    """Return the keys that do not belong to this partition, each with its own."""
+    """Return the keys that do not belong to this partition, each with the partition to which it belongs."""
     if IS_COMPILED:
         return {k: home for k in keys if k is not None and (home := key_partition(k, partition_count)) != partition}
     homes = partitions_for_keys({key for key in keys if key is not None}, partition_count)

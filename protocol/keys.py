@@ -25,7 +25,7 @@ def is_indexed(configs: Mapping[str, str]) -> bool:
 class KeyLookup(Message):
     """Requests a key's newest record, or with ``start`` up to ``limit`` of its records from that offset on.
 
-    Without a ``key``, it only requests whether the partition's index can be used.
+    Without a ``key``, it only asks whether the partition's index can be used.
     """
 
     partition: Int32

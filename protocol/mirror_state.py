@@ -82,8 +82,8 @@ class Cut(msgspec.Struct, frozen=True):
     """One point in the source's history that is copied completely.
 
     A partition that was stopped or unavailable has None. A topic that is missing did not exist yet. With ``is_exact``,
-    each transaction is in the cut as a whole or not at all. ``rewound`` has the groups that have an offset below
-    that of the cut before.
+    each transaction is in the cut as a whole or not at all. ``rewound`` has the groups whose offsets replace even
+    higher ones here, because one of them is new or has fallen since the groups were last written.
     """
 
     time_ms: int

@@ -58,7 +58,7 @@ class TlsDescription(msgspec.Struct, array_like=True, frozen=True):
     """The certificate that a node shows, or the ``problem`` if it should have one and has none.
 
     ``fingerprint`` is the SHA-256 of the certificate. ``needed`` is whether other machines must use TLS. Every user of
-    the node's machine can read the ``exposed_files`` with secrets; with these, it does not start in mode ``on``.
+    the node's machine can read the ``exposed_files`` with secrets, which prevent a start in mode ``on``.
     """
 
     expires_ms: int | None

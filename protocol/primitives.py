@@ -80,17 +80,15 @@ class Cursor:
         return values
 
     def int16(self) -> int:
-        """Read an i16."""
         value: int = INT16.unpack_from(self._data, self.skip(2))[0]
         return value
 
     def int32(self) -> int:
-        """Read an i32."""
         value: int = INT32.unpack_from(self._data, self.skip(4))[0]
         return value
 
     def uvarint(self) -> int:
-        """Read an unsigned varint of at most 32 bits."""
+        """Read an unsigned varint. Raises Malformed if it is longer than five bytes."""
         at = self.position
         if at < self._size and (value := self._data[at]) < 0x80:
             self.position = at + 1

@@ -37,7 +37,7 @@ class SchemasRequest(Message, tag="schemas"):
 
 
 class SchemasResponse(Message, tag="schemas"):
-    """Response to SchemasRequest: a HTTP status and a JSON document."""
+    """Response to SchemasRequest: an HTTP status and a JSON document."""
 
     status: int
     body: bytes

@@ -138,8 +138,8 @@ class EndpointPartitions(Message):
 class StreamsGroupHeartbeatResponse(Message, tag="streams_group_heartbeat"):
     """Response to StreamsGroupHeartbeatRequest.
 
-    The three kinds of tasks are all None if the assignment is unchanged. ``endpoints`` is None if the member has the
-    present ones. ``missing_topics`` are internal topics that the receiving node has to create.
+    The three kinds of tasks are all None if the assignment is unchanged. ``endpoints`` is None if the member's list
+    is current. ``missing_topics`` are internal topics that the receiving node has to create.
 
     Errors: FENCED_MEMBER_EPOCH, UNKNOWN_MEMBER_ID (the member has lost all tasks and must join again at epoch 0),
     UNRELEASED_INSTANCE_ID, FENCED_INSTANCE_ID, INVALID_REQUEST, STREAMS_INVALID_TOPOLOGY, GROUP_MAX_SIZE_REACHED,

@@ -41,7 +41,7 @@ class UserChange(Message):
     """A change to one user.
 
     ``known`` is whether the user must exist already; None accepts both. Each credential replaces the one of its
-    mechanism, and ``without`` names mechanisms whose credentials are removed. A user without any is removed.
+    mechanism, and ``without`` names mechanisms whose credentials are removed. A user left with none is removed.
 
     A node cannot tell the length of a password from its credentials. It refuses a short one only if the sender declares
     ``password_length``, up to ``DECLARED_LENGTH_MAX``.
@@ -217,7 +217,7 @@ class CheckAclRequest(Message, tag="check_acl"):
 
 
 class CheckAclResponse(Message, tag="check_acl"):
-    """The decision. Without an ``entry``, the user is a super user, or no entry applies and the operation is denied."""
+    """The decision. ``entry`` is None for a super user, or if the operation is denied because no entry applies."""
 
     allowed: bool
     entry: AclEntry | None

@@ -15,7 +15,7 @@ from .codec import RaftMessage
 from .wal import WriteAheadLog
 
 HELD_MAX = 10_000
-"""Number of messages that may wait for a sync. Beyond it the oldest are dropped, which is only message loss to Raft."""
+"""Number of messages that may wait for a sync. Beyond it the oldest are dropped; Raft tolerates lost messages."""
 
 
 class _Held(NamedTuple):

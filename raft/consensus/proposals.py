@@ -49,7 +49,7 @@ class QuorumSettings(msgspec.Struct, frozen=True, kw_only=True):
     election_max_s: float = 1.0
     propose_timeout_s: float = 5.0
     transfer_timeout_s: float = 0.5  # how long a stopping leader waits for a successor
-    compaction: CompactionSettings = CompactionSettings()  # in entries and bytes
+    compaction: CompactionSettings = CompactionSettings()
 
 
 _FAILED = {

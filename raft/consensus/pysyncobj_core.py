@@ -35,7 +35,7 @@ Role = _RAFT_STATE
 NO_OP_COMMAND = bytes([_COMMAND_TYPE.NO_OP])
 APPLIED_PER_TICK = 512
 APPLYING_S = 0.005
-"""A tick applies committed commands for this long, or up to this number. Then other tasks get a turn.
+"""A tick applies committed commands for APPLYING_S, or until it has APPLIED_PER_TICK. Then other tasks get a turn.
 
 A command may take a hundred times as long as another one. Without the time limit, a full tick could last longer than an
 election timeout. The count limit also holds where time stands still during a tick, as in simulations.
@@ -130,7 +130,6 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
 
     @property
     def term(self) -> int:
-        """The current term."""
         term: int = self._SyncObj__raftCurrentTerm
         return term
 
@@ -142,7 +141,6 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node is the leader of its term."""
         return bool(self._SyncObj__raftState == Role.LEADER)
 
     @property
@@ -152,13 +150,11 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
 
     @property
     def commit_index(self) -> int:
-        """Index of the last entry known to be committed."""
         index: int = self._SyncObj__raftCommitIndex
         return index
 
     @property
     def applied_index(self) -> int:
-        """Index of the last entry applied on this node."""
         index: int = self._SyncObj__raftLastApplied
         return index
 
@@ -190,7 +186,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
                 )
             self._absurd.add(node_id)
             return
-        # those two set it themselves if needed
+        # Heartbeats and their responses need no tick. Other AppendEntries and NextIndex make one due by their effects.
         self._needs_tick = self._needs_tick or not isinstance(message, AppendEntries | NextIndex)
         try:
             self._SyncObj__onMessageReceived(Node(node_id), message)
@@ -248,7 +244,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
             self._voters_changed()
 
     def _drop_entries(self, from_index: int) -> None:
-        """Truncate the log. The voters before a record that disappears count again. Raises WalFull."""
+        """Truncate the log. If that drops a voter record, the previous voters count again. Raises WalFull."""
         self._wal.deleteEntriesFrom(from_index - 1)
         if self._history.truncated(from_index):
             self._voters_changed()

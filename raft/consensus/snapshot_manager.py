@@ -185,9 +185,8 @@ class SnapshotManager:
             self._is_snapshotting = True
             self._begin(self._take(core, due, core.voters_at(due.index), hooks.snapshot()), "raft-snapshot")
         if offer is not None and self._pending_request is not None and self._pending_request[0] != offer.node_id:
-            self._pending_request[1].reschedule(
-                0
-            )  # another node leads now, and the previous one may be gone without a response
+            # Another node leads now, and the previous one may be gone without a response.
+            self._pending_request[1].reschedule(0)
             self._pending_request = None
         if offer is not None and not self._fetching and now >= self._fetch_not_before:
             self._fetching = True

@@ -209,9 +209,7 @@ class RaftTransport(BarrierTransport):
         self._peers: dict[int, VoterEndpoint] = {}
         self._guests: dict[int, VoterEndpoint] = {}  # all nodes that have connected here
         self.addresses: dict[int, VoterEndpoint] = {}
-        self._named: dict[
-            int, VoterEndpoint
-        ] = {}  # the same nodes, where the log or their handshake says that they are
+        self._named: dict[int, VoterEndpoint] = {}  # the same nodes, at the addresses in the log or their handshakes
         self._seen: dict[int, VoterEndpoint] = {}  # where nodes were seen, which may be elsewhere
         self._secret = secret
         self._rng = rng
@@ -267,11 +265,11 @@ class RaftTransport(BarrierTransport):
         self._seen[node_id] = VoterEndpoint(host, port)
 
     def is_elsewhere(self, node_id: int) -> bool:
-        """Return whether a node is tried, or was reached, at another address than the log has."""
+        """Return whether a node is dialed at another address than the one in the log or in its handshake."""
         return self.addresses.get(node_id) != self._named.get(node_id)
 
     def _try_elsewhere(self, node_id: int, named: VoterEndpoint) -> None:
-        """Change between the address that the log has and the one where the node was seen."""
+        """Alternate between the node's address in the log and the address where it was seen."""
         seen = self._seen.get(node_id)
         if seen is not None and self._named.get(node_id) == named:
             moved = seen._replace(directory_id=named.directory_id)  # whose proof is still demanded
@@ -300,7 +298,6 @@ class RaftTransport(BarrierTransport):
             task.add_done_callback(self._ending.discard)
 
     async def stop(self) -> None:
-        """Close all connections."""
         self._session = None
         for node_id in list(self._dialers):
             self._end_dialing(node_id)

@@ -66,7 +66,7 @@ class VoterChanges(Compaction):
         return int(self._wal.last_index - progress.match)
 
     def acknowledged_by(self, node_id: int) -> Acknowledged | None:
-        """Return the last entry that a voter or learner has acknowledged to this leader."""
+        """Return the last entry that a node has acknowledged, or None if there is none or this node does not lead."""
         progress = self._progress.get(Node(node_id))
         if not self.is_leader or progress is None or not progress.match:
             return None
@@ -75,7 +75,7 @@ class VoterChanges(Compaction):
         return Acknowledged(self.term, progress.match, self._wal.term_at(progress.match))
 
     def has_forgotten(self, acknowledged: Acknowledged) -> bool:
-        """Return whether this node lacks an entry that it has acknowledged. A later term may have replaced it."""
+        """Return whether this node lost an acknowledged entry. False in a later term, which may have replaced it."""
         term, index, entry_term = acknowledged
         if self.term != term:
             return self.term < term
@@ -97,7 +97,7 @@ class VoterChanges(Compaction):
     def change_voters(self, wanted: VoterSet, done: Callable[[Applied], None]) -> str | None:
         """Append a voter record. Returns why that is impossible, or None.
 
-        ``done`` is that of ``propose``. It is never called for a refused change.
+        ``done`` is called as in ``propose``, but never for a refused change.
         """
         reason = self._change_error(wanted)
         if reason is not None:

@@ -69,7 +69,6 @@ class VoterSet(Mapping[int, VoterEndpoint]):
         return VoterSet({**self._endpoints, node_id: endpoint})
 
     def without(self, node_id: int) -> "VoterSet":
-        """Return the set without one of its voters."""
         return VoterSet({other: endpoint for other, endpoint in self.items() if other != node_id})
 
     def transition_error(self, wanted: "VoterSet") -> str | None:
@@ -155,5 +154,5 @@ class VoterHistory:
         self._records = self._records[self._records.index(self.at(index)) :]
 
     def replaced(self, snapshot: VoterRecord | None) -> None:
-        """Forget all voter records for that of an installed snapshot. None stands for the founders."""
+        """Replace all voter records by the record of an installed snapshot. None stands for the founders."""
         self._records = [snapshot or self._founders]

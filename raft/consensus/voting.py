@@ -58,7 +58,7 @@ class Elections(PySyncObjCore):
         self._to_all(PreVote(self.term + 1, self._wal.last_index, self._wal.term_at(self._wal.last_index)))
 
     def _campaign(self, above: int = 0) -> None:
-        """Become a candidate for the next term, or for the one after ``above``."""
+        """Become a candidate for the lowest term that is higher than both the current term and ``above``."""
         transfer, self._transfer = self._transfer, False
         self._pre_votes, self._votes = None, frozenset()
         self._set_term(max(self.term, above) + 1, self.selfNode.id)

@@ -182,11 +182,10 @@ class WriteAheadLog(Journal):  # type: ignore[misc]
         return self.hard_state_end <= self.synced_position
 
     def end_of(self, index: int) -> int:
-        """Return the position where entry ``index`` ends."""
+        """Return the position where entry ``index`` ends. For a dropped entry, that is the end of the base."""
         return self._ends[index - 1 - self._base.index] if index > self._base.index else self._base_end
 
     def close(self) -> None:
-        """Close the files."""
         self._files.note_end(self.synced_position)
         self._files.close()
 
@@ -242,7 +241,6 @@ class WriteAheadLog(Journal):  # type: ignore[misc]
 
     @property
     def last_index(self) -> int:
-        """Index of the last entry."""
         return self._base.index + len(self._entries)
 
     def term_at(self, index: int) -> int:
@@ -289,7 +287,6 @@ class WriteAheadLog(Journal):  # type: ignore[misc]
         self._write(HardState(term, votedForNodeId))
 
     def getCurrentTerm(self) -> int:
-        """Return the current term."""
         return self._hard_state.term
 
     def getVotedForNodeId(self) -> int | None:

@@ -6,7 +6,7 @@ only when all files before it and its own head are durable. So only the last fil
 tail, and nothing in a file without one was ever acknowledged.
 
 The file ``wal.made`` beside the directory shows that there was a log. From feature level 4 on, it has the number of the
-newest file and a size that this has durably, so that a lost or shortened file is not taken for an earlier state. It is
+newest file and that file's durable size, so that a lost or shortened file is not taken for an earlier state. It is
 written when a file gets its name and when the log is closed. If it is unreadable, it only shows that there was a log.
 
 Positions count through all files, from the first byte of the oldest one at the start.
@@ -297,7 +297,6 @@ class Segments:
         return 0
 
     def close(self) -> None:
-        """Close the files."""
         for segment in self._segments:
             segment.file.close()
 

@@ -141,7 +141,7 @@ class BalanceManager:
         return beat.broker_id in self._unmeasured
 
     def avoided(self, image: MetadataImage, body: CreateTopic4 | CreatePartitions3) -> tuple[BrokerId, ...]:
-        """Return the brokers that new partitions should avoid: full ones, and for one replica ``unproven_brokers``."""
+        """Return the brokers that new partitions avoid: full ones, and ``unproven_brokers`` at replication factor 1."""
         brokers = full_brokers(ClusterFacts({}, disks=self._disks), BalancePolicy.of(image))
         topic = body if isinstance(body, CreateTopic4) else image.topic_by_id(body.topic_id)
         if topic is not None and topic.replication_factor == 1:
@@ -314,7 +314,7 @@ def _only_replacements(facts: ClusterFacts, policy: BalancePolicy) -> tuple[Clus
 def _plan_with_sizes(
     image: MetadataImage, facts: ClusterFacts, policy: BalancePolicy, reports: Sequence[ReplicaSizes], limit: int
 ) -> BalancePlan:
-    """Plan with the reported sizes. A partition counts as its largest replica, or as the average if it is unlisted."""
+    """Plan with each partition's largest reported size. An unlisted partition gets the highest reported average."""
     sizes: dict[TopicIdPartition, int] = {}
     for report in reports:
         for topic_id, number, size in report.largest:

@@ -75,7 +75,6 @@ class BalancePolicy(NamedTuple):
 
     @classmethod
     def of(cls, image: MetadataImage) -> "BalancePolicy":
-        """Return the settings in an image."""
         configs = image.broker_configs.get(ALL_BROKERS, {})
         mode, away_ms, percent, moves = (
             configs.get(name, NEWEST_TABLES.broker[name].default)
@@ -330,7 +329,7 @@ class _ClusterLayout:
     # --- targets -----------------------------------------------------------------------------------------------------
 
     def _racks(self, replicas: Iterable[BrokerId]) -> int:
-        """Return in how many racks these replicas are. A broker without a rack counts as one."""
+        """Return in how many racks these replicas are. Each broker without a rack counts as a rack of its own."""
         return len({self._brokers[broker].rack or broker for broker in replicas})
 
     def _is_apart(self, replicas: Replicas) -> bool:
@@ -343,7 +342,7 @@ class _ClusterLayout:
         return disk.free_bytes - self._arriving[broker] - size >= _reserve(disk, self._policy, reason)
 
     def _share(self, broker: BrokerId) -> float:
-        """Return how full a broker's disks will be."""
+        """Return how full a broker's disks will be, as a fraction. Unreported disks count as full."""
         disk = self._facts.disks.get(broker)
         if disk is None:
             return 1.0
@@ -352,7 +351,7 @@ class _ClusterLayout:
     def _target(
         self, key: TopicIdPartition, replicas: Replicas, source: BrokerId | None, reason: MoveReason
     ) -> BrokerId | Obstacle:
-        """Return the best broker for the replica on ``source``, or with None for a new one; or why no broker fits."""
+        """Return the best broker for the replica on ``source`` (None: for a new replica), or why none fits."""
         rest = tuple(broker for broker in replicas if broker != source)
         free = [broker for broker in self._willing if broker != source and self._is_apart((*rest, broker))]
         if reason == "disk" and source is not None:  # the brokers of a machine may share its disks
@@ -419,7 +418,7 @@ class _ClusterLayout:
         return None
 
     def _successor(self, key: TopicIdPartition, replicas: Replicas, source: BrokerId) -> BrokerId | Obstacle | None:
-        """Return the broker that takes over the replica of ``source``, why it cannot, or None if there is none."""
+        """Return the successor of ``source``, or an obstacle. None: there is no successor on a free machine."""
         if (successor := successor_of(self._image, self._brokers[source])) is None:
             return None
         if successor.drained:

@@ -84,8 +84,6 @@ class Controller:
 
     Without ``voter_manager`` the voters never change. Without ``run_blocking``, in which moves are planned and large
     topics placed, replicas move only on request. ``on_balanced`` gets each automatic change that has taken effect.
-
-    On other nodes it only reports the leader's id.
     """
 
     def __init__(
@@ -231,7 +229,7 @@ class Controller:
             return None
 
     async def run(self) -> None:
-        """Watch broker sessions until cancelled."""
+        """Run the reconciliation loop until cancelled."""
         try:
             while True:
                 self._wake.clear()

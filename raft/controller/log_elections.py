@@ -30,7 +30,7 @@ class LogEnd(NamedTuple):
 
 
 class LogReport(NamedTuple):
-    """The log ends of a broker in one broker epoch. They may take several reports, of which the last ``is_last``."""
+    """The log ends of a broker in one broker epoch. They may take several reports; ``is_last`` marks the last."""
 
     broker_id: BrokerId
     broker_epoch: BrokerEpoch

@@ -136,7 +136,7 @@ def awaiting_replicas(image: MetadataImage, names: Collection[str]) -> Iterator[
 
 
 def _extended(image: MetadataImage, replicas: tuple[BrokerId, ...], able: list[BrokerId]) -> tuple[BrokerId, ...]:
-    """Add the first brokers that are on other machines, up to ``REPLICAS``."""
+    """Return ``replicas``, extended to at most REPLICAS by the first ``able`` brokers on other machines."""
     brokers = image.brokers
     for broker_id in able:
         if len(replicas) < REPLICAS and all(

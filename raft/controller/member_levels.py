@@ -32,7 +32,6 @@ class MemberLevels:
         self._reports: dict[BrokerId, _Report] = {}
 
     def clear(self) -> None:
-        """Forget all reports."""
         self._reports.clear()
 
     def note(self, beat: Heartbeat, now: float) -> None:
@@ -62,7 +61,7 @@ class MemberLevels:
         return any(report is not None and report.levels.newest > image.open_level for report in reports)
 
     def opening(self, image: MetadataImage) -> OpenLevel | None:
-        """Return the command that enables the feature level, once all members have their downgrade guard."""
+        """Return the command that enables the feature level, or None if it is enabled or ``all_guarded`` is false."""
         is_due = image.open_level < image.feature_level and self.all_guarded(image)
         return OpenLevel(image.feature_level) if is_due else None
 

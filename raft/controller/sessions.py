@@ -109,11 +109,9 @@ class BrokerSessions:
         self._sessions: dict[BrokerId, _Session] = {}
 
     def clear(self) -> None:
-        """Remove all sessions."""
         self._sessions.clear()
 
     def keep_only(self, brokers: Container[BrokerId]) -> None:
-        """Remove the sessions of brokers that are not in ``brokers``."""
         for broker_id in [known for known in self._sessions if known not in brokers]:
             del self._sessions[broker_id]
 

@@ -37,7 +37,7 @@ LEARNING_S = 10.0
 
 
 class QuorumMember(NamedTuple):
-    """A registered node, as the controller knows it. ``behind`` is None unless it is a voter or learner."""
+    """A registered node, as the controller knows it. ``behind`` is known only for voters and learners."""
 
     node_id: int
     endpoint: VoterEndpoint
@@ -201,7 +201,7 @@ def _must_free_a_vote(census: _Census) -> bool:
 def _learners_needed(voters: VoterSet) -> int:
     """Return how many learners must be ready before one is promoted.
 
-    An odd number of voters tolerates as many failures as the next even number, so it grows only by two.
+    An even number of voters tolerates no more failures than one voter fewer, so an odd quorum grows only by two.
     """
     return 1 if len(voters) % 2 == 0 else 2
 

@@ -129,7 +129,6 @@ class BootstrapHandler:
         self._responded_at: dict[str, tuple[str, int]] = {}  # where the node with a data directory was found last
 
     def add_routes(self, app: web.Application) -> None:
-        """Register the HTTP route."""
         app.router.add_post(BOOTSTRAP_PATH, self.handle)
 
     async def handle(self, request: web.Request) -> web.Response:
@@ -199,7 +198,7 @@ class BootstrapHandler:
         return VoterRecord(newest.index, VoterSet({number: self._located(at) for number, at in newest.voters.items()}))
 
     async def locate(self, session: aiohttp.ClientSession, voters: VoterSet, addresses: Iterable[str]) -> VoterSet:
-        """Return ``voters`` and the newest voters, all with their current addresses. It queries as ``find_voters``.
+        """Call ``find_voters``, and return its voters together with ``voters``, all with their current addresses.
 
         A voter passes the set in its log, because this handler knows only committed sets. It may need the vote of a
         node that its last leader was about to add.
@@ -258,7 +257,7 @@ class BootstrapHandler:
 async def query_node(
     handler: BootstrapHandler, session: aiohttp.ClientSession, address: str, *, wants_members: bool = False
 ) -> BootstrapResponse | str:
-    """Return a node's response, or why there is none."""
+    """Return a node's response, or why there is none. The reason is "" if the node cannot be reached."""
     nonce = handler.rng.token_bytes(16).hex()
     body = handler.ask(nonce, wants_members=wants_members)
     headers = {PROOF_HEADER: _prove(handler.secret, b"request", body)}
@@ -365,8 +364,8 @@ async def form(
     """Form or join a cluster, or read from the data directory which cluster this node belongs to.
 
     This waits without a limit. ``host`` and ``port`` are the address of a node without a ``join`` list. ``report`` is
-    called with a line of text whenever the reason for waiting changes. Before it founds a cluster, the node waits for
-    ``founding_delay_s`` whether an existing one queries it. Raises BootstrapRefused.
+    called with a line of text whenever the reason for waiting changes. Before it founds a cluster, the node waits up to
+    ``founding_delay_s`` for a query from an existing cluster. Raises BootstrapRefused.
     """
     identity = handler.directory.identity
     handler.local = replace(handler.local, address=f"{host.lower()}:{port}")

@@ -24,7 +24,7 @@ log = structlog.get_logger(__name__)
 POLL_S = 5.0
 """Seconds between the queries of a node without a leader."""
 NOTIFY_S = 1.0
-"""Seconds between the queries of silent members. One that has lost its disk may be about to found a cluster."""
+"""Seconds between queries to silent members. A member that has lost its disk may be about to found a cluster."""
 
 PAUSE_S = 1.0
 
@@ -61,7 +61,7 @@ class PeerGeneration(Protocol):
 
 
 def reported_voters(peer: PeerGeneration) -> VoterRecord | None:
-    """Return the newest voter record that a peer reports, or None if it knows only the founders."""
+    """Return a peer's newest voter record. None: it knows only the founders, or the record is invalid."""
     try:
         return VoterRecord(peer.newest_index, VoterSet.decoded(peer.newest_voters)) if peer.newest_index else None
     except BadVoters:  # of a later release, which also refuses this one by its feature level
@@ -119,7 +119,7 @@ def follow(directory: LockedDirectory, recovered: RecoveredQuorum) -> None:
 
 
 class GenerationWatch:
-    """A task that switches to a newer generation as soon as this node learns of it, and queries peers if one is likely.
+    """A task that switches to a newer generation as soon as this node learns of it, and queries peers to find one.
 
     ``query_all`` queries all known nodes, and ``notify`` the given addresses. ``silent`` returns the addresses of
     members that the quorum may miss: they may follow an older quorum, or a second cluster. ``has_leader`` is

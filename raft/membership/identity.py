@@ -217,7 +217,7 @@ def _home(directory: Path, generation: Generation) -> Path:
 def read_known_voters(
     directory: Path, storage: Storage, generation: Generation = FIRST_GENERATION
 ) -> VoterRecord | None:
-    """Return the voters that an earlier run has saved in this data directory, or None. Blocks."""
+    """Return the voters that an earlier run has saved, or None if the file is missing or invalid. Blocks."""
     path = _home(directory, generation) / _VOTERS_FILE
     if not storage.exists(path):
         return None

@@ -212,7 +212,7 @@ class MetadataObserver:
             self._contacts = found
 
     def _contact_newest(self) -> None:
-        """Fetch from the newest voters from now on. At a start this node may know later ones than its metadata does."""
+        """Fetch from the voters in the applied log, unless this node knows later ones, as it may after a start."""
         if self._history.newest.index >= self._contacts.index:
             self._contacts = self._history.newest
 
@@ -297,7 +297,6 @@ class MetadataObserver:
 
     @property
     def applied_index(self) -> int:
-        """Index of the last entry applied on this node."""
         return self._last.index
 
     @property

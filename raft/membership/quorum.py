@@ -397,17 +397,14 @@ class MetadataQuorum:
 
     @property
     def term(self) -> int:
-        """The current Raft term."""
         return 0 if self._core is None else self._core.term
 
     @property
     def commit_index(self) -> int:
-        """Index of the last entry known to be committed."""
         return 0 if self._core is None else self._core.commit_index
 
     @property
     def applied_index(self) -> int:
-        """Index of the last entry applied on this node."""
         return 0 if self._core is None else self._core.applied_index
 
     @property
@@ -417,7 +414,6 @@ class MetadataQuorum:
 
     @property
     def last_entry(self) -> EntryId:
-        """The last entry in this node's log."""
         return EntryId(0, 0) if self._wal is None else self._wal.last
 
     @property

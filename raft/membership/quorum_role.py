@@ -119,7 +119,6 @@ class QuorumRole:
 
     @property
     def position(self) -> LogPosition:
-        """The last applied entry, and the voters in effect there."""
         return self._current.position
 
     @property
@@ -256,15 +255,12 @@ class QuorumRole:
     # --- the interface of MetadataQuorum -----------------------------------------------------------------------------
 
     async def raft_handler(self, request: web.Request) -> web.StreamResponse:
-        """Handle the Raft route."""
         return await self._current.raft_handler(request)
 
     async def snapshot_handler(self, request: web.Request) -> web.StreamResponse:
-        """Handle the snapshot route."""
         return await self._current.snapshot_handler(request)
 
     async def tail_handler(self, request: web.Request) -> web.StreamResponse:
-        """Handle the route that observers follow."""
         return await self._current.tail_handler(request)
 
     def add_listener(self, callback: Callable[[], None]) -> None:

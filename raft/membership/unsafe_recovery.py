@@ -31,7 +31,7 @@ from .identity import LockedDirectory
 from .observer_snapshots import read_copy
 
 INDEX_LEAP = 1_000_000
-"""The indexes that the new log skips. The lost voters may have used later ones, also as broker epochs."""
+"""How many indexes the new log skips. The lost voters may have used some of them, also as broker epochs."""
 TERM_LEAP = 1_000
 
 

@@ -1,4 +1,4 @@
-"""Encodes long msgpack arrays in pieces. One call of the encoder holds the GIL, so none may get a whole large image."""
+"""Encodes long msgpack arrays in pieces. The encoder holds the GIL, so one call must not encode a large image."""
 
 from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
@@ -17,7 +17,6 @@ class LongArray(NamedTuple):
 
     @classmethod
     def of(cls, items: Collection[object]) -> "LongArray":
-        """Return the array of these items."""
         return cls(len(items), items)
 
 

@@ -45,7 +45,7 @@ from .results import Done, NodeIdAssigned, Registered
 MAX_BROKERS = 1000
 DECOMMISSIONED = "the node of this data directory was decommissioned; start it with an empty directory"
 DISK_EPOCHS_MAX = 16
-"""The most broker epochs remembered for successive runs that died while fenced. An older one is an unclean stop."""
+"""The most epochs kept of successive runs that died while fenced. An older epoch on the disk means an unclean stop."""
 
 
 def assign_node_id(context: DecisionContext, body: AssignNodeId) -> Decision:

@@ -301,7 +301,7 @@ class CreatePartitionsAssigned(CreatePartitions, frozen=True, forbid_unknown_fie
 class CreatePartitions3(CreatePartitionsAssigned, frozen=True, forbid_unknown_fields=True, tag="CreatePartitions/3"):
     """Add partitions to a topic.
 
-    Version 3 pins assigned ones. Without assignments, they avoid the brokers in ``full``.
+    Version 3 pins assigned partitions. Without assignments, the new partitions avoid the brokers in ``full``.
     """
 
     assignments: Annotated[tuple[_Replicas, ...], msgspec.Meta(max_length=100_000)] | None = None  # type: ignore[assignment]
@@ -450,7 +450,7 @@ class AppendedParts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class PointerUpdate(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """A leader's change to a RemotePointer. Numbers below the pointer's change nothing; ``adopted`` replaces it."""
+    """A leader's change to a RemotePointer. Its numbers only raise the pointer's; ``adopted`` replaces the pointer."""
 
     topic_id: _TopicId
     partition: int

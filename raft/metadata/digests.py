@@ -65,7 +65,6 @@ class DigestVotes:
         self._heard: dict[int, dict[BrokerId, bytes]] = {}
 
     def note(self, broker: BrokerId, digest: ImageDigest) -> None:
-        """Store the digest that ``broker`` reports."""
         self._heard.setdefault(digest.index, {})[broker] = digest.digest
         while len(self._heard) > KEPT:
             del self._heard[min(self._heard)]

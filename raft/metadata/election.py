@@ -126,7 +126,7 @@ def elected(partition: Partition, brokers: Brokers, rules: Rules) -> ElectionRes
 def preferred(partition: Partition, brokers: Brokers, rules: Rules) -> ElectionResult | None:
     """Elect the preferred leader.
 
-    Returns None if it already leads or may not: not in sync, not willing, or no leader yet.
+    Returns None if it leads already, is not in sync or not ``willing``, or if the partition has no leader.
     """
     first = partition.replicas[0]
     if partition.leader in (None, first) or first not in partition.isr or not brokers[first].willing:

@@ -201,7 +201,6 @@ class AclFilter(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
     permission: Permission | None = None
 
     def matches(self, entry: AclEntry) -> bool:
-        """Return whether the filter selects this entry."""
         return (
             self.principal in (None, entry.principal)
             and self.resource_type in (None, entry.resource_type)
@@ -343,9 +342,8 @@ class Broker(msgspec.Struct, frozen=True, omit_defaults=True):
     fenced_index: int  # Raft index of the command that last fenced it; registration counts too
     drained: bool = False  # by an operator, also after restarts: it follows, and leads only what no other broker can
     listeners: tuple[Listener, ...] = ()
-    disk_epochs: tuple[
-        BrokerEpoch, ...
-    ] = ()  # epochs that its disk may still have: the last one in which it was unfenced, and later ones
+    # epochs that its disk may still have: the last one in which it was unfenced, and later ones
+    disk_epochs: tuple[BrokerEpoch, ...] = ()
     machine: str = ""  # the machine that it may share with other brokers; "": it shares none
     eligible: bool = True  # whether it may become a voter of the quorum
     # A 16th field would change the header of its encoding, and so every digest, even if it is omitted.
@@ -425,7 +423,6 @@ class Partition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache
 
     @property
     def reassigning(self) -> bool:
-        """Whether a reassignment is in progress."""
         return bool(self.adding or self.removing)
 
 
@@ -439,7 +436,6 @@ class Topic(msgspec.Struct, frozen=True):
 
     @property
     def replication_factor(self) -> int:
-        """Number of replicas of each partition."""
         return len(self.partitions[0].target)
 
     @property
@@ -547,7 +543,6 @@ class MetadataImage(msgspec.Struct, frozen=True):
     truncations: Mapping[TopicId, Mapping[int, tuple[LogTruncation, ...]]] = MappingProxyType({})
 
     def topic_by_id(self, topic_id: TopicId) -> Topic | None:
-        """Return the topic with this id, or None."""
         name = self.topic_names.get(topic_id)
         return None if name is None else self.topics[name]
 
@@ -677,5 +672,5 @@ def stored_mirrors(image: MetadataImage) -> tuple[LongArray, ...]:
 
 
 def _sorted_later(keys: Iterable[TopicId]) -> Iterator[TopicId]:
-    """Yield the keys in order. They are sorted in the step that needs them."""
+    """Yield the keys in order. As a generator, it delays the sorting until the encoder's step that needs the keys."""
     yield from sorted(keys)

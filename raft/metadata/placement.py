@@ -39,7 +39,7 @@ def count_machines(brokers: Mapping[BrokerId, Broker]) -> int:
 
 
 def colocation_error(replicas: Iterable[BrokerId], brokers: Mapping[BrokerId, Broker]) -> str | None:
-    """Return which of these registered brokers are on one machine, or None if there are no such."""
+    """Return a message that names two of these replicas on one machine, or None if all are on different machines."""
     first: dict[str | BrokerId, BrokerId] = {}
     for replica in replicas:
         other = first.setdefault(brokers[replica].failure_domain, replica)
