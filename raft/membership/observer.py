@@ -253,7 +253,8 @@ class MetadataObserver:
 
     async def snapshot_handler(self, request: web.Request) -> web.StreamResponse:
         """Refuse the request, because only voters have snapshots."""
-        return _no_voter()
+        detail = "this node is an observer of the quorum, not a voter"
+        return web.json_response({"code": "OTTLA-NOT-A-VOTER", "detail": detail}, status=404)
 
     tail_handler = snapshot_handler
 
@@ -272,9 +273,7 @@ class MetadataObserver:
         """Raise QuorumUnavailable, because only the leader serves such reads."""
         raise QuorumUnavailable("this node is an observer of the quorum")
 
-    async def read_index(self, timeout_s: float | None = None) -> int:
-        """Raise QuorumUnavailable, because only the leader serves such reads."""
-        raise QuorumUnavailable("this node is an observer of the quorum")
+    read_index = read_barrier
 
     async def wait_applied(self, index: int, timeout_s: float) -> None:
         """Wait until entry ``index`` is applied on this node. Raises TimeoutError."""
@@ -325,8 +324,3 @@ class _LagTimer(msgspec.Struct):
             self.leaderless_since = now
         behind = self.since is not None and applied < self.aim and now - self.since > BEHIND_S
         return behind or (self.leaderless_since is not None and now - self.leaderless_since > BEHIND_S)
-
-
-def _no_voter() -> web.Response:
-    detail = "this node is an observer of the quorum, not a voter"
-    return web.json_response({"code": "OTTLA-NOT-A-VOTER", "detail": detail}, status=404)

@@ -31,6 +31,7 @@ WAIT_MS = 500
 RESPONSE_TIMEOUT_S = 1.5
 """WAIT_MS plus enough time for a busy voter's response, so that only a voter that hangs exceeds it."""
 RESPONSE_BYTES_MAX = 2 * (TAIL_BYTES + MAX_COMMAND_BYTES)
+_FIELDS = ("after", "term", "leader", "leader_term", "wait_ms")
 
 
 class TailFailed(Exception):
@@ -53,7 +54,7 @@ class TailClient:
         """
         numbers = (after.index, after.term, known.leader_id, known.term, WAIT_MS)
         nonce = self._rng.token_bytes(16).hex()
-        query = dict(zip(("after", "term", "leader", "leader_term", "wait_ms"), map(str, numbers), strict=True))
+        query = dict(zip(_FIELDS, map(str, numbers), strict=True))
         query["cluster"] = self._cluster_id
         proof = prove(self._secret, "tail-request", self._cluster_id, nonce, *numbers)
         try:
@@ -84,7 +85,6 @@ class TailClient:
 # --- the voter's handler ----------------------------------------------------------------------------------------------
 
 _NUMBER = re.compile(r"[0-9]{1,18}", re.ASCII)
-_FIELDS = ("after", "term", "leader", "leader_term", "wait_ms")
 WAITING_MAX = 2_000
 """Number of long polls that may wait. Further requests get a response at once."""
 

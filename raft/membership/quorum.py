@@ -7,9 +7,8 @@ something has happened or is due, never one inside the other.
 import asyncio
 import contextlib
 import contextvars
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any
 
 import aiohttp
 import structlog
@@ -163,7 +162,9 @@ class MetadataQuorum:
         others = {node_id: endpoint for node_id, endpoint in self.voters.items() if node_id != self._local.node_id}
         self._transport.follow(others)
         self._transport.start(peers)
-        self._tasks = [self._spawn(commit.run(), "raft-sync")]
+        syncing = asyncio.create_task(commit.run(), name="raft-sync")
+        syncing.add_done_callback(self._task_ended)
+        self._tasks = [syncing]
         self._wake()
 
     async def seed(self, entry_id: EntryId, voters: VoterRecord) -> None:
@@ -257,11 +258,6 @@ class MetadataQuorum:
                 handle.cancel()
         self._proposals.end()
         self._applied.stop()
-
-    def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-        task = asyncio.create_task(work, name=name)
-        task.add_done_callback(self._task_ended)
-        return task
 
     def _task_ended(self, task: asyncio.Task[None]) -> None:
         if task.cancelled() or self._ended:

@@ -332,9 +332,5 @@ class QuorumRole:
         return self._current.last_index
 
     @property
-    def snapshots_installed(self) -> int:
-        return self._current.snapshots_installed
-
-    @property
     def voters(self) -> VoterSet:
         return self._current.voters
