@@ -27,7 +27,7 @@ class ReferencedSchema(NamedTuple):
 
 
 class SchemaText(NamedTuple):
-    """A schema's text, with the schemas that it refers to in ``others``. Each of these follows its own references."""
+    """A schema's text, with the schemas that it refers to in ``others``. Each of these comes after those it uses."""
 
     schema: str
     others: tuple[ReferencedSchema, ...] = ()
@@ -62,8 +62,8 @@ READS_OLD = Direction()
 class Break(NamedTuple):
     """An incompatibility: a change in a new version that would break programs.
 
-    ``location`` is a field such as ``Order.price``, ``what`` continues the sentence that it begins, and ``hint`` is the
-    remedy.
+    ``location`` is a field such as ``Order.price``, and ``what`` completes a sentence with that field as its subject.
+    ``hint`` is the remedy.
     """
 
     location: str

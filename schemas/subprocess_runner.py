@@ -15,9 +15,9 @@ from .jobs import Compare, FindEquivalent, Normalize, SchemaJob, run_job
 from .model import DEADLINE, InvalidSchema
 
 LARGE = 32 << 10
-"""Characters. To start a process takes as long as to check an Avro schema of this size."""
+"""Jobs with at least so many characters get a subprocess. Starting it takes as long as checking that much Avro."""
 JSON_SLOWER = 10
-"""How much longer each character of a JSON Schema takes that is registered: jsonschema validates every part of it."""
+"""The factor for the size of a JSON Schema in a Normalize job, which is slow: jsonschema validates every part."""
 TIMEOUT_S = 6.0
 
 

@@ -11,7 +11,7 @@ from .errors import ProgramError
 from .values import IMMUTABLE
 
 NEVER_AWAITABLE = IMMUTABLE | {dict, list, tuple}
-"""The usual types of results, for fast paths."""
+"""Common types of results that are not awaitable, so that fast paths can skip ``is_awaitable``."""
 REMEDY = "Await it in a map before or after this step."
 
 

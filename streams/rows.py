@@ -49,7 +49,7 @@ class Record(NamedTuple, Generic[K, V]):
 
     @property
     def window(self) -> Window | None:
-        """The window of which the record is a result, or None. Its headers have it, so it also passes topics."""
+        """The window of which the record is a result, or None. It is in the headers, so topics keep it."""
         headers = dict(self.headers)
         start, end = headers.get(START), headers.get(END)
         return None if start is None or end is None else Window(int(start), int(end))
@@ -85,7 +85,6 @@ class InputBatch(NamedTuple):
 
     @property
     def topic_partition(self) -> TopicPartitionKey:
-        """The topic and partition of the records."""
         return self.topic, self.partition
 
     def part(self, begin: int, end: int | None = None) -> "InputBatch":
@@ -105,7 +104,7 @@ class TimedBatch(InputBatch):
     """A batch with the progress of event time at each record.
 
     ``watermarks`` are those of the task's input, with which steps get the records. ``own`` has the watermark of the
-    input partition that each record comes from, which is ahead if another partition holds back the former. ``written``
+    input partition that each record comes from, which is ahead if another partition holds back the task's. ``written``
     has the time at which each was written to that partition, or its event time if that is later.
     """
 

@@ -1,4 +1,4 @@
-"""The server's side of the WebSocket handshake. It is apart so that clients do not import aiohttp's server."""
+"""The server's side of the WebSocket handshake. It is separate so that clients need not import aiohttp's server."""
 
 import base64
 import binascii

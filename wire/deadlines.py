@@ -5,7 +5,7 @@ from collections.abc import Callable
 from heapq import heapify, heappop, heappush
 
 SLACK = 64
-"""The heap may have this many entries more than twice the active ones before it is cleaned."""
+"""The heap is cleaned of discarded entries when its size exceeds twice the active ones plus this number."""
 
 
 class Deadlines:
@@ -30,7 +30,7 @@ class Deadlines:
     def add(self, wait_s: float, expired: Callable[[], None]) -> int:
         """Call ``expired`` after ``wait_s`` seconds, unless the returned number is discarded before.
 
-        It must not raise.
+        ``expired`` must not raise.
         """
         if self._timer is None:
             self._time = asyncio.get_running_loop().time  # not each time, because it costs a system call

@@ -34,9 +34,9 @@ BACKLOG = 1024
 ACCEPTED_AT_ONCE = 16
 HANDSHAKES_AT_ONCE = 16
 UNPROVED_MAX = 12
-"""The connections that are still accepted when clients have used up their file descriptors, as they may be nodes'."""
+"""How many connections are still accepted once clients have used up their file descriptors: they may be nodes'."""
 PROOF_S = 0.5
-"""How long a connection beyond the clients' limit has, after its first data, to prove that it is a node's."""
+"""How long after its accept a connection beyond the clients' limit may take to prove that it is a node's."""
 ALERT_S = 1.0
 """How long a client may take to read why its handshake has failed."""
 RETRY_S = 1.0
@@ -111,8 +111,8 @@ class _CountedSocket(socket.socket):
 class Port:
     """One port. ``protocol`` makes the protocol object of a connection.
 
-    A client must send its first message within ``first_s``. At most ``waiting_max`` connections may be that far; after
-    that, the oldest ones are closed. ``on_failed`` is called with the client's address and the reason if a TLS
+    A client must send its first message within ``first_s``. At most ``waiting_max`` connections may wait for that;
+    beyond it, the oldest are closed. ``on_failed`` is called with the client's address and the reason if a TLS
     handshake fails.
 
     A port at 0.0.0.0 also listens on IPv6 as soon as ``name`` has such an address. A pod's name may resolve only after

@@ -57,7 +57,6 @@ class Keepalive:
         self._timer = self._loop.call_later(interval_s, self._check)
 
     def stop(self) -> None:
-        """Stop pinging."""
         self._pinged_at_s = None
         self._timer.cancel()
 
@@ -177,7 +176,6 @@ class WebSocketStream(ExtensionBase, asyncio.BufferedProtocol):
 
     @property
     def transport(self) -> asyncio.BaseTransport:
-        """The connection."""
         return self._transport
 
     @property
@@ -233,13 +231,11 @@ class WebSocketStream(ExtensionBase, asyncio.BufferedProtocol):
             self._parts.write((b"".join((head, *parts)),))
 
     def pause_writing(self) -> None:
-        """Called by the transport when its write buffer is full."""
         self.writable = False
         self._writable.clear()
         self._parts.pause()
 
     def resume_writing(self) -> None:
-        """Called by the transport when its write buffer has drained."""
         self._parts.resume()
 
     def _update_writable(self) -> None:
@@ -311,7 +307,6 @@ class WebSocketStream(ExtensionBase, asyncio.BufferedProtocol):
             self._transport.resume_reading()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Called by the transport for a buffer to receive into."""
         reader = self._reader
         buffer = reader.scratch if reader.is_idle else reader.buffer()
         if reader.memory is not None and reader.memory.budget.is_tight and buffer is reader.scratch:
@@ -319,7 +314,6 @@ class WebSocketStream(ExtensionBase, asyncio.BufferedProtocol):
         return buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Called by the transport when ``nbytes`` were received into the buffer."""
         if self._keepalive is not None:
             self._keepalive.received_at_s = self._loop.time()
         reader = self._reader
@@ -455,7 +449,6 @@ class WebSocketStream(ExtensionBase, asyncio.BufferedProtocol):
         on_done()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Called by the transport when the connection is lost."""
         if self.close_code is None:
             self.close_code = CloseCode.ABNORMAL_CLOSURE
         if exc is not None and not self.closed:

@@ -149,7 +149,7 @@ async def _when_ready(sock: ssl.SSLSocket, call: Callable[[], T], turns: asyncio
 
 
 class TlsTransport(asyncio.Transport):
-    """Connects ``protocol`` to a socket whose handshake is complete. ``on_closed`` is called with the socket's end.
+    """Connects ``protocol`` to a socket whose handshake is complete. ``on_closed`` is called when it is closed.
 
     Besides bytes, ``write`` and ``writelines`` accept pieces of files.
     """
@@ -261,7 +261,6 @@ class TlsTransport(asyncio.Transport):
         return self._low, self._high
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """Set the watermarks at which the protocol pauses and resumes writing."""
         self._high = HIGH_WATERMARK_BYTES if high is None else high
         self._low = self._high // 4 if low is None else low
 
@@ -284,7 +283,6 @@ class TlsTransport(asyncio.Transport):
         self.writelines((data,))
 
     def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview | FileRegion]) -> None:
-        """Send several parts in their order."""
         if self._is_closing:
             return
         for data in list_of_data:

@@ -134,8 +134,8 @@ def elect_leaders(context: DecisionContext, body: ElectLeaders) -> Decision:
 def set_drained(context: DecisionContext, body: SetDrained) -> Decision:
     """Set whether a broker is drained.
 
-    A drained broker follows and stays in sync, but leads only what no other broker can. When that ends, it may be
-    elected, and at once takes over partitions that only a drained broker could lead.
+    A drained broker follows and stays in sync, but leads only what no other broker can. Once it is undrained, it
+    may be elected, and at once takes over partitions that only a drained broker could lead.
     """
     broker = context.image.brokers.get(body.broker_id)
     if broker is None:

@@ -1,7 +1,7 @@
 """The metadata with which a recovered quorum begins (pure functions).
 
-The old quorum may have assigned numbers that this copy of the metadata does not know, and may have changed ISRs since.
-So all numbers are raised by a large margin, and no partition has a leader or an in-sync replica.
+The old quorum may have assigned epochs and ids that this copy of the metadata lacks, and may have changed ISRs since.
+So epochs and ids are raised by a large margin, and no partition has a leader or an in-sync replica.
 """
 
 from msgspec.structs import replace
@@ -20,7 +20,7 @@ _RECOVERY_AT = "recovery at "
 def recovered_image(image: MetadataImage, index: int) -> MetadataImage:
     """Return the first image of a new quorum, whose log begins after ``index``.
 
-    Every broker must register again. To the quorum its disk is that of an unclean stop, since its epoch is new.
+    Every broker must register again. It gets a new epoch here, so the quorum takes its last stop for an unclean one.
     """
     return replace(
         image,

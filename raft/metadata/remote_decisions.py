@@ -124,7 +124,7 @@ def _normal(pointer: RemotePointer) -> RemotePointer:
 def restore_pointers(context: DecisionContext, body: RestoreRemotePointers) -> Decision:
     """Give pointers to the partitions that have no parts yet, so a repeated command changes nothing.
 
-    The second version also gives them to those whose parts end earlier.
+    RestoreRemotePointers2 also replaces a partition's pointer if the given one ends at a later offset.
     """
     image = context.image
     topic = image.topic_by_id(body.topic_id)
@@ -171,7 +171,7 @@ def _is_restorable(pointer: RemotePointer) -> bool:
 
 
 def note_deletion(context: DecisionContext, body: NoteRemoteDeletion) -> Decision:
-    """Record when a topic's deletion was noted in the remote store, or forget the topic if there is no time."""
+    """Record when a topic's deletion was noted in the remote store, or forget the topic if ``emptied_ms`` is None."""
     is_known = body.topic_id in context.image.remote.deleted_topics
     return Decision([RemoteDeletionNoted(body.topic_id, body.emptied_ms)] if is_known else [], Done())
 
@@ -180,7 +180,7 @@ def note_deletion(context: DecisionContext, body: NoteRemoteDeletion) -> Decisio
 
 
 def _is_compacted(image: MetadataImage, configs: Mapping[str, str]) -> bool:
-    """Return whether any broker compacts a topic with these configs. Without a policy, it has the broker's default."""
+    """Return whether any broker compacts a topic with these configs. Without a policy, the broker's default counts."""
     if POLICY in configs:
         return "compact" in elements(configs[POLICY])
     shared = image.broker_configs.get(ALL_BROKERS, {}).get(DEFAULT_POLICY, "")

@@ -1,6 +1,6 @@
 """Replaying events into the next metadata image.
 
-Only this code changes an image, on leaders, followers and at starts.
+Only this code changes an image: on leaders, on followers, and when a node starts.
 """
 
 from collections import defaultdict
@@ -75,7 +75,7 @@ class _Delta:
     def __init__(self, image: MetadataImage) -> None:
         self._base = image
         self._brokers: dict[BrokerId, Broker] | None = None
-        self._topics: dict[str, Topic | None] = {}  # only the changes, as the next; None: deleted
+        self._topics: dict[str, Topic | None] = {}  # this and the next have only the changes; None: deleted
         self._topic_names: dict[TopicId, str | None] = {}
         self._results: dict[BrokerId, ResultWindow] | None = None
         self.states: defaultdict[TopicId, dict[int, Partition]] = defaultdict(dict)  # not in ``_topics`` yet
@@ -92,7 +92,7 @@ class _Delta:
         self._successors = image.successors
         self._remote = image.remote
         self._pointers: dict[TopicId, dict[int, RemotePointer]] = {}  # of the topics whose pointers have changed
-        self._origins: dict[TopicId, TopicOrigin | None] = {}  # only the changes, as the next; None: removed
+        self._origins: dict[TopicId, TopicOrigin | None] = {}  # this and the next have only the changes; None: removed
         self._truncations: dict[TopicId, dict[int, tuple[LogTruncation, ...]] | None] = {}
 
     def replay(self, event: Event) -> None:
@@ -155,7 +155,6 @@ class _Delta:
                 self._quotas = replay_quotas(self._quotas, event)
 
     def freeze(self) -> MetadataImage:
-        """Return the new image."""
         for topic in map(self._topic, list(self.states)):
             self._topics[topic.name] = topic
         if self._pointers:
@@ -234,7 +233,7 @@ class _Delta:
         self._topics[topic.name] = replace(topic, configs=event.configs)
 
     def _topic(self, topic_id: TopicId) -> Topic:
-        """Return a topic with its entries of ``states``, which are removed there. The caller stores the result."""
+        """Return a topic with its changed partitions, which leave ``states``. So the caller must store the topic."""
         name = self._topic_names.get(topic_id) or self._base.topic_names[topic_id]
         topic = self._topics.get(name) or self._base.topics[name]
         if (states := self.states.pop(topic_id, None)) is None:

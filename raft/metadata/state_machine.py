@@ -87,7 +87,7 @@ Observer = Callable[[MetadataImage, Sequence[Event]], None]
 def decide(image: MetadataImage, index: int, command: Command, replicas: ReplicaIndex | None = None) -> Decision:
     """Return the changes and the result of a command at a Raft index. It reads only its arguments.
 
-    ``replicas`` is the index of the image's replicas; without it they are recomputed.
+    ``replicas`` is the image's ReplicaIndex; without it, one is built.
 
     If a requester repeats a sequence, it gets the first result, and nothing changes. A sequence older than its result
     window is refused as STALE, and one of another broker epoch as STALE_BROKER_EPOCH.
@@ -141,7 +141,7 @@ class MetadataStateMachine:
         """Apply one committed command and return its encoded result.
 
         This never raises: equal bytes have equal effects on every node, and bytes that are no command are Refused.
-        ``term`` is not used, because it is no leader epoch.
+        The Raft ``term`` is not used: leader epochs of partitions do not derive from it.
         """
         decision = self._decide(index, command)
         before, replicas = self.image, self.replicas

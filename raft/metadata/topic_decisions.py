@@ -122,7 +122,7 @@ class PlacementTask(NamedTuple):
 def placement_of(
     image: MetadataImage, index: ReplicaIndex, body: CreateTopic5 | CreatePartitions4
 ) -> PlacementTask | None:
-    """Return the placement that a command would need now, or None if it has assignments or would add nothing."""
+    """Return the placement that a command would need now, or None if it has assignments, fails or adds nothing."""
     if isinstance(body, CreateTopic5):
         is_needed = body.assignments is None and body.name not in image.topics
         placement = _placement(image, index, body) if is_needed else None
@@ -135,7 +135,7 @@ def placement_of(
 
 
 def _placed(placement: PlacementTask, body: CreateTopic | CreatePartitions) -> _Replicas:
-    """Return the replicas that the controller has placed, if it has and they are valid. Otherwise compute them."""
+    """Return the replicas that the controller has put into the command if they are still valid, or compute them."""
     placed = body.placed if isinstance(body, CreateTopic5 | CreatePartitions4) else ()
     return placed if placed and placement.allows(placed) else placement.compute()
 
@@ -164,7 +164,7 @@ def create_topic(context: DecisionContext, body: CreateTopic) -> Decision:
     if isinstance(replicas, PlacementTask):
         replicas = _placed(replicas, body)
     pinned = isinstance(body, CreateTopic4) and body.assignments is not None
-    # A history whose beginning is deleted is wrong.
+    # Retention would cut off the beginning of each key's history, so it is off by default with a key index.
     kept = {"retention.bytes": "-1", "retention.ms": "-1"} if is_indexed(configs) else {}
     topic = Topic(body.name, body.topic_id, _new_partitions(image, replicas, pinned=pinned), {**kept, **configs})
     return Decision([TopicCreated(topic)], _creation(topic, created=True))

@@ -1,8 +1,8 @@
 """An immutable mapping whose next version costs only what changes, and that knows the keys that have changed.
 
-A version is a ``base`` dictionary, which many versions share, and a small one with the ``recent`` changes. When that
-has grown to a few times the square root of the size, both are merged into a new base. So a change of one topic among
-200,000 copies about a thousand entries on average.
+A version is a ``base`` dictionary, which many versions share, and a small one with the ``recent`` changes. When the
+small one exceeds four times the square root of the map's size, both are merged into a new base. So a change of one
+topic among 200,000 copies about a thousand entries on average.
 
 The persistent maps of libraries are ordered by hash, which differs between processes, and cannot compare two versions.
 This one iterates in the order of insertion, so a simulated run is repeatable. Any thread may read it.

@@ -1,6 +1,6 @@
 """The range of feature levels that a release supports, which nodes exchange.
 
-A cluster's feature level is what all its members understand. This release supports all from the first on.
+A cluster's feature level is what all its members understand. This release supports every level from 1 on.
 """
 
 from typing import NamedTuple

@@ -107,7 +107,7 @@ class _Hello(msgspec.Struct, frozen=True, tag="hello", kw_only=True):
     nonce: Annotated[bytes, msgspec.Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
     levels: SupportedLevels = FIRST  # the first release does not send this field, and ignores it
     certificate: bytes = b""  # SHA-256 of the server's certificate as this side sees it; b"" without TLS
-    acknowledged: Acknowledged | None = None  # by the other side, to this leader of the quorum
+    acknowledged: Acknowledged | None = None  # what the receiver has acknowledged to the sender, a quorum leader
 
 
 class _Answer(msgspec.Struct, frozen=True, tag="answer"):
@@ -245,10 +245,10 @@ def _check_levels(hello: _Hello, cluster_level: int) -> None:
 class ServerHandshake:
     """The accepting side of a handshake, one per connection.
 
-    ``purpose`` None accepts any stream. ``directories`` has the accepted nodes with their data directories;
-    ``admits_others`` accepts all other nodes, too, and ``retired`` are data directories of removed nodes, which are
-    accepted as well. A node whose release does not know ``cluster_level`` is refused. ``certificate`` is the SHA-256 of
-    the server's certificate on this connection, or b"" without TLS.
+    ``purpose`` None accepts any stream. ``directories`` has the data directory of each accepted node id, or is None to
+    accept any node. ``admits_others`` also accepts unlisted ids, and ``retired`` has the data directories of removed
+    nodes, which are accepted too. A node whose release does not know ``cluster_level`` is refused. ``certificate`` is
+    the SHA-256 of the server's certificate on this connection, or b"" without TLS.
     """
 
     def __init__(

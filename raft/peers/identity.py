@@ -68,7 +68,7 @@ def cluster_mismatch(one: str, other: str) -> str | None:
 
 
 # --- copied directories -----------------------------------------------------------------------------------------------
-# Recognizes copies of a voter's data directory: an old one, or one that runs beside the original. Pure.
+# Recognizes copies of a voter's data directory: an old one, or one that runs beside the original. It does no I/O.
 
 TWIN_SILENT_S = 5.0
 """A process counts as ended after this long without a handshake. A refused process connects again every second."""
@@ -96,7 +96,7 @@ class _Run:
 class DuplicateNodeDetector:
     """Finds two processes that run as one node. Times are monotonic seconds, given by the caller.
 
-    A process that ends never connects again. So if one connects before and after another one, both run.
+    A process that ends never connects again. So if one connects both before and after another one, the two overlap.
     """
 
     def __init__(self) -> None:

@@ -2,8 +2,8 @@
 
 While a cluster is being secured, not all nodes support TLS yet. Such a node gets plain text, and a warning is logged.
 
-Proofs of the cluster's secret could be relayed by a man in the middle who speaks TLS with one of them, and plain text
-with the other. So a request with a nonce also has a proof that it was sent by TLS.
+Proofs of the cluster's secret could be relayed by a man in the middle who speaks TLS with one node, and plain text
+with another. So a request with a nonce also has a proof that it was sent by TLS.
 """
 
 import asyncio

@@ -374,7 +374,7 @@ _WIDER = {
     "bytes": ("string",),
     "string": ("bytes",),
 }
-"""Type promotions: the types of a writer that a reader with another type can read."""
+"""Type promotions: for a reader's type, the other types of a writer that it can read."""
 _OTHER_FIELD = "Add a field with another name, and keep this one."
 
 

@@ -26,7 +26,7 @@ from .writers import (
 )
 
 STEPS_MAX = 200_000
-"""Pairs of schemas that are compared before this gives up: alternatives within others can be very many."""
+"""The most pairs of schemas that one comparison examines. Nested alternatives can multiply their number."""
 _Pair = tuple[int, tuple[int, ...], bool]
 """A reader's schema, a writer's key, and whether the writer's alternatives are chosen."""
 _LENIENT = "set compatibilityPolicy=LENIENT if no program writes unknown properties"

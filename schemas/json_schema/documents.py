@@ -12,7 +12,7 @@ from urllib.parse import unquote, urljoin
 from ..model import InvalidSchema, SchemaText
 
 META = ("http://json-schema.org/", "https://json-schema.org/")
-"""The URI prefix of JSON Schema's metaschemas. Every schema is valid against them."""
+"""The URI prefixes of JSON Schema's metaschemas. A reference to one of them allows any value."""
 NO_SCHEMAS = ("enum", "const", "default", "examples")
 OF_SCHEMAS = ("properties", "patternProperties", "definitions", "$defs", "dependencies", "dependentSchemas")
 """Attributes whose values have a schema for each name."""
@@ -114,7 +114,7 @@ class SchemaNode(NamedTuple):
 def read(text: SchemaText, *, strict: bool) -> SchemaDocument:
     """Return the document that a text describes. Raises InvalidSchema.
 
-    Without ``strict``, it may refer to what does not exist, and what breaks the rules of JSON Schema is left out.
+    Without ``strict``, it may refer to what does not exist, and keywords with invalid values are left out.
     """
     others: dict[str, SchemaDocument] = {}
     for other in text.others:

@@ -96,7 +96,7 @@ _TYPES = {
     "not": "",
     "if": "",
 }
-"""The conditions, with the type that they concern."""
+"""The keywords of conditions, each with the type of values that it applies to, or "" for all types."""
 
 
 class Conditions:

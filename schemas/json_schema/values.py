@@ -89,7 +89,7 @@ def _translated(pattern: str) -> str:
 
 @cache
 def _ranges(letter: str, name: str) -> str:
-    """Return the ranges of a character class for ``\\p{name}``, or ``\\P{name}`` by ``letter``. "": unknown name."""
+    """Return the character ranges of ``\\p{name}``, or "" for an unknown name. ``letter`` is p, or P to negate."""
     import re2
 
     name = name.rpartition("=")[2].removeprefix("Is")

@@ -11,7 +11,7 @@ from .documents import ANNOTATIONS, SchemaNode
 TYPES = frozenset({"null", "boolean", "integer", "number", "string", "array", "object"})
 """``number`` stands for the numbers that are not whole."""
 ALTERNATIVES_MAX = 500
-"""Combinations of alternatives that are distinguished, beyond those of the longest list."""
+"""The most cases that ``alternatives`` returns, in addition to the branches of the longest ``anyOf`` or ``oneOf``."""
 PATTERN_BYTES_MAX = 1 << 20
 _OF_VALUES = {type(None): "null", bool: "boolean", int: "integer", str: "string", list: "array", dict: "object"}
 
@@ -86,7 +86,7 @@ class WriterSchema:
         return not self.is_impossible and not any(part.schema for part in self.parts)
 
     def alternatives(self) -> list["WriterSchema"]:
-        """Return a writer for each case that ``anyOf`` and ``oneOf`` distinguish, unless there are too many."""
+        """Return a writer for each case of ``anyOf`` and ``oneOf``, or only this one if there are too many cases."""
         cases: list[WriterSchema] = []
         longest = 0
         pending: list[tuple[WriterSchema, frozenset[tuple[int, str]]]] = [(self, frozenset())]

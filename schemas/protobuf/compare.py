@@ -17,9 +17,9 @@ _SAME_BYTES = (
     {_F.TYPE_FIXED64, _F.TYPE_SFIXED64},
     {_F.TYPE_STRING, _F.TYPE_BYTES},
 )
-"""Types that can be exchanged."""
+"""Groups of types that are compatible on the wire, so that a field may change within its group."""
 _WITH_LENGTH = {_F.TYPE_STRING, _F.TYPE_BYTES, _F.TYPE_MESSAGE}
-"""Types of which a record may have one value or several."""
+"""The length-delimited types. A field of these may change between single and repeated."""
 _OTHER_NUMBER = "Add a field with another number, and keep this one."
 
 

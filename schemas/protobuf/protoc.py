@@ -23,7 +23,10 @@ _UNKNOWN_OPTION = re.compile(r'^(?:line |(.+?):)\d+:\d+: Option "([^"]+)" unknow
 
 
 class Compiled(NamedTuple):
-    """A schema's descriptors. ``is_adapted``: protoc needed a changed text. ``lacks_options``: some were removed."""
+    """A schema's descriptors.
+
+    ``is_adapted``: protoc accepted only a changed text. ``lacks_options``: unknown options were removed from it.
+    """
 
     files: FileDescriptorSet
     is_adapted: bool = False

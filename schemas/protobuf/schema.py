@@ -14,7 +14,7 @@ from .printing import printed, quoted
 from .protoc import Compiled, compiled_leniently
 
 _BASE64 = re.compile(r"[A-Za-z0-9+/\s]+=*\s*")
-"""No text of a .proto file is like this, since it has quotes or semicolons."""
+"""Matches a descriptor in Base64. The text of a .proto file does not match, since it has quotes or semicolons."""
 
 
 def stored(text: SchemaText, *, normalize: bool = False, strict: bool = True, level_2: bool = False) -> StoredSchema:

@@ -64,7 +64,7 @@ class Aggregate(ABC):
         return state
 
     def packed(self, state: Any) -> Any:
-        """Return the stored form of a state. Lists take less space than tuples."""
+        """Return the stored form of a state. A list is stored as plain JSON, which is shorter than a tagged tuple."""
         return state
 
     def unpacked(self, packed: Any) -> Any:

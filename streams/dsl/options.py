@@ -112,7 +112,7 @@ class StreamTypes(NamedTuple):
     """The known types of a stream's keys and values.
 
     ``topic`` is the topic that the records were read from, as long as they are still partitioned by their keys. It is
-    None after a step that may change keys, so a store needs a repartition topic. A codec of None is for bytes.
+    None after a step that may change keys; a store then needs a repartition topic. A codec of None is for bytes.
     """
 
     topic: str | None = None

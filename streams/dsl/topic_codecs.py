@@ -1,7 +1,7 @@
 """Codecs of topics whose records have schemas: ``app.stream("orders", value=ottla.Avro(Order))``.
 
 The steps of a task never wait. So a worker queries the schema registry in advance: for the schemas of what it has read,
-and at its start for those of what it writes. Stores and internal topics have the same objects without schemas. So do
+and at its start for those of what it writes. Stores and internal topics encode the same objects without schemas. So do
 the topics of tests, which have no cluster.
 """
 
@@ -55,7 +55,7 @@ class TopicCodec:
                 await self._bound.for_topic(self.topic).schema()
 
     def encode(self, given: Any, /) -> bytes:
-        """See Codec.encode. If the schema has no id yet, the producer waits for it."""
+        """Encode a key or value. If the schema has no id yet, the producer waits for the id and adds it."""
         codec: Codec[Any] = self.plain if self._bound is None else self._bound.for_topic(self.topic)
         return codec.encode(given)
 

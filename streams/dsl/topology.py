@@ -97,7 +97,7 @@ class Topology:
         ttl: Duration | None = None,
         contents: Iterable[Codec[Any] | None] = (),
     ) -> StoreSpec:
-        """Describe a store: see StoreSpec. Raises ConfigError if there is one of this name.
+        """Add a store: see StoreSpec. Raises ConfigError for an invalid name or ttl, or a name that is taken.
 
         ``contents`` are the codecs of the program's keys and values, if ``key`` and ``value`` wrap them.
         """
@@ -227,7 +227,7 @@ class Topology:
         return not set(self.subtopologies[self.subtopology_of(topic)]).issubset(self.repartition_topics)
 
     def subtopology_of(self, topic: str) -> str:
-        """Return the name of a topic's subtopology, which is its first topic."""
+        """Return the name of a topic's subtopology, which is the alphabetically first of its topics."""
         while topic in self._joined:
             topic = self._joined[topic]
         return topic
@@ -333,7 +333,7 @@ class Resource(Generic[T]):
         self.opened: list[T] = []  # one, while a worker runs in this process
 
     def __call__(self) -> T:
-        """Return the open one. Raises an error if no worker runs."""
+        """Return the open object. Raises OTTLA-CLOSED if no worker runs in this process."""
         if not self.opened:
             raise OttlaError(
                 f"the resource {self.name} is not open.", code="OTTLA-CLOSED", hint="It is open while a worker runs."

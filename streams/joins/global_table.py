@@ -22,9 +22,6 @@ class GlobalTableSpec(NamedTuple):
     value: Codec[Any] | None
 
 
-"""Yields the existing records of a topic, then one empty result, and then new records for ever."""
-
-
 class GlobalTable:
     """The newest value of each key of a topic. ``number`` rises with each change."""
 

@@ -2,7 +2,7 @@
 
 The task of the table keeps the group of each key. When a value changes, it sends it to that group, and first a removal
 to the old group if that is another one. The task of a group keeps the value that it has added for each member, and
-subtracts exactly that one. So an aggregate stays right if a record was skipped, or if the table is older than it.
+subtracts exactly that one. So an aggregate stays right if a record was skipped, or a row predates the aggregate.
 
 A record between the two tasks has the group as its key. Its value is a MessagePack array of the member's encoded key
 and its encoded value, which is nil for a removal.
@@ -167,7 +167,7 @@ def reversible(name: str, aggregate: Aggregate) -> ReversibleCount | ReversibleS
 
 
 class Grouping(NamedTuple):
-    """The description of a regrouping. Without ``value``, only the number of members matters.
+    """The description of a regrouping. ``value`` is the codec of the members' values, or None if they are counted.
 
     ``groups`` has the encoded group of each key of the table. ``members`` has the encoded value that was added for
     each group and key. ``states`` has the number of members and the state of each group.

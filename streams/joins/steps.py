@@ -70,7 +70,7 @@ def _join_change(joined: TableChange, *, may_have_had_value: bool, stays_unmatch
 
 
 def _present(rows: Rows, changes: list[TableChange | None]) -> Rows:
-    """Return the rows with their changes as values, without those that have none."""
+    """Return the rows with ``changes`` as their values, leaving out those whose change is None."""
     return rows._replace(values=changes).only([change is not None for change in changes])
 
 
@@ -116,7 +116,7 @@ class TableStep(PlainStep):
 
 
 class VersionedTableStep(TableStep):
-    """Keeps all values of each key since the horizon, which is at least ``history_ms`` ago."""
+    """Keeps each key's values since the Horizon, which is at least ``history_ms`` before the watermark."""
 
     def __init__(self, name: str, context: TaskContext, spec: StoreSpec, history_ms: int) -> None:
         super().__init__(name, context, spec)
@@ -344,7 +344,6 @@ class TableJoinStep(PlainStep):
         raise NotImplementedError("rows come from the two sides")
 
     def feed_side(self, rows: Rows, *, is_first: bool) -> None:
-        """Handle changes of one table."""
         self._counts.records += len(rows.values)
         self._function = self._first_changed if is_first else self._other_changed
         rows = newest_changes(rows)

@@ -59,7 +59,7 @@ class BufferedRecord(NamedTuple):
 
 
 class JoinBuffer:
-    """The buffered records of one side, by time and key. One store entry has all of a key with the same timestamp."""
+    """The buffered records of one side, by time and key. Records with equal key and time share an entry."""
 
     def __init__(
         self, store: Store[tuple[int, Any], tuple[BufferedRecord, ...]], encoded: Callable[[Any], bytes]
@@ -71,7 +71,6 @@ class JoinBuffer:
             insort(self._timestamps[self._encoded(key)], time_ms)
 
     def add(self, time_ms: int, key: Any, value: Any, *, is_matched: bool) -> None:
-        """Keep a record."""
         before = self.store.get((time_ms, key), ())
         self.store[time_ms, key] = (*before, BufferedRecord(value, is_matched))  # may fail, so it comes first
         if not before:
@@ -147,7 +146,6 @@ class StreamJoinStep(PlainStep):
         raise NotImplementedError("rows come from the two sides")
 
     def feed_side(self, rows: Rows, side: int) -> None:
-        """Handle records of one stream."""
         self._counts.records += len(rows.values)
         self._side, self._function = side, self._joined
         self._context.times[self._spec.stores[0].name] = self.time_ms

@@ -58,7 +58,7 @@ class LatestView:
         self._store = store
 
     def get(self, key: Any, time_ms: int) -> Any:
-        """See TableView.get. The time does not matter."""
+        """Return the newest value of a key, or None. The time is ignored."""
         return None if key is None else self._store.get(key)
 
     def put(self, key: Any, value: Any, time_ms: int) -> None:
@@ -80,7 +80,7 @@ class VersionedView:
         self._horizon = horizon
 
     def get(self, key: Any, time_ms: int) -> Any:
-        """See TableView.get. Raises VersionExpired."""
+        """Return the value that a key had at a time, or None. Raises VersionExpired."""
         if key is None:
             return None
         versions = self._store.get(key, ())
@@ -90,7 +90,7 @@ class VersionedView:
         return self._store.unframed(key, versions[index - 1 : index])[0][1] if index else None
 
     def is_newest(self, key: Any, time_ms: int) -> bool:
-        """Return whether a key has no version after a time."""
+        """Return whether a version at ``time_ms`` would be the key's newest one."""
         versions = self._store.get(key, ())
         return not versions or versions[-1][0] <= time_ms
 

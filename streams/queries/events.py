@@ -58,7 +58,7 @@ class _Reader:
         self._has_changes.set()
 
     async def next_block(self, spec: StoreSpec) -> bytes:
-        """Wait for changes, and return their events, or a comment after a while without any."""
+        """Wait for changes, and return their events. Returns a comment after KEEP_ALIVE_S, or if decoding fails."""
         try:
             async with asyncio.timeout(KEEP_ALIVE_S):
                 await self._has_changes.wait()

@@ -72,10 +72,10 @@ def in_order(entries: Iterable[StoreEntry], spans: Sequence[Span], limit: int) -
 # --- query service ----------------------------------------------------------------------------------------------------
 
 TIMEOUT_S = 30.0
-"""A query waits this long for a worker's response. If it has died, others have its tasks after ten seconds."""
+"""How long a query retries a worker that does not respond. A dead worker's tasks move after ten seconds."""
 PAUSE_S = 0.1
 ENTRIES_MAX = 10_000
-"""The most windows or timers of a key."""
+"""The most entries that one query reads for the windows or timers of a key."""
 Copies = Callable[[str, int, str, Sequence[Span], int], tuple[list[StoreEntry], int] | None]
 """Returns entries from a standby replica in this worker, and their staleness. See ``Standbys.read``."""
 

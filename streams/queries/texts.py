@@ -15,10 +15,10 @@ from .service import Span
 
 NUMBERS = {codec_for(int): int, codec_for(float): float}
 SORTED = (None, codec_for(str), codec_for(int))
-"""The codecs whose keys have an order that people expect."""
+"""The key codecs for which range queries are allowed: bytes, str and int."""
 INT_END = 1 << 63
 NEGATIVE = b"\x80" + bytes(7)
-"""The first bytes of negative integers, which sort behind the others."""
+"""The encoding of the smallest integer. Encoded negative integers begin here, and sort after all others."""
 
 
 def read_key(store: str, codec: Codec[Any] | None, text: bytes) -> bytes:

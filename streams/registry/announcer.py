@@ -38,7 +38,7 @@ LOADING_S = 0.2
 """How often the worker checks whether a task has finished restoring."""
 LEAVE_S = 2.0
 CONFIG = {"cleanup.policy": "compact", "max.message.bytes": 16 << 20}
-"""An entry lists all tasks of its worker, and 10,000 of them exceed the default size."""
+"""The registry's topic config. An entry lists all its worker's tasks, and 10,000 exceed the default message size."""
 
 
 async def create_registry(client: Client, topic: str) -> None:

@@ -25,7 +25,7 @@ RUNNING, LOADING, STANDBY = "running", "loading", "standby"
 
 
 class TaskEntry(msgspec.Struct, frozen=True):
-    """A task: the partitions with one number of a subtopology's topics. ``topic`` is the first of these.
+    """A task: the partitions with one number of a subtopology's topics. ``topic`` is the subtopology's name.
 
     ``lag`` is the number of records that it has still to read.
     """

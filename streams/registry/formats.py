@@ -1,6 +1,6 @@
 """Makes all workers of an application, and all later ones, agree on the formats of its outputs.
 
-A worker writes the format that its first record has chosen to the worker registry before it sends that record. If
+A step's first record decides its format. The worker writes that to the worker registry before it sends the record. If
 several do so at once, the first entry counts, and a worker that has chosen another format starts again.
 """
 

@@ -74,7 +74,10 @@ class WorkerRegistry:
         return {(task.topic, task.partition) for task in tasks if task.state == STANDBY}
 
     def time_updates(self, *, with_times: bool) -> dict[bytes, object]:
-        """Return the entries about the progress of input topics that the worker registry does not have yet, by key."""
+        """Return the entries about the progress of input topics that the worker registry does not have yet, by key.
+
+        Without ``with_times``, a topic's largest event time is written again only if its liveness has changed.
+        """
         known = {topic: self.newest.get(topic) for topic in self.progress.newest}
         updates: dict[bytes, object] = {
             NEWEST + topic.encode(): newest

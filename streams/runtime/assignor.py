@@ -42,7 +42,7 @@ class WorkerSubscription(msgspec.Struct, frozen=True):
 
     * ``program``: its topology.
     * ``copies``: the tasks whose stores it has in files, with the time of the last change.
-    * ``heavy``: those of its own tasks that another worker should warm up first.
+    * ``heavy``: its tasks with large stores, which move only to a worker whose standby has caught up.
     * ``ready``: the tasks of others for which its standby has caught up.
     """
 
@@ -57,12 +57,12 @@ class TaskAssignor:
 
     Each worker gets as many tasks as the others, give or take one, and as few tasks as possible move. A task is first
     revoked, and the next rebalance assigns it to its new owner. It goes to the worker with the newest copy of its
-    stores, if possible. If these are large, it stays until that worker has warmed up a standby, and requests a
-    rebalance: ``wants_rebalance`` returns True once. ``leaves`` returns whether others should get the tasks of this
-    worker at once when it stops, or only if it does not restart.
+    stores, if possible. A task with large stores stays until the new worker has warmed up a standby. That worker's
+    ``wants_rebalance`` then returns True once. ``leaves`` returns True if others should get this worker's tasks at
+    once when it stops, and False if they should get them only if it does not restart.
 
-    During an upgrade, a task moves only to workers whose topology includes the current owner's for that task. If it has
-    no owner, no worker with a larger topology may be passed over.
+    During an upgrade, a task moves only to workers whose topology includes the current owner's for that task. A task
+    without an owner does not go to a worker whose topology is a strict subset of another worker's.
     """
 
     name = "ottla-streams"

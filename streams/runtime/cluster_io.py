@@ -78,7 +78,7 @@ class GroupInputs:
 class ProducerOutputs:
     """Sends records with a producer, or in a transaction. Records that the buffer cannot take wait here, in order.
 
-    So do all records while ``recorder`` has a new format to record.
+    All records also wait while ``recorder`` has yet to write a new output format to the worker registry.
     """
 
     def __init__(self, producer: Producer[bytes, bytes] | Transaction[bytes, bytes], recorder: FormatRecorder) -> None:

@@ -4,7 +4,7 @@ A commit costs as much as hundreds of records, so a steady trickle must share co
 should not wait for others. So a transaction may skip its linger if the pacer has a credit, which is earned in two ways:
 
 * **By idleness.** Each full linger without a transaction earns one. These commits therefore never exceed the rate of a
-  worker that always lingers. A record needs one for each subtopology on its way.
+  worker that always lingers. A record needs one credit for each subtopology on its way.
 * **By useless lingers.** If the sender waits for each result, a linger only delays the next record. From the second
   useless linger in a row on, each earns twice as many credits as the one before. A useful one ends that series.
 

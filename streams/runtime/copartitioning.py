@@ -1,7 +1,7 @@
 """Notices inputs whose keys are not where a join or store needs them, from a sample of the keys that a worker reads.
 
 The topics of a subtopology must have each key in the same partition. Java and Ottla place keys by murmur2, librdkafka
-by CRC-32, and a producer may have any other partitioner. Each is right if all inputs have it, so a key outside of its
+by CRC-32, and a producer may have any other partitioner. Any is right if all inputs use it, so a key outside of its
 murmur2 partition is reported only with one of two findings:
 
 * the same key was read from two partitions;
@@ -43,7 +43,7 @@ class _Placement:
         self.topic, self.step = topic, step
         self.partitions: dict[int, int] = {}  # by the hash of a key, which may be large
         self.fitting: set[Partitioner] = {partition_for_key} if is_repartition else {partition_for_key, _crc32}
-        self.bits = math.inf if is_repartition else 0.0  # of evidence for these
+        self.bits = math.inf if is_repartition else 0.0  # of evidence for the partitioners in ``fitting``
         self.unreported = 0  # keys outside of their murmur2 partition
 
     def note(self, key: bytes, partition: int, count: int) -> None:

@@ -75,7 +75,7 @@ async def problems(request: web.Request, handler: Handler) -> web.StreamResponse
 
 
 class MetricSources(Protocol):
-    """The objects from which the metrics are read."""
+    """The engine, as the source of the metrics."""
 
     @property
     def counts(self) -> Mapping[str, Counts]:
@@ -159,7 +159,7 @@ async def http_port(
     check_metrics: AccessCheck | None = None,
     tls: WorkerTls | None = None,
 ) -> AsyncIterator[str]:
-    """Serve /metrics, /health/live and other routes, and return the port's address.
+    """Serve /metrics, /health/live and other routes, and yield the port's address.
 
     With ``or_any``, another port is used if this one is taken. ``check`` raises an error for a caller who may not use
     the port, also while a request waits or streams. ``check_metrics`` replaces it for /metrics. Raises ConfigError,

@@ -88,7 +88,7 @@ class Chunk:
 
     ``rows`` is empty while the chunk is only in the store.
 
-    They were sent by ``sent_ms``, by the wall clock. ``parts`` is the number of entries that the store has of them.
+    ``sent_ms`` is a wall-clock time by which all were sent. ``parts`` is the chunk's number of entries in the store.
     """
 
     __slots__ = ("at", "first_offset", "parts", "rows", "sent_ms")
@@ -129,8 +129,8 @@ class Channel:
 class Channels:
     """The channels of one partition. ``saved`` keeps their watermarks, and ``store`` the records that wait.
 
-    ``senders`` has the number of tasks of each subtopology before the topic. Without a store, the order does not
-    matter.
+    ``senders`` has the number of tasks of each subtopology before the topic. ``store`` is None if the order of
+    the records does not matter.
     """
 
     def __init__(
@@ -339,7 +339,7 @@ def _row(rank: int, fields: Sequence[Any]) -> ChannelRow:
 class Unread:
     """One batch, of which the records from index ``at`` on are left. It was read before ``read_ms``.
 
-    ``keys`` and ``written`` are for ``InputMerger``, which fills them when it needs them.
+    ``InputMerger`` fills ``keys`` and ``written`` on demand, with the records' merge keys and their write times.
     """
 
     __slots__ = ("at", "batch", "keys", "read_ms", "written")
@@ -360,7 +360,6 @@ class Inbox:
         self.counts = dict.fromkeys(topics, 0)
 
     def add(self, batch: InputBatch, now_ms: int) -> None:
-        """Append records that were read."""
         self.queues[batch.topic].append(Unread(batch, now_ms + 1))
         self.counts[batch.topic] += len(batch.offsets)
 
@@ -606,7 +605,7 @@ class InputMerger:
 
         So windows and timers fire at their place in the merge order.
 
-        The next records of those topics show how far their watermarks will advance. A window's result thus finds a
+        The next records of the other topics show how far their watermarks will advance. A window's result thus finds a
         table as it was at the window's end, even if the record that closes the window is much later.
         """
         task = self._task

@@ -138,7 +138,7 @@ class PartitionWatch:
     async def before_commit(self) -> Mapping[str, int]:
         """Return the numbers of partitions. Raises ConfigError if the stores no longer fit their topics.
 
-        Those of inputs that feed a store are fetched again, because any record that was read may be one of a moved key.
+        The counts of inputs that feed a store are fetched again: after a growth, a key may be in another partition.
         """
         if self._keyed_inputs:
             await self._refresh(self._keyed_inputs)

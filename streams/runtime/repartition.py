@@ -50,7 +50,7 @@ class WatermarkRecord(NamedTuple):
 
 
 def read_mark(headers: Headers) -> WatermarkRecord:
-    """Return the watermark record in headers that begin with MARK. Those of older releases have no state."""
+    """Return the watermark record in headers that begin with MARK. Older releases wrote no STATE header."""
     channel, _, time = (headers[0][1] or b"").decode().rpartition(" ")
     state = dict(headers).get(STATE)
     fields = MARK_STATE.unpack_from(state) if state else (NEVER, NONE_PENDING, 0, False)

@@ -187,7 +187,7 @@ class StatefulTask:
 
     @property
     def has_changes(self) -> bool:
-        """Whether a commit would write something, although no record came."""
+        """Whether a commit would write watermarks, event times or changes of stores."""
         return self._context.marks != self._marks or self._context.times != self._times or self.has_changed_stores
 
     @property
@@ -224,7 +224,6 @@ class StatefulTask:
         self._begin(self.stores)
 
     def drop(self) -> None:
-        """End the task."""
         if self.loading is not None:
             self.loading.cancel()
         self.steps.drop()

@@ -117,7 +117,7 @@ class Task:
 
     @property
     def has_calls(self) -> bool:
-        """Whether a step has a function that is known to be asynchronous."""
+        """Whether a step awaits its function, because that is asynchronous or runs in threads."""
         return any(step.waits for step in self._calls)
 
     @property
@@ -197,7 +197,7 @@ class BatchSizer:
         self._began_s = self._clock()
 
     def end(self, records: int) -> None:
-        """End a turn in which so many records were handled."""
+        """End a turn that has handled ``records`` records, and choose the size of the next one."""
         seconds = self._clock() - self._began_s
         wanted = RECORDS_MAX if seconds == 0 else int(records * TURN_S / seconds)
         self.records = max(1, min(wanted, 4 * self.records, RECORDS_MAX))

@@ -63,8 +63,8 @@ IDLE_COMMIT_S = 1.0
 LINGER_S = 0.1
 """The longest time for which a transaction waits for more records."""
 LINGER_S_MIN = 0.002
-"""The merge compares the times of watermark records in milliseconds. If a transaction wrote its own in the millisecond
-in which its input came, an earlier one of another task would seem to cover that input, and records could overtake."""
+"""The shortest linger, since the merge compares times in milliseconds. If a transaction committed in the millisecond of
+its input, another task's earlier watermark record would seem to cover that input, and records could overtake."""
 TICK_S = 0.5
 """How often steps that depend on time check whether something is due."""
 MARK_MS = 1_000
@@ -74,9 +74,9 @@ CALLS_S = 10.0
 END_POLL_S_MIN, END_POLL_S_MAX = 0.001, 0.05
 """Pauses of a task whose records wait for another partition, between its checks whether that is at its end."""
 MANY_MARKS = 10_000
-"""One worker needs about a second for so many watermark records."""
+"""Above this many watermark records per round, the log warns. One worker needs about a second for them."""
 FEW_TASKS = 32
-"""Up to this number, a turn of all tasks costs little more than a read."""
+"""Up to this many tasks, a turn of all costs little more than a read, so reads are not collected before turns."""
 INBOX_MAX = 20_000
 """A task with more unhandled records of a partition reads no further ones."""
 
@@ -161,7 +161,7 @@ class TransactionalEngine:
     """Runs the tasks of one worker, with exactly-once processing.
 
     ``partitions`` has the number of partitions of each topic that the application reads. ``storages`` returns the
-    storage for the stores of a task. ``progress`` is what it knows of the inputs of other workers.
+    storage for the stores of a task. ``progress`` has the event times of other workers' inputs.
 
     In a test the engine does not poll the clock, so that virtual time can pass at once: see ``refresh``.
     """
@@ -345,7 +345,7 @@ class TransactionalEngine:
         return bool(self._graph.ordered) and any(task.merge.waits_for_marks for task in self._loaded())
 
     async def run(self) -> None:
-        """Work until cancelled. Raises StepFailed, and errors of the client. The open transaction is aborted then."""
+        """Work until cancelled. Raises StepFailed, and errors of the client. Any end aborts the open transaction."""
         self._progress.listeners.append(self._want_marks)
         self._warn_of_many_marks()
         try:

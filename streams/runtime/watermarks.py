@@ -13,7 +13,7 @@ A partition is in one of three states:
 * **Idle and not live:** its newest record is historical. The watermark stands still, because a backfill may pause.
 
 A partition whose watermark holds back others, in a join or before a repartition topic, also counts as live if its topic
-is. A topic without any record counts as live if one that it is combined with is. ``InputProgress`` shares this between
+is. A topic without any record counts as live if it is combined with a live topic. ``InputProgress`` shares this between
 tasks. With an explicit ``idle``, every idle partition follows the wall clock. With ``wall_clock=False`` none does, and
 an explicit ``idle`` lets it follow the largest event time of the topics that it is combined with.
 
@@ -45,7 +45,7 @@ MARGIN_MS = 10_000
 FAILOVER_MS = 60_000
 """After a task moves, its partition stays live if the unread records are at most this much older than live ones."""
 STALL_MS = 5_000
-"""A partition that could not be watched for so long may have records that the worker does not know of yet."""
+"""If a partition was not seen at its end for so long, the worker may have stalled, so idleness is postponed."""
 JITTER_MS = 30_000
 """By how much the lag of a feed may change from one period to the next."""
 SILENT_MS = 60_000
@@ -190,7 +190,7 @@ class PartitionWatermark:
             context.progress.note(topic, MaxEventTime(self._newest.time_ms, self._is_topic_live))
 
     def seen(self, times: Sequence[int], now_ms: int) -> tuple[list[int], int]:
-        """Return the watermark at each of these further records, and how many of them are too far ahead to count."""
+        """Note the event times of new records. Returns the watermark at each, and how many are too far ahead."""
         self._saved[self._arrival_key] = now_ms
         self._idle_from_ms = now_ms + self._context.policy.idle_ms
         largest, ahead, disorder_ms = max(times), 0, self._disorder_ms

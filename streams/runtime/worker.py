@@ -52,7 +52,7 @@ BEATS_PER_SESSION = 8
 
 
 class _HeartbeatThread(threading.Thread):
-    """Sends heartbeats as long as the event loop does not call ``alive``."""
+    """Sends the consumer's heartbeats while the event loop is blocked, that is, while it does not call ``alive``."""
 
     def __init__(self, servers: str, consumer: GroupConsumer[Any, Any], session_s: float) -> None:
         super().__init__(name="ottla-streams-heartbeats", daemon=True)
@@ -112,7 +112,7 @@ SESSION_S = 10.0
 class ApplicationWorker:
     """Runs one worker of an application until it is cancelled or a step fails.
 
-    ``http`` is the address of its port for metrics, or None. By default it is DEFAULT_HTTP, or any port if that is
+    ``http`` is the address of its HTTP port, or None for no port. By default it is DEFAULT_HTTP, or any port if that is
     taken. In the directory ``data`` a worker with state keeps its stores and its identity. With an ``identity`` it does
     without the directory.
     """
@@ -239,7 +239,6 @@ class ApplicationWorker:
         tls: WorkerTls,
         opened: AsyncExitStack,
     ) -> None:
-        """Serve metrics and queries."""
         app, engine = self._app, self.engine
         assert engine is not None
         routes: Sequence[web.RouteDef] = ()

@@ -94,7 +94,6 @@ class SimulatedWorker:
         return [(topic, number) for subtopology, number in sorted(tasks) for topic in topics[subtopology]]
 
     def assign(self, tasks: set[TaskKey]) -> None:
-        """Begin these tasks."""
         self.tasks |= tasks
         self.inputs.assign(self._partitions_of(tasks))
         if isinstance(self.engine, TransactionalEngine):
@@ -316,7 +315,6 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         super().__init__(self.virtual)
 
     def time(self) -> float:
-        """Return the virtual time in seconds."""
         return self.virtual.now_s
 
     def run_until_complete(self, future: Any) -> Any:

@@ -116,9 +116,9 @@ class MemoryTopics:
 
 
 class MemoryInputs:
-    """Reads the partitions of one worker, from what is committed on. The seed decides which partition comes next.
+    """Reads the partitions of one worker, from the committed offsets. The seed decides which partition is next.
 
-    ``on_commit`` is called whenever a commit has taken effect.
+    ``on_commit`` is called whenever a commit has taken effect. ``is_cut`` is set by a crash, and disables commits.
     """
 
     def __init__(self, topics: MemoryTopics, on_commit: Callable[[], None]) -> None:
@@ -143,7 +143,6 @@ class MemoryInputs:
 
     @property
     def has_read_all(self) -> bool:
-        """Whether everything was read."""
         return all(
             position == len(self._topics.logs[topic_partition]) for topic_partition, position in self._positions.items()
         )

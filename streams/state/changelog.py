@@ -44,7 +44,7 @@ class ClusterChangelogs:
     async def _history(self, topic: str) -> tuple[str, TopicOrigin | None]:
         """Return the id under which state files record their position in a changelog, and the topic's origin.
 
-        After a failback, a topic has its old id but other records. So the id of a copy includes its generation.
+        After a failback, a topic has its old id but other records. So a mirrored topic's id includes its generation.
         """
         async with self._lookup:
             if topic not in self._histories:

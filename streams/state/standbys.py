@@ -116,7 +116,7 @@ POLLS_PER_MEMBER_CHECK = 5
 
 
 class Standbys:
-    """Runs standbys of other workers' tasks, so that each has ``copies`` of them, and warms up those that move here.
+    """Runs this worker's share of the ``copies`` standbys of each task, and warms up the tasks that move here.
 
     ``own`` returns the tasks of this worker. ``fetch`` copies the file of a task from its worker, if possible.
     """
@@ -166,7 +166,7 @@ class Standbys:
     def read(
         self, subtopology: str, number: int, store: str, spans: Sequence[tuple[bytes, bytes | None]], limit: int
     ) -> tuple[list[tuple[bytes, bytes]], int] | None:
-        """Return the first entries of a standby store and its largest staleness, or None without a standby."""
+        """Return a standby store's first entries and its largest staleness in ms, or None if none has caught up."""
         copy = self._copies.get((subtopology, number))
         if copy is None or copy.complete_ms is None:
             return None

@@ -63,7 +63,7 @@ Storages = Callable[[str, int], TaskStorage]
 
 
 class MemoryStorage:
-    """Keeps the stores of a task in memory, so that a worker reads their changelogs when it starts."""
+    """Keeps the stores of a task only in memory, so they are restored from their whole changelogs at each start."""
 
     failure: OttlaError | None = None
 

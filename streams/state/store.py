@@ -50,7 +50,7 @@ class CommittedEntries(Protocol):
     """The committed entries of a store. Keys and values are encoded."""
 
     entry_bytes: float
-    """How much memory a changed value takes until its commit, or 0 if that has no limit."""
+    """The estimated memory of one changed entry, or 0 if the store has no memory limit."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None."""
@@ -157,7 +157,7 @@ V = TypeVar("V")
 Default = TypeVar("Default")
 
 BATCH_BYTES = smallest_batch_bytes(0)
-"""What a batch with one record of a changelog needs beside the key and the value, at most."""
+"""The most bytes that a batch with one changelog record needs in addition to the key and the value."""
 _UNKNOWN: Any = object()
 
 
@@ -193,7 +193,6 @@ class StoreSpec(NamedTuple):
 
     @property
     def codecs(self) -> tuple[Codec[Any], Codec[Any]]:
-        """The codecs of keys and values."""
         return self.key or BYTES, self.value or BYTES
 
     def read_key(self, data: bytes) -> Any:
@@ -528,7 +527,7 @@ class _Items(ItemsView[K, V]):
 WRITE_TIMES = "-ttl"
 """The name suffix of the store with the write times of another store."""
 PREFIX = b"k"
-"""The prefix of its keys, so that none is that of the task's event times."""
+"""The prefix of that store's keys, so that none equals the changelog key of the task's event times."""
 
 
 class Expiry:

@@ -23,15 +23,15 @@ from .store import CommittedEntries, EntryChange, StoreSpec
 # The committed values of a store in a file, with the recently used and the newest ones in memory.
 
 ENTRY_BYTES = 160
-"""Memory for an entry: so much, and the sizes of its encoded key and value."""
+"""The memory overhead of a cached entry, in addition to its encoded key and value."""
 BEHIND_MAX = 300_000
-"""A worker that was killed reads up to this many records of changelogs again."""
+"""The files are written when they lack more changes than this, which limits what a killed worker must restore."""
 PAGE = 500
 """How many entries are read at once."""
 SLICE = 200
-"""The number of entries that are written at once while the task works. With a page for each, that takes some 10 ms."""
+"""How many entries are written at once while the task works. That takes some 10 ms if each is on another page."""
 BEFORE_ALL = 0
-"""SQLite sorts numbers before all bytes."""
+"""A lower bound for all keys: SQLite sorts numbers before all blobs."""
 _UNKNOWN: Any = object()
 
 
@@ -218,7 +218,7 @@ CREATE TABLE IF NOT EXISTS changelogs (topic TEXT PRIMARY KEY, id TEXT, position
 WITHOUT ROWID
 """
 TOMBSTONES_MS = 20 * 3_600_000
-"""A changelog keeps a record that deletes a key for at least a day. An older file may have missed one."""
+"""A file that lags and is older than this is discarded: it may have missed a tombstone, which is kept for a day."""
 
 
 class TaskFile:

@@ -46,7 +46,7 @@ class CallStep(PlainStep):
 
     Unless the function is known to wait (``waits``), the step is a PlainStep until the first awaitable result.
 
-    A commit does not wait for calls: it covers the records before the oldest one. ``pauses_s`` has a pause for each
+    An at-least-once commit covers only the records before the oldest open call. ``pauses_s`` has a pause for each
     attempt after the first.
     """
 
@@ -189,7 +189,7 @@ class CallStep(PlainStep):
             self.pass_on(self._operation.combine([call.result for call in calls], rows))
 
     def pass_time(self, time_ms: int) -> None:
-        """See Step.pass_time. The time follows the records that came before it."""
+        """Forward the watermark once the results of all rows that came before it are forwarded."""
         if not self.waits:
             super().pass_time(time_ms)
             return

@@ -100,7 +100,7 @@ class Counts:
 
 
 def log_totals(steps: Mapping[str, Counts]) -> None:
-    """Log what the rate limit has held back, because the worker ends."""
+    """Log the totals that the rate limit has held back. This is called when a worker or a retry ends."""
     for counts in steps.values():
         counts.log_totals()
 

@@ -109,11 +109,11 @@ PROCESS = StepOperation("process", _processed, finish=_listed, whole=True)
 # --- the step ---------------------------------------------------------------------------------------------------------
 
 SLOW_S = 1.0
-"""A function that takes longer for each record is reported once."""
+"""A function that takes longer than this per record is reported once."""
 
 
 class PlainStep(Step):
-    """Calls a function for each row, in order. In a subclass, each call has a savepoint unless it ``is_stateless``."""
+    """Calls a function for each row, in order. A subclass's calls have savepoints, unless it sets ``is_stateless``."""
 
     is_stateless = False
 

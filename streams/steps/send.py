@@ -112,7 +112,7 @@ class SendStep(PlainStep):
         return self._results(column, rows)
 
     def _encoder_by_type(self, what: str, column: Sequence[Any]) -> UserFunction | None:
-        """Return the function that encodes keys or values by their types, or None if all of them are bytes or None."""
+        """Return the function that encodes keys or values by their types, or None if the column can stay as it is."""
         kinds: set[type] = set(map(type, column))
         if not kinds <= self._fitting[what]:
             return partial(self._encode_in_format, what)

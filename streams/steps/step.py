@@ -83,7 +83,7 @@ class TaskContext:
 class Step(ABC):
     """One step of a task, as a processor in Kafka Streams. It gets rows, and forwards its results to ``outputs``.
 
-    ``time_ms`` is the watermark that the step has reached, or NEVER. ``ways`` is the number of steps before it, and
+    ``time_ms`` is the watermark that the step has reached, or NEVER. ``ways`` is the number of steps that feed it, and
     ``stores`` has the names of the stores that it uses. ``is_direct`` is set if its watermark is that of its source.
     """
 
@@ -92,7 +92,7 @@ class Step(ABC):
     changes_values = True
     """Whether the step, or one behind it, may change its keys and values in place."""
     is_undoable = False
-    """Whether ``feed`` has no effects but on stores, outputs and the next steps. See ``savepoints``."""
+    """Whether ``feed`` affects only stores, outputs and the next steps. See ``savepoints``."""
     is_repeatable = False
     """Whether the step leaves its values as they are, and calls no function of the program that may have effects."""
 

@@ -178,7 +178,7 @@ def with_event_times(batch: InputBatch) -> InputBatch:
 
 
 async def broker_settings(client: Client) -> dict[str, str]:
-    """Return the settings of one broker, or else those of the cluster, or none if the client may not see them."""
+    """Return one broker's settings, or else the cluster's, or none if they are refused. Raises retriable errors."""
     latest = client.cluster.latest
     for broker in (None,) if latest is None else (latest.node_id, None):
         try:
@@ -222,7 +222,7 @@ async def follow_limits(client: Client, limits: TopicLimits) -> None:
 
 
 def is_refused_record(error: BaseException | None) -> bool:
-    """Return whether an error, or its cause, reports that a topic's limits do not allow a record."""
+    """Return whether an error, or an aborted transaction's cause, says that a topic's limits refuse a record."""
     if isinstance(error, TransactionAborted):
         error = error.__cause__
     return isinstance(error, OttlaError) and error.code in REFUSALS

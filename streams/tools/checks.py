@@ -41,7 +41,7 @@ log = logging.getLogger("ottla.streams")
 
 
 def _entries(graph: Topology, topic: str) -> list[tuple[str, str, str]]:
-    """Return "keys" and "values", each with its name in the worker registry and its format in this release."""
+    """Return for a topic's keys and values: "keys" or "values", the name in the registry, and the current format."""
     formats = zip(("keys", "values"), graph.formats.get(topic, ()), strict=False)
     return [(what, f"{what} of {topic}", present) for what, present in formats]
 
@@ -301,7 +301,7 @@ class StartChecks:
                 self._refuse("topic", topic, error)
 
     async def _check_settings(self, topic: str) -> None:
-        """Refuse an internal topic that loses records in silence, and warn of one that deletes some by its settings."""
+        """Refuse an internal topic with a cleanup policy that loses its data, and warn of one with a retention."""
         try:
             config = {entry.name: entry.value for entry in await self._client.admin.topic_config(topic)}
         except NotAuthorized:

@@ -71,7 +71,7 @@ def _dead_letter(record: InputRecordOrigin) -> StepDeadLetter:
 
 
 async def _completed(client: Client, dead_letter: StepDeadLetter) -> StepDeadLetter:
-    """Return a dead letter with its whole record, if its topic still has that. Raises OttlaError."""
+    """Return a dead letter with its whole record, if the input topic still has the record. Raises OttlaError."""
     topic, partition, offset = dead_letter.record[:3]
     if dead_letter.is_whole or offset < 0:
         return dead_letter

@@ -16,7 +16,7 @@ from .step import ADDED, NO_VALUE, TOO_LATE, WindowKey, WindowResult, WindowSpec
 class SlidingWindows(WindowStep):
     """Keeps the state of each timestamp at which a key had records.
 
-    The result for a timestamp combines those before it.
+    The result for a timestamp merges the states of all timestamps in the window that ends with it.
 
     A window that ends with a record at ``time_ms`` ends one millisecond later, since ends are exclusive.
     """

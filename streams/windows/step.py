@@ -35,7 +35,7 @@ from .kinds import Calendar, CountedKind, FixedKind, SessionKind, Sliding, Until
 LATE = "ottla.streams.late"
 """The header with how far a record was behind the watermark, in milliseconds."""
 ROWS_MAX = 5_000
-"""Windows forward so many results at a time."""
+"""The most results that a window's output forwards at a time."""
 
 WindowKey = tuple[int, Any]
 """The key of a window in its store: a time, which is usually its start, and the key of its records."""
@@ -51,7 +51,6 @@ class WindowResult(NamedTuple):
 
     @property
     def headers(self) -> Headers:
-        """The headers that name the window."""
         return Window(self.start_ms, self.end_ms).headers
 
 
@@ -164,7 +163,7 @@ class WindowOutputs(NamedTuple):
 
 
 def outputs_by_kind(outputs: Sequence[Step]) -> WindowOutputs:
-    """Sort the outputs of a window step."""
+    """Group the outputs of a window step by their kind."""
     kinds = FinalOutput, ChangeOutput, PeriodicChangeOutput, LateOutput
     return WindowOutputs._make([output for output in outputs if isinstance(output, kind)] for kind in kinds)
 

@@ -1,7 +1,7 @@
 """The keys with the largest results of each window.
 
 Final results go to one task as pairs of key and result. Their timestamp is the last millisecond of their window, from
-which a second window step finds that window again. It closes when the first step of all tasks has closed it.
+which a second window step finds that window again. It closes the window once every upstream task has closed it.
 """
 
 from collections.abc import Callable, Sequence

@@ -12,7 +12,7 @@ from ..image import AclEntry, AclFilter, Credential, Mechanism, Mode, QuotaChang
 ADMIN = "admin"
 """The super user with which a secured cluster begins."""
 AT_ONCE = 250
-"""Limit for the users or ACL entries that one command changes. Even the longest ones then fit into a control frame."""
+"""Most users, ACL entries, tokens or quotas that one command changes. Even the longest then fit a control frame."""
 FILTERS_AT_ONCE = 10
 """Limit for the filters of one command. Each may have to scan all entries."""
 

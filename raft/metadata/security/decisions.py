@@ -67,8 +67,10 @@ def acl_entry_error(entry: AclEntry) -> str | None:
 
 
 def delete_acls(context: DecisionContext, body: DeleteAcls) -> Decision:
-    """Remove the selected entries, up to a limit. Those that allow something come first, so that no denial is missing
-    while there are more to remove."""
+    """Remove the selected entries, up to AT_ONCE.
+
+    Entries that allow are removed before those that deny, so that a partial deletion grants no access.
+    """
     acls = context.image.security.acls
     found = {entry for wanted in body.filters for entry in selected(acls, wanted)}
     ordered = sorted(found, key=lambda entry: (entry.permission, entry))
@@ -200,7 +202,7 @@ def _altered(user: User | None, change: UserChange, index: int, count: int) -> U
 
 
 def rotate_password(context: DecisionContext, body: RotatePassword) -> Decision:
-    """Add a second password, or drop the older of two. The logins with a password that stays valid do not end."""
+    """Add a second password, or drop the older of two. Sessions whose password stays valid continue."""
     user = context.image.security.users.get(body.name)
     if user is None:
         return refuse("RESOURCE_NOT_FOUND", f"there is no user {body.name}")
