@@ -11,12 +11,12 @@ from ottla.client.spi.records import codec_for
 from ottla.common.non_finite import encode_json
 
 from ..state.store import StoreSpec
+from ..state.tagged import INT_END
 from .service import Span
 
 NUMBERS = {codec_for(int): int, codec_for(float): float}
 SORTED = (None, codec_for(str), codec_for(int))
 """The key codecs for which range queries are allowed: bytes, str and int."""
-INT_END = 1 << 63
 NEGATIVE = b"\x80" + bytes(7)
 """The encoding of the smallest integer. Encoded negative integers begin here, and sort after all others."""
 

@@ -48,16 +48,12 @@ class StepRetryResult(NamedTuple):
     failed: int
 
 
-def group_of(app: App) -> str:
-    """Return the group whose committed offsets record which dead letters were retried."""
-    return retry_group(app.name)
-
-
 async def waiting_dead_letters(client: Client, app: App) -> list[StepDeadLetter]:
     """Return the dead letters that were not retried yet. Raises OttlaError."""
-    needs = [Need("read", "topic", app.dead_letters), Need("describe", "group", group_of(app))]
+    group = retry_group(app.name)
+    needs = [Need("read", "topic", app.dead_letters), Need("describe", "group", group)]
     await require_all(client.cluster, f"listing the dead letters of {app.name}", needs)
-    return [_dead_letter(each) for each in await waiting_records(client.cluster, app.dead_letters, group_of(app))]
+    return [_dead_letter(each) for each in await waiting_records(client.cluster, app.dead_letters, group)]
 
 
 def _dead_letter(record: InputRecordOrigin) -> StepDeadLetter:
@@ -106,7 +102,7 @@ async def retry(client: Client, app: App, step: str | None = None) -> StepRetryR
         return StepRetryResult(0, gone)
     recorder = FormatRecorder(client, app.name, (await read_snapshot(client, app.name)).output_formats)
     app.limits = TopicLimits(await read_limits(client, app.written_topics), formats=recorder.formats)
-    async with client.transaction(group_of(app)) as transaction:
+    async with client.transaction(retry_group(app.name)) as transaction:
         outputs = ProducerOutputs(transaction, recorder)
         failed = await _Retry(app, outputs).feed(chosen)
         for dead_letter in dead_letters:
@@ -117,14 +113,14 @@ async def retry(client: Client, app: App, step: str | None = None) -> StepRetryR
         for dead_letter in dead_letters:
             location = app.dead_letters, dead_letter.partition
             done[location] = max(done[location], dead_letter.offset + 1)
-        await transaction.commit_offsets(done, group_of(app))
+        await transaction.commit_offsets(done, retry_group(app.name))
     return StepRetryResult(len(chosen) - failed, failed + gone)
 
 
 def _retry_needs(app: App) -> Iterator[Need]:
     """Yield the permissions of a retry. Which of the optional ones it uses depends on the dead letters."""
-    yield from (Need("read", "topic", app.dead_letters), Need("read", "group", group_of(app)))
-    yield Need("write", "transactional-id", group_of(app))
+    yield from (Need("read", "topic", app.dead_letters), Need("read", "group", retry_group(app.name)))
+    yield Need("write", "transactional-id", retry_group(app.name))
     graph, registry = app.graph, app.name + SUFFIX
     for topic in (*graph.outputs, *graph.repartition_topics, app.dead_letters, registry):
         yield Need("write", "topic", topic, is_optional=True)

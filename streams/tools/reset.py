@@ -30,9 +30,7 @@ async def reset(client: Client, app: App, to: str, *, validate_only: bool = Fals
     if validate_only:
         return own
     for topic in own:
-        try:
+        with suppress(TopicNotFound):
             await client.admin.delete_topic(topic)
-        except TopicNotFound:
-            continue
     await client.admin.set_offsets(app.name, to, topics=inputs)
     return own

@@ -162,12 +162,6 @@ class WindowOutputs(NamedTuple):
     late: list[LateOutput]
 
 
-def outputs_by_kind(outputs: Sequence[Step]) -> WindowOutputs:
-    """Group the outputs of a window step by their kind."""
-    kinds = FinalOutput, ChangeOutput, PeriodicChangeOutput, LateOutput
-    return WindowOutputs._make([output for output in outputs if isinstance(output, kind)] for kind in kinds)
-
-
 # --- codecs -----------------------------------------------------------------------------------------------------------
 
 LENGTH, SIZE = 4, 8
@@ -273,7 +267,8 @@ class WindowStep(PlainStep):
 
     @cached_property
     def _by_kind(self) -> WindowOutputs:
-        return outputs_by_kind(self.outputs)
+        kinds = FinalOutput, ChangeOutput, PeriodicChangeOutput, LateOutput
+        return WindowOutputs._make([output for output in self.outputs if isinstance(output, kind)] for kind in kinds)
 
     # --- records -----------------------------------------------------------------------------------------------------
 
