@@ -72,7 +72,7 @@ class RpcChannel(Generic[RequestT, ResponseT]):
             self._stream.send(self._encode(number, request))
             return await future
         except (StreamEnded, TimeoutError) as error:
-            raise LinkLost(f"{self._other} does not answer: {error or type(error).__name__}") from error
+            raise LinkLost(f"{self._other} does not answer: {str(error) or type(error).__name__}") from error
         finally:
             self._deadlines.discard(deadline)
             self._waiting.pop(number, None)
@@ -167,7 +167,7 @@ class Dialer:
                     pong_wait_s=ping_s,
                 )
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
-            raise LinkLost(f"{host}:{port}: {error or type(error).__name__}") from error
+            raise LinkLost(f"{host}:{port}: {str(error) or type(error).__name__}") from error
         try:
             await introduce(
                 stream,

@@ -104,7 +104,7 @@ class PeerSession:
             async with self._session.get(url, ssl=context, timeout=timeout):
                 return ""
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
-            return f"{Address(host, port)}: {error or type(error).__name__}"
+            return f"{Address(host, port)}: {str(error) or type(error).__name__}"
 
     async def get(self, url: str, **options: Any) -> aiohttp.ClientResponse:
         """Send a GET request with aiohttp's ``options``, by TLS if possible. The caller releases the response."""
