@@ -76,7 +76,6 @@ class LogManifest(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def size_bytes(self) -> int:
-        """The size of the whole log."""
         return sum(part.size for part in self.parts) + (0 if self.remote is None else self.remote.size_bytes)
 
     @property
@@ -117,7 +116,6 @@ class Backup(msgspec.Struct, frozen=True):
     ending: tuple[ProducerId, ...] = ()
 
     def files(self) -> dict[str, StoredFile]:
-        """Return all files of the backup, by name."""
         parts = (part for topic in self.topics for log in topic.logs for part in log.parts)
         return {file.name: file for file in (self.metadata, *parts)}
 

@@ -292,7 +292,6 @@ class HttpServer:
         self._logins.close()
 
     def connections(self) -> list[OpenConnection]:
-        """Return the connections of all clients."""
         return [*self._streams.connections(), *self._auth_middleware.connections()]
 
     def plain_clients(self) -> list[PlainClient]:

@@ -82,7 +82,6 @@ class RemotePointer(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def next_number(self) -> int:
-        """The number of the next part."""
         return 0 if self.newest is None else self.newest.number + 1
 
     @property

@@ -70,7 +70,6 @@ class TopicOrigin(msgspec.Struct, frozen=True, array_like=True):
     replaced: Annotated[tuple[tuple[FetchOffset, FetchOffset], ...], OfTopic] = ()
 
     def fork(self, partition: int) -> int:
-        """Return the fork offset of a partition."""
         return self.forks[partition] if partition < len(self.forks) else 0
 
     def end(self, partition: int) -> int:

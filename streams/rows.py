@@ -164,7 +164,6 @@ class Rows(NamedTuple):
         return self.batch.record(self.indices[position])
 
     def records(self) -> list[Record[Any, Any]]:
-        """Return the rows as records."""
         topic, partition, offsets = self.batch[:3]
         columns = zip(self.keys, self.values, self.times, self.headers, self.indices, strict=True)
         return [

@@ -110,7 +110,6 @@ class TransactionsApi:
         return log.append_marker(requested.marker, raises_epoch=requested.raises_epoch)
 
     async def find(self, transactional_id: str) -> Coordinator:
-        """Return the coordinator of a transactional id."""
         if not transactional_id:
             return Coordinator("", ErrorCode.INVALID_REQUEST, message="the transactional id is empty")
         try:

@@ -275,7 +275,6 @@ class KafkaServer:
         return connection.deadline_s < now_s or logs_in_late
 
     def connections(self) -> list[OpenConnection]:
-        """Return the connections of all clients."""
         return [
             OpenConnection(
                 caller.port,

@@ -123,7 +123,6 @@ class Metrics:
                 yield GaugeMetricFamily(name, description, value=value)
 
     def exposition(self) -> bytes:
-        """Return the page for ``/metrics``."""
         return b"".join(self._pieces())
 
     async def exposition_in_turns(self) -> bytes:

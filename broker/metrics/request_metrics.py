@@ -182,7 +182,6 @@ class RequestMetrics:
         self._suppressed = 0
 
     def of(self, protocol: str, api: str) -> ApiMetrics:
-        """Return the metrics of a type of request."""
         if (protocol, api) not in self.apis:
             self.apis[protocol, api] = ApiMetrics(self, protocol, api)
         return self.apis[protocol, api]

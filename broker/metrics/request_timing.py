@@ -233,7 +233,6 @@ class RequestTiming:
         self.waited_s = 0.0  # between the steps of its handler, without what ``waiting_as`` has moved
 
     def count_errors(self, errors: Sequence[int | str]) -> None:
-        """Count errors of the response."""
         self.errors = (*self.errors, *errors)
         self.metrics.count_errors(errors)
 

@@ -195,7 +195,6 @@ class WaitingProduces:
 
     @property
     def has_waiting(self) -> bool:
-        """Whether a request waits."""
         return bool(self._waiting)
 
     def charge(self, size: int) -> None:

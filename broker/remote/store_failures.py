@@ -35,7 +35,6 @@ class StoreFailures:
         self._activities: dict[str, _Activity] = {}
 
     def note(self, activity: str, code: str, problem: str) -> None:
-        """Note that an activity has failed."""
         state, now_s = self._activities.setdefault(activity, _Activity()), self._now_s()
         state.failure, state.failed_s = RemoteFailure(activity, code, problem), now_s
         state.unlogged += 1

@@ -230,7 +230,6 @@ class MemoryBudget:
         return free if free > RESPONSE_BYTES_MIN else RESPONSE_BYTES_MIN
 
     def held_bytes(self, purpose: MemoryPurpose) -> int:
-        """Return the bytes that are held for a purpose."""
         small, medium, large = self.queues[purpose]
         return small.held_bytes + medium.held_bytes + large.held_bytes
 

@@ -140,7 +140,6 @@ class SecurityLog:
             self.audit.refused(sender, NO_LOGIN, str)
 
     def login_failed(self, sender: TrialSender, user: str, reason: str) -> None:
-        """Note a failed login as this user."""
         self.audit.login_failed(
             Attempt(f"User:{user}" if user else "", sender.host, sender.program, sender.port), reason
         )

@@ -438,7 +438,6 @@ class SharePartitionManager:
         await self._acknowledge_all(keys, member, AcknowledgeType.RETRY, "its worker has left")
 
     async def renew(self, keys: Iterable[SharePartitionKey], member: str) -> None:
-        """Renew all locks of a member."""
         if member:  # locks that were loaded from the share coordinator have no member
             await self._acknowledge_all(keys, member, AcknowledgeType.RENEW)
 

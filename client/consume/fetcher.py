@@ -107,7 +107,6 @@ class Fetcher:
     # --- partitions --------------------------------------------------------------------------------------------------
 
     def add(self, partitions: Iterable[PartitionState]) -> None:
-        """Start to fetch these partitions."""
         self.partitions.update({partition.key: partition for partition in partitions})
         self._schedule()
 

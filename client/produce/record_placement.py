@@ -381,7 +381,6 @@ class Staging:
         self.is_awaited = self.is_awaited and self.held_bytes > 0
 
     def fail(self, topic: ProducerTopic, error: OttlaError) -> None:
-        """Fail all staged records of the topic."""
         while topic.staged:
             record = topic.staged.popleft()
             self.held_bytes -= record.cost

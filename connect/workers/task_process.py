@@ -132,7 +132,6 @@ class TaskProcess:
         return 0 if pid is None else private_bytes(pid)
 
     def set_level(self, logger: str, level: int) -> None:
-        """Set the level of a logger in its process."""
         if self._channel is not None:
             self._channel.write(f"{level} {logger}\n".encode())
 

@@ -55,13 +55,11 @@ class CleanedTransactions:
         self._with_records: set[ProducerId] = set()  # producers whose current transaction has records that stay
 
     def is_aborted(self, batch: RecordBatch) -> bool:
-        """Return whether a batch belongs to an aborted transaction."""
         if not batch.is_transactional or batch.producer_id not in self._aborted:
             return False
         return bisect_right(self._aborted[batch.producer_id], batch.base_offset) % 2 == 1
 
     def note_kept(self, batch: RecordBatch) -> None:
-        """Note that records of this batch stay."""
         if batch.is_transactional and batch.producer_id is not None:
             self._with_records.add(batch.producer_id)
 

@@ -104,9 +104,7 @@ class Storage(Protocol):
         """Return up to ``size`` bytes of a file, or all from ``position`` on. It need not be writable. Blocks."""
         ...
 
-    def exists(self, path: Path) -> bool:
-        """Return whether the path exists."""
-        ...
+    def exists(self, path: Path) -> bool: ...
 
     def file_size(self, path: Path) -> int | None:
         """Return the size of a file, or None for a directory. Raises FileNotFoundError."""

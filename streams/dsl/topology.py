@@ -126,7 +126,6 @@ class Topology:
         return self.stores[name]
 
     def connect_store(self, spec: StoreSpec, topic: str) -> None:
-        """Connect a store to the subtopology of a topic."""
         self.join(self.changelogs.setdefault(spec.changelog, topic), topic)
         if spec.ttl_ms:
             self.connect_store(spec.write_times, topic)

@@ -98,7 +98,6 @@ class OffsetMetadataManager:
         return committed.keys() | pending.keys() if pending else committed
 
     def replay(self, record: GroupRecord) -> None:
-        """Apply an OffsetCommit record."""
         key, value = record.key, record.value
         assert isinstance(key, OffsetCommitKey)
         where = (key.topic, key.partition)

@@ -259,7 +259,6 @@ class HangingTransactionMonitor:
         )
 
     async def _due(self) -> list[OpenPartitionTransaction]:
-        """Return the transactions that are due for a check."""
         before, self._check_at_s = self._check_at_s, {}
         now_s = self._manager.clock.monotonic()
         due = []

@@ -54,7 +54,6 @@ class DltColumns:
         }
 
     def table(self, stream: str) -> str:
-        """Return the name of the table of a stream."""
         return str(self._nested(stream))
 
     def choose_types(self, stream: str, rows: Sequence[dict[str, Any]]) -> dict[str, DltColumn]:

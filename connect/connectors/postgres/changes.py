@@ -99,7 +99,6 @@ class TableWriter:
         return CapturedTable(self.schema.topic, database, self._about, key, "", compaction_risk, has_envelope)
 
     def records(self, change: RowChange, *, is_obsolete: bool = False) -> list[Record]:
-        """Return the records of one change."""
         records = self._format.records(change)
         for record in records:
             record.headers += self._headers

@@ -95,7 +95,6 @@ class ConnectorHandlers:
         return json_response({name: {part: shown[part](name) for part in parts} for name in names} if parts else names)
 
     async def info(self, request: web.Request) -> web.Response:
-        """Show a connector."""
         return json_response(self._info(self.find(request)))
 
     async def config(self, request: web.Request) -> web.Response:
@@ -107,7 +106,6 @@ class ConnectorHandlers:
         return json_response(self._status(self.find(request)))
 
     async def tasks(self, request: web.Request) -> web.Response:
-        """List the tasks of a connector."""
         name = self.find(request)
         config = shown_settings(self._worker.configs.connectors[name])
         return json_response(
@@ -122,7 +120,6 @@ class ConnectorHandlers:
         return task
 
     async def task_status(self, request: web.Request) -> web.Response:
-        """Show the state of a task."""
         name, number = self._find_task(request)
         return json_response(next(task for task in self._status(name)["tasks"] if task["id"] == number))
 
@@ -182,7 +179,6 @@ class ConnectorHandlers:
         return json_response(shown, 201, {"location": f"{request.scheme}://{request.host}/connectors/{name}"})
 
     async def create(self, request: web.Request) -> web.Response:
-        """Create a connector."""
         body = await body_of(request)
         name, config, state = body.pop("name", None), body.pop("config", None), body.pop("initial_state", None)
         if body:
@@ -213,7 +209,6 @@ class ConnectorHandlers:
         return await self._set(request, name, {**before, **body}, before=before)
 
     async def remove(self, request: web.Request) -> web.Response:
-        """Remove a connector."""
         name = self.find(request)
         await self._change(
             lambda configs: removed(name, configs.connectors[name]) if name in configs.connectors else {}
@@ -242,7 +237,6 @@ class ConnectorHandlers:
         return json_response(status, 202)
 
     async def restart_task(self, request: web.Request) -> web.Response:
-        """Restart one task."""
         task = self._find_task(request)
         await self._change(lambda configs: restarted_task(task))
         return web.Response(status=204)

@@ -43,7 +43,6 @@ class OffsetHandlers:
         return [web.get(path, self.show), web.patch(path, self.alter), web.delete(path, self.reset)]
 
     async def show(self, request: web.Request) -> web.Response:
-        """Show the offsets of a connector."""
         name = self._find(request)
         async with connect(self._worker.location.servers) as client:
             if is_sink(self._worker.configs.connectors[name]):
