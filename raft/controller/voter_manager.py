@@ -123,8 +123,10 @@ class VoterManager:
             for number, broker in image.brokers.items()
         }
         members = self._slow.marked(members, self._learners, BEHIND_MAX, now)
-        policy = _policy_in(image, self._defaults)
-        return _step(image, self._quorum.voters, self._quorum.leader_id or 0, members, policy)
+        return _step(image, self._quorum.voters, self._quorum.leader_id or 0, members, self._policy(image))
+
+    def _policy(self, image: MetadataImage) -> VoterPolicy:
+        return _policy_in(image, self._defaults)
 
     async def _change(self, voters: VoterSet, reason: str) -> None:
         try:

@@ -19,7 +19,9 @@ class Answers:
 
     def __init__(self, *ending: tuple[ProducerId, ...]) -> None:
         self.left = list(ending)
-        self.topics: dict[str, Any] = {}
+
+    def transaction_coordinators(self) -> list[tuple[int, int]]:
+        return []
 
     async def refresh(self) -> None: ...
 
