@@ -31,7 +31,7 @@ def mirror_in(configs: Mapping[str, str]) -> str:
 
 
 def is_state_topic(topic: str, configs: Mapping[str, str]) -> bool:
-    """Return whether a topic has the state of a mirror. Its name does not decide that, since users may choose it."""
+    """Return whether a mirror stores its state in this topic. The prefix is not enough, since users may choose it."""
     return topic.startswith(STATE_PREFIX) and topic.removeprefix(STATE_PREFIX) == configs.get(MIRROR_WRITER)
 
 

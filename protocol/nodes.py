@@ -57,8 +57,8 @@ class PlainClient(msgspec.Struct, array_like=True, frozen=True, order=True):
 class TlsDescription(msgspec.Struct, array_like=True, frozen=True):
     """The certificate that a node shows, or the ``problem`` if it should have one and has none.
 
-    ``fingerprint`` is the SHA-256 of the certificate. ``needed`` is whether other machines must use TLS. Every user of
-    the node's machine can read the ``exposed_files`` with secrets, which prevent a start in mode ``on``.
+    ``fingerprint`` is the SHA-256 of the certificate. ``needed`` is whether other machines must use TLS.
+    ``exposed_files`` have secrets that all users of the machine can read; a node in security mode ``on`` refuses them.
     """
 
     expires_ms: int | None

@@ -27,7 +27,10 @@ _PARTITION_COST = 1 / 200
 async def mirror_append(
     manager: ReplicaManager, request: MirrorAppendRequest, batches: Sequence[memoryview]
 ) -> MirrorAppended:
-    """Append the batches of each partition, and return the results once all that was appended is committed."""
+    """Append the batches of each partition, and return the results once each has committed them or failed.
+
+    A partition that still waits after ``timeout_ms``, at most WAIT_S_MAX, gets REQUEST_TIMED_OUT.
+    """
     step = _Step()
     appends = [_Append(manager, request.writer, target) for target in request.partitions]
     try:
