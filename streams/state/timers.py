@@ -33,7 +33,7 @@ STALE_MIN = 1_000
 
 
 class _Due(NamedTuple):
-    """An entry of a heap. Timers of one time fire in the order of their encoded keys."""
+    """An entry of a heap. Timers of one time fire in the order of their encoded keys, shorter keys first."""
 
     due_ms: int
     order: bytes
