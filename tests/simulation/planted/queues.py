@@ -2,6 +2,7 @@
 both.
 """
 
+from collections.abc import Iterator
 from heapq import heappush
 from typing import Any
 
@@ -109,9 +110,9 @@ async def _gives_up(dead_letters: Any, share_partition: Any, offset: Any, job: A
     """Write no letter, as after the last of a few failures."""
 
 
-def _deletes_too_much(context: ShareCoordinatorContext) -> None:
-    if context.leads and context.loaded:
-        context.replica.delete_below(context.replica.high_watermark)
+def _deletes_too_much(context: ShareCoordinatorContext) -> Iterator[None]:
+    context.replica.delete_below(context.replica.high_watermark)
+    yield
 
 
 def _releases_key_at_failure(jobs: InFlightRecords, offset: Any, *rest: Any, fail: Any = InFlightRecords._fail) -> None:
@@ -211,7 +212,7 @@ QUEUES: dict[str, Bug] = {
     ),
     "update_deleted_too_soon": Bug(
         together(
-            put(ShareCoordinatorContext, "sweep", _deletes_too_much),
+            put(ShareCoordinatorContext, "sweep_steps", _deletes_too_much),
             put_at("ottla.broker.server.coordinators.SHARE_SWEEP_S", 2),
         ),
         "The keeper deletes no record that its state needs",
