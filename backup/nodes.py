@@ -37,7 +37,6 @@ LEADER_REPORT_S = 3.0
 """A longer wait for a leader is reported."""
 PAUSE_S = 0.1
 TRANSACTIONS = "__transaction_state"
-GONE = frozenset({ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION})
 
 T = TypeVar("T")
 ResponseT = TypeVar("ResponseT", bound=BackupResponse | MirrorResponse)

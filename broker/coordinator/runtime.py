@@ -435,11 +435,6 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         except ApiError as refused:
             log.warning("coordinator.not_swept", partition=str(self.replica.name), problem=str(refused))
 
-    def sweep(self) -> None:
-        """Take all steps of a sweep at once."""
-        for _ in self.sweeping():
-            pass
-
     # --- time --------------------------------------------------------------------------------------------------------
 
     def _arm(self) -> None:

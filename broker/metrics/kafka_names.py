@@ -197,9 +197,6 @@ class MetricsPage:
             else:
                 families[family] = {labels: value}
 
-    def encode(self) -> bytes:
-        return "".join(self.pieces()).encode()
-
     def pieces(self) -> Iterator[str]:
         """Yield the page in pieces of up to PIECE_LINES lines."""
         if self._dropped:

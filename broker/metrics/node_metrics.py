@@ -122,11 +122,8 @@ class Metrics:
             for name, description, value in source.gauges():
                 yield GaugeMetricFamily(name, description, value=value)
 
-    def exposition(self) -> bytes:
-        return b"".join(self._pieces())
-
     async def exposition_in_turns(self) -> bytes:
-        """Return ``exposition()``, letting other tasks run meanwhile. The lag of groups may have 20,000 samples."""
+        """Return the page for Prometheus, letting other tasks run meanwhile. Groups' lag may have 20,000 samples."""
         return b"".join([piece async for pieces in in_slices(self._pieces()) for piece in pieces])
 
     def _pieces(self) -> Iterator[bytes]:

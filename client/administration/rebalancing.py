@@ -295,9 +295,3 @@ def _walk_back(
         path.append((step[0], broker))
         broker = step[1]
     return path
-
-
-def spread(values: Iterable[int]) -> int:
-    """Return the difference between the largest and the smallest value, or 0 without values."""
-    numbers = list(values)
-    return max(numbers) - min(numbers) if numbers else 0

@@ -258,13 +258,6 @@ class MetadataObserver:
 
     tail_handler = snapshot_handler
 
-    def add_listener(self, callback: Callable[[], None]) -> None:
-        """Call ``callback`` on the event loop whenever the leader or the applied index has changed.
-
-        It must not raise.
-        """
-        self._applied.add_listener(callback)
-
     async def propose(self, command: bytes, timeout_s: float | None = None) -> Proposal:
         """Return FAILED, because only the leader can propose."""
         return failed("NOT_LEADER")
@@ -274,10 +267,6 @@ class MetadataObserver:
         raise QuorumUnavailable("this node is an observer of the quorum")
 
     read_index = read_barrier
-
-    async def wait_applied(self, index: int, timeout_s: float) -> None:
-        """Wait until entry ``index`` is applied on this node. Raises TimeoutError."""
-        await self._applied.wait(index, timeout_s)
 
     @property
     def leader_id(self) -> int | None:

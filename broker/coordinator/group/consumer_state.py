@@ -8,7 +8,6 @@ its revocation yet. No record gives the partition to another member before that.
 
 import msgspec
 
-from ottla.log.model import TopicIdPartition
 from ottla.protocol.message import STATIC_LEAVE_EPOCH
 
 from .assigned_partitions import NO_PARTITIONS, AssignedPartitions
@@ -75,11 +74,6 @@ class ConsumerGroupState(AssignedGroup[ConsumerGroupMember]):
     def __init__(self, group_id: str) -> None:
         super().__init__(group_id)
         self.taken = NO_PARTITIONS  # the partitions that have an owner
-
-    @property
-    def owners(self) -> dict[TopicIdPartition, str]:
-        """The owner of each partition that has one. This takes a step for each partition."""
-        return {partition: member_id for member_id, member in self.members.items() for partition in member.held}
 
     def held_by_others(self, member_id: str, wanted: AssignedPartitions) -> AssignedPartitions:
         """Return those of the wanted partitions that another member owns."""

@@ -633,17 +633,13 @@ GROUP_AS_OFFSETS = 8
 """The lag is computed for PIECE_OFFSETS offsets at once. Each group counts as GROUP_AS_OFFSETS further ones."""
 
 
-def progress_of(tables: Sequence[GroupTable], groups_max: int, offsets_max: int) -> list[GroupProgress]:
-    """Return the first groups by name: at most ``groups_max``, with at most ``offsets_max`` partitions in total."""
-    return [group for some in progress_in_pieces(tables, groups_max, offsets_max, offsets_max) for group in some]
-
-
 def progress_in_pieces(
     tables: Sequence[GroupTable], groups_max: int, offsets_max: int, of_group_max: int
 ) -> Iterator[list[GroupProgress]]:
-    """Yield the groups of ``progress_of`` in pieces, between which the tables may change.
+    """Yield the first groups by name: at most ``groups_max``, with at most ``offsets_max`` partitions in total.
 
-    A group with more than ``of_group_max`` partitions is left out, since it would be one long step.
+    They come in pieces, between which the tables may change. A group with more than ``of_group_max`` partitions is left
+    out, since it would be one long step.
     """
     found: list[GroupProgress] = []
     left, in_piece = offsets_max, 0

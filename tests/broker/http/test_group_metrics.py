@@ -199,7 +199,7 @@ class Measured:
 
     async def reported(self) -> Samples:
         await self.metrics.renew()
-        return read(self._all.exposition().decode(), LAG)
+        return read((await self._all.exposition_in_turns()).decode(), LAG)
 
 
 async def test_metrics_are_computed_on_demand_and_shared_by_readers() -> None:

@@ -87,7 +87,7 @@ def test_unknown_parameters_are_refused(servers: LocalCluster) -> None:
 def test_offsets_are_integers_and_text_stays_text() -> None:
     page = MetricsPage()
     page.add("kafka_consumergroup_current_offset", 2**63 - 1, consumergroup='a"b\\c\nd', topic="t", partition=0)
-    assert page.encode().decode().splitlines()[2] == (
+    assert "".join(page.pieces()).splitlines()[2] == (
         r'kafka_consumergroup_current_offset{consumergroup="a\"b\\c\nd",topic="t",partition="0"} 9223372036854775807'
     )
 
@@ -97,7 +97,7 @@ def test_too_many_lines_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     page = MetricsPage()
     for number in range(5):
         page.add("kafka_topic_partitions", 1, topic=f"t{number}")
-    lines = page.encode().decode().splitlines()
+    lines = "".join(page.pieces()).splitlines()
     assert lines[-1] == "ottla_series_dropped 2"
     assert len([line for line in lines if line.startswith("kafka_")]) == 3
     assert set(page.families) <= set(FAMILIES)

@@ -8,28 +8,28 @@ from ottla.broker.metrics.node_metrics import Metrics
 from ottla.common.scheduling import AT_ONCE
 
 
-def samples(metrics: Metrics) -> dict[tuple[str, tuple[tuple[str, str], ...]], float]:
-    families = text_string_to_metric_families(metrics.exposition().decode())
+async def samples(metrics: Metrics) -> dict[tuple[str, tuple[tuple[str, str], ...]], float]:
+    families = text_string_to_metric_families((await metrics.exposition_in_turns()).decode())
     return {(s.name, tuple(sorted(s.labels.items()))): s.value for family in families for s in family.samples}
 
 
-def test_bytes_are_exported_as_counters() -> None:
+async def test_bytes_are_exported_as_counters() -> None:
     metrics = Metrics()
     metrics.bytes_in += 7
     metrics.bytes_to_consumers += 3
     metrics.bytes_to_replicas += 5
-    found = samples(metrics)
+    found = await samples(metrics)
     assert found["ottla_produce_bytes_total", ()] == 7
     assert found["ottla_fetch_bytes_total", (("to", "consumer"),)] == 3
     assert found["ottla_fetch_bytes_total", (("to", "replica"),)] == 5
 
 
-def test_durations_are_exported_as_a_histogram_whose_counts_only_rise() -> None:
+async def test_durations_are_exported_as_a_histogram_whose_counts_only_rise() -> None:
     metrics = Metrics()
     for seconds in (0.0001, 0.0005, 0.002, 3.0, 60.0):
         metrics.answered("produce", seconds)
     metrics.answered("fetch", 1.0)
-    found = samples(metrics)
+    found = await samples(metrics)
     name, produce = "ottla_request_seconds_bucket", ("api", "produce")
     counts = {
         le: found[name, (produce, ("le", le))] for le in ("0.0005", "0.001", "0.0025", "2.5", "5.0", "10.0", "+Inf")

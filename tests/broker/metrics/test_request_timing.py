@@ -209,12 +209,12 @@ def test_many_durations_count_as_they_do_one_by_one(durations_s):
     assert (together.counts, together.sum_s) == (one_by_one.counts, pytest.approx(one_by_one.sum_s))
 
 
-def test_every_request_is_on_the_page_and_few_are_pending():
+async def test_every_request_is_on_the_page_and_few_are_pending():
     node = Node(0)
     for _ in range(2 * PENDING_MAX + 7):
         node.request("produce", local=0.25, remote=2)
     assert len(node.requests.of("kafka", "produce").pending) == 4 * 7
-    page, count = node.metrics.exposition().decode(), 2.0 * PENDING_MAX + 7
+    page, count = (await node.metrics.exposition_in_turns()).decode(), 2.0 * PENDING_MAX + 7
     bucket = 'ottla_request_phase_seconds_bucket{api="produce",le="%s",phase="remote",protocol="kafka"}'
     assert f"{bucket % 0.5} 0.0\n{bucket % 2.5} {count}\n" in page
     assert f'ottla_request_seconds_sum{{api="produce"}} {count * 2.25}\n' in page
@@ -302,7 +302,7 @@ def test_long_polls_are_requests_that_exist():
     assert known | {":".join(route) for route in ROUTES} >= request_timing.LONG_POLLS
 
 
-def test_the_log_is_rate_limited_and_counts_what_it_leaves_out():
+async def test_the_log_is_rate_limited_and_counts_what_it_leaves_out():
     node = Node()
     with capture_logs() as lines:
         node.now_s += 3600  # a quiet time does not allow a longer burst
@@ -313,7 +313,7 @@ def test_the_log_is_rate_limited_and_counts_what_it_leaves_out():
             node.request("produce", local=2)
     assert [line.get("suppressed", 0) for line in lines] == [0] * SLOW_LINES_BURST + [5]
     counter = f'ottla_slow_requests_total{{api="produce",protocol="kafka"}} {SLOW_LINES_BURST + 7}.0'
-    assert counter in node.metrics.exposition().decode()
+    assert counter in (await node.metrics.exposition_in_turns()).decode()
 
 
 def test_topics_and_groups_are_found_in_requests_of_all_protocols():

@@ -113,10 +113,10 @@ async def test_records_are_deleted_only_after_their_replacement_is_committed(
     else:
         write(replacement)
     for _ in range(3):
-        context.sweep()
+        list(context.sweeping())
         context.flush()
         assert (log.log_start_offset, here.replica.high_watermark, log.log_end_offset) == (0, 2, 3)
     here.followers_fetch()
-    context.sweep()
+    list(context.sweeping())
     assert log.log_start_offset == (3 if isinstance(replacement, DeleteState) else 2)
     context.close()

@@ -1,6 +1,7 @@
 """Plans of a rebalancing are even, separate racks, move no more than needed, and keep the number of replicas."""
 
 from collections import Counter
+from collections.abc import Collection
 
 import pytest
 from hypothesis import given, settings, strategies as st
@@ -13,7 +14,6 @@ from ottla.client.administration.rebalancing import (
     Replicas,
     extend,
     plan,
-    spread,
     vacate,
 )
 from ottla.log.model import BrokerId, TopicPartitionKey
@@ -30,6 +30,10 @@ def layouts(draw: st.DrawFn) -> tuple[dict[TopicPartitionKey, Replicas], dict[Br
         ("t", number): tuple(draw(st.permutations(brokers))[:factor]) for number in range(draw(st.integers(0, 12)))
     }
     return partitions, {broker: racks[broker] if named else None for broker in brokers}
+
+
+def spread(counts: Collection[int]) -> int:
+    return max(counts) - min(counts)
 
 
 def carried_out(partitions: dict[TopicPartitionKey, Replicas], moves: list[Move]) -> dict[TopicPartitionKey, Replicas]:

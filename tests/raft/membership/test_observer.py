@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from ottla.common.clock import SystemClock
 from ottla.common.randomness import SystemRandomSource
 from ottla.raft.consensus.compaction import CompactionSettings
+from ottla.raft.consensus.proposals import AppliedIndex
 from ottla.raft.consensus.pysyncobj_core import APPLYING_S
 from ottla.raft.consensus.snapshot import SnapshotId
 from ottla.raft.consensus.snapshot_manager import Captured, StateHooks
@@ -45,6 +46,7 @@ class Watcher:
 
     def __init__(self, nodes: list[Node], session: ClientSession, secret: bytes | None = b"s", cluster_id: str = "c"):
         self.applied: list[bytes] = []
+        self.index = AppliedIndex()
         self.heard = 0
         self.fatal: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         self.observer = MetadataObserver(
@@ -59,6 +61,7 @@ class Watcher:
             committed=lambda: self.heard,
             run_blocking=self.run_blocking,
             on_fatal=self.fatal.set_result,
+            applied=self.index,
         )
 
     def apply(self, index: int, term: int, command: bytes) -> bytes:
@@ -91,7 +94,7 @@ async def test_an_observer_applies_what_is_committed_and_knows_who_leads(tmp_pat
         await propose(leader, 5)
         async with watching(nodes) as watcher:
             last = await propose(leader, 3)
-            await watcher.observer.wait_applied(last, WAIT_S)
+            await watcher.index.wait(last, WAIT_S)
             assert watcher.applied == leader.applied
             assert watcher.observer.leader_id == leader.id
             assert watcher.observer.term == leader.q.term
@@ -113,7 +116,7 @@ async def test_it_finds_the_voters_when_all_that_it_knows_are_gone(tmp_path: Pat
         watcher.observer._contacts, watcher.observer._order, watcher.observer._turn = gone, [8], 0
         watcher.observer._find_voters = find
         await watcher.observer.start()
-        await watcher.observer.wait_applied(await propose(leader, 3), WAIT_S)
+        await watcher.index.wait(await propose(leader, 3), WAIT_S)
         await watcher.observer.stop()
 
 
@@ -139,12 +142,12 @@ async def test_it_continues_with_another_voter_when_its_own_dies_and_hears_of_th
     async with cluster(tmp_path) as nodes:
         leader = await until(nodes, lambda: active(nodes))
         async with watching(nodes) as watcher:
-            await watcher.observer.wait_applied(await propose(leader, 3), WAIT_S)
+            await watcher.index.wait(await propose(leader, 3), WAIT_S)
             reported_by = nodes[watcher.observer._turn]
             await reported_by.stop()
             left = [node for node in nodes if node is not reported_by]
             leader = await until(left, lambda: active(left))
-            await watcher.observer.wait_applied(await propose(leader, 3), WAIT_S)
+            await watcher.index.wait(await propose(leader, 3), WAIT_S)
             assert watcher.applied == leader.applied
             assert watcher.observer.leader_id == leader.id
 
@@ -164,7 +167,7 @@ async def test_one_that_is_far_behind_takes_a_snapshot_first(tmp_path: Path) -> 
                 snapshot_taken(leader, 20), until(nodes, lambda node=node: node.q._wal.base_index > 20)
             )
         async with watching(nodes) as watcher:
-            await watcher.observer.wait_applied(await propose(leader, 3), WAIT_S)
+            await watcher.index.wait(await propose(leader, 3), WAIT_S)
             assert watcher.observer.snapshots_installed >= 1
             assert watcher.applied == leader.applied
 
@@ -173,11 +176,11 @@ async def test_a_voter_that_stays_behind_what_it_heard_of_is_left(tmp_path: Path
     async with cluster(tmp_path) as nodes:
         leader = await until(nodes, lambda: active(nodes))
         async with watching(nodes) as watcher:
-            await watcher.observer.wait_applied(await propose(leader, 1), WAIT_S)
+            await watcher.index.wait(await propose(leader, 1), WAIT_S)
             reported_by = watcher.observer._turn
             watcher.heard = leader.q.commit_index + 1000  # nobody has it yet
             left = asyncio.Event()
-            watcher.observer.add_listener(lambda: watcher.observer._turn != reported_by and left.set())
+            watcher.index.add_listener(lambda: watcher.observer._turn != reported_by and left.set())
             async with asyncio.timeout(WAIT_S):
                 await left.wait()
 
@@ -189,7 +192,7 @@ async def test_nothing_is_revealed_without_proof_of_membership(tmp_path: Path, o
         last = await propose(leader, 2)
         async with watching(nodes, **options) as watcher:
             with pytest.raises(TimeoutError):
-                await watcher.observer.wait_applied(last, 0.3)
+                await watcher.index.wait(last, 0.3)
             assert watcher.applied == []
             assert not watcher.fatal.done()
 
@@ -200,7 +203,7 @@ async def test_a_voter_that_stood_for_a_term_nobody_heard_of_hides_no_leader(tmp
         async with watching(nodes) as watcher:
             watcher.observer._view = LeaderAndTerm(0, leader.q.term + 1)  # from a candidate that then died
             found = asyncio.Event()
-            watcher.observer.add_listener(lambda: watcher.observer.leader_id == leader.id and found.set())
+            watcher.index.add_listener(lambda: watcher.observer.leader_id == leader.id and found.set())
             async with asyncio.timeout(WAIT_S):
                 await found.wait()
             assert watcher.observer.term == leader.q.term
@@ -210,10 +213,10 @@ async def test_no_leader_is_known_if_no_voter_responds(tmp_path: Path) -> None:
     async with cluster(tmp_path) as nodes:
         leader = await until(nodes, lambda: active(nodes))
         async with watching(nodes) as watcher:
-            await watcher.observer.wait_applied(await propose(leader, 1), WAIT_S)
+            await watcher.index.wait(await propose(leader, 1), WAIT_S)
             assert watcher.observer.leader_id is not None
             gone = asyncio.Event()
-            watcher.observer.add_listener(lambda: watcher.observer.leader_id is None and gone.set())
+            watcher.index.add_listener(lambda: watcher.observer.leader_id is None and gone.set())
             for node in nodes:
                 node.q._tail._read_tail = lambda after: None  # it answers without any entries
             async with asyncio.timeout(WAIT_S):
@@ -225,14 +228,14 @@ async def test_without_a_secret_another_cluster_is_not_followed_either(tmp_path:
         leader = await until(nodes, lambda: active(nodes))
         last = await propose(leader, 2)
         async with watching(nodes, secret=None) as watcher:
-            await watcher.observer.wait_applied(last, WAIT_S)
+            await watcher.index.wait(last, WAIT_S)
         async with watching(nodes, secret=None, cluster_id="another") as watcher:
             with pytest.raises(TimeoutError):
-                await watcher.observer.wait_applied(last, 0.3)
+                await watcher.index.wait(last, 0.3)
             assert watcher.applied == []
         async with watching(nodes, EntryId(last, 99), secret=None, cluster_id="another") as watcher:
             with pytest.raises(TimeoutError):
-                await watcher.observer.wait_applied(last + 1, 0.3)
+                await watcher.index.wait(last + 1, 0.3)
             assert not watcher.fatal.done()
 
 
@@ -246,7 +249,7 @@ async def test_one_whose_history_is_another_stops(tmp_path: Path) -> None:
             async with asyncio.timeout(WAIT_S):
                 assert isinstance(await watcher.fatal, Diverged)
             with pytest.raises(TimeoutError):
-                await watcher.observer.wait_applied(last + 100, WAIT_S)
+                await watcher.index.wait(last + 100, WAIT_S)
 
 
 @pytest.mark.parametrize(

@@ -120,7 +120,7 @@ class Groups(RuleBasedStateMachine):
             return
         held = [partition for member in group.members.values() for partition in member.held]
         assert len(held) == len(set(held))
-        assert group.owners == {p: name for name, member in group.members.items() for p in member.held}
+        assert set(group.taken) == set(held)
         believed: dict[TopicIdPartition, str] = {}
         for name, reader in self.readers.items():
             member = group.members.get(name)

@@ -59,7 +59,7 @@ def check_one_owner(world: World, readers: list[Reader | ClassicReader]) -> None
     if isinstance(group, ConsumerGroupState):
         held = [partition for member in group.members.values() for partition in member.held]
         assert len(held) == len(set(held))
-        assert group.owners == {p: name for name, member in group.members.items() for p in member.held}
+        assert set(group.taken) == set(held)
         for reader in readers:
             member = group.members.get(reader.member_id)
             if member is not None and may_commit(reader):
@@ -548,7 +548,7 @@ def test_topics_by_regular_expression_those_too_that_come_later() -> None:
         ConsumerGroupHeartbeatRequest(GROUP, "m", response.member_epoch, topic_partitions=response.assignment)
     )
     assert topics_of(response) in (set(), {"t"}), "an empty one is none"
-    assert {partition.topic_id for partition in consumer_group(here).owners} == {topic_id("t")}
+    assert {partition.topic_id for partition in consumer_group(here).taken} == {topic_id("t")}
 
 
 @pytest.mark.parametrize("pattern", ["(", "(?<=a)b", "a" * 2_000, "(a{1000}){1000}", "\ud800"])

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 from ottla.broker.coordinator.group.classic_state import ClassicGroup, ClassicMember
-from ottla.broker.coordinator.group.coordinator import GroupProgress, progress_of
+from ottla.broker.coordinator.group.coordinator import GroupProgress, progress_in_pieces
 from ottla.broker.coordinator.group.decision import GroupLimits
 from ottla.broker.coordinator.group.group_table import GroupTable
 from ottla.broker.coordinator.group.records import CommittedOffset, GroupRecord, OffsetCommitKey
@@ -25,6 +25,10 @@ def table(*groups: str, topic: str = "t", of: TopicId | None = TOPICS["t"][0]) -
             value = CommittedOffset(Offset(7), None, "", 0, of)
             made.replay(GroupRecord(OffsetCommitKey(group, topic, partition), value), 0)
     return made
+
+
+def progress_of(tables: list[GroupTable], groups_max: int, offsets_max: int) -> list[GroupProgress]:
+    return [group for piece in progress_in_pieces(tables, groups_max, offsets_max, offsets_max) for group in piece]
 
 
 def test_the_first_groups_by_name_are_listed_whatever_partition_stores_them() -> None:

@@ -126,7 +126,7 @@ async def test_progress_in_deleted_topics_is_removed(here: Sharing) -> None:
     await here.ask(OpenQueueRequest("workers", ("jobs", "mails")))
     here.quorum.decide(DeleteTopic(JOBS))
     await here.see()
-    here.coordinator.shard_of("workers").sweep()
+    list(here.coordinator.shard_of("workers").sweeping())
     await until(lambda: here.coordinator.sync_shards() or not here.progress.starts(), interval_s=0)
     assert here.progress.starts(topic_id=MAILS)
 
@@ -149,7 +149,7 @@ async def test_a_share_group_keeps_its_name_and_progress(here: Sharing) -> None:
     assert (await here.ask(consumer)).error is ErrorCode.GROUP_ID_NOT_FOUND
     assert (await here.ask(classic)).error is ErrorCode.INCONSISTENT_GROUP_PROTOCOL
     assert (await here.ask(commit)).error is ErrorCode.GROUP_ID_NOT_FOUND
-    here.coordinator.shard_of("workers").sweep()
+    list(here.coordinator.shard_of("workers").sweeping())
     assert (await here.ask(OPEN)).error is ErrorCode.NONE
     assert here.progress.asked == 3
 
