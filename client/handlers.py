@@ -8,6 +8,8 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, ExitStack, suppress
 from typing import Any, TypeVar
 
+from ottla.common.tasks import is_async
+
 from .errors import ConfigError
 from .native_threads import SimpleQueue, start_thread
 
@@ -43,11 +45,6 @@ def end_if_forked(pid: int, error: BaseException | None) -> None:
     if os.getpid() != pid:
         code = error.code or 0 if isinstance(error, SystemExit) else int(error is not None)
         os._exit(code if isinstance(code, int) else 1)
-
-
-def is_async(handler: object) -> bool:
-    """Return whether a call of the handler only creates a coroutine."""
-    return inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(type(handler).__call__)
 
 
 def describe(error: BaseException, *, named: bool = True) -> str:

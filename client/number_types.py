@@ -18,6 +18,7 @@ Readers ignore a type that they do not know. The header says nothing about other
 import math
 import re
 from collections.abc import Mapping
+from decimal import Decimal
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -51,3 +52,8 @@ def number_type(declared: object) -> NumberType | None:
     if not isinstance(declared, str) or (name := _NAME.fullmatch(declared)) is None:
         return None
     return NumberType(name[1]) if name[1] else NumberType("decimal", (int(name[2]), int(name[3])))
+
+
+def exact_fraction(text: str) -> float | Decimal:
+    """Return a number as a float, or as a Decimal if a float would change its value."""
+    return number if Decimal(repr(number := float(text))) == Decimal(text) else Decimal(text)

@@ -3,7 +3,8 @@
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Generic, NamedTuple
+from itertools import compress
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple
 
 from ottla.log.batch.batch_format import Header
 from ottla.log.model import TopicPartitionKey as TopicPartitionKey
@@ -80,6 +81,12 @@ class RecordColumns(NamedTuple, Generic[K, V]):
         """Iterate over the records. This creates an object for each of them."""
         for fields in zip(*self[2:], strict=True):
             yield ConsumerRecord(self.topic, self.partition, *fields)
+
+
+def filter_records(records: RecordColumns[K, V], mask: Sequence[bool]) -> RecordColumns[K, V]:
+    """Return the records at whose positions ``mask`` is true."""
+    columns: list[Any] = [list(compress(column, mask)) for column in records[2:]]
+    return RecordColumns(records.topic, records.partition, *columns)
 
 
 TEN_DIGITS = range(10**9, 10**10)

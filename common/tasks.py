@@ -1,6 +1,7 @@
 """Helpers for asyncio tasks: keeping them while they run, cancelling them, and waiting with a timeout."""
 
 import asyncio
+import inspect
 from collections.abc import Awaitable, Coroutine
 from contextlib import suppress
 from typing import Any, TypeVar
@@ -25,6 +26,11 @@ async def wait_at_most(timeout_s: float | None, work: Awaitable[object]) -> None
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             await work
+
+
+def is_async(function: object) -> bool:
+    """Return whether a call of ``function`` only creates a coroutine."""
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
 
 
 def retrieve_exception(future: asyncio.Future[Any]) -> None:

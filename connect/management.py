@@ -6,13 +6,11 @@ It works through the topics of the workers, which need not be reachable from a n
 from collections.abc import Awaitable, Callable, Collection
 from typing import Any
 
-import msgspec
-
 from ottla.client import Client
 
 from .secrets import shown_settings
 from .tasks.dead_letters import dead_letter_topic as dead_letter_topic
-from .tasks.offset_store import positions_if_any
+from .tasks.offset_store import position_text, positions_if_any
 from .tasks.offsets_topic import shared_positions as shared_positions
 from .workers.configs import ConfigRecords, Configs, TargetState, removed, restarted, targeted
 from .workers.groups import group_of
@@ -23,7 +21,7 @@ from .workers.overview import (
     count_workers,
     overview_of,
 )
-from .workers.properties import CLASS, is_sink
+from .workers.properties import CLASS, type_of as type_of
 from .workers.statuses import Statuses
 from .workers.topic_reader import replay
 
@@ -48,11 +46,6 @@ def worker_groups(topics: Collection[str]) -> list[str]:
     return sorted(name for name in names if f"{name}-configs" in topics)
 
 
-def type_of(connector: ConnectorOverview) -> str:
-    """Return the connector's type as Kafka Connect names it: "sink" or "source"."""
-    return "sink" if is_sink(connector.properties) else "source"
-
-
 def class_of(connector: ConnectorOverview) -> str:
     """Return the name of a connector's class, such as ``files-sink``."""
     return connector.properties.get(CLASS) or connector.properties.get("use") or ""
@@ -66,13 +59,7 @@ def shown_config(connector: ConnectorOverview) -> dict[str, str]:
 async def source_positions(client: Client, group: str, name: str) -> list[tuple[str, str]]:
     """Return each unit of a source with its position, as `ottla connect offsets` shows them."""
     positions = await positions_if_any(client, name, group_of(group).offsets, waits=False)
-    return [(_text(unit), _text(position)) for unit, position in positions]
-
-
-def _text(given: Any) -> str:
-    if isinstance(given, dict) and given.keys() == {"unit"}:
-        given = given["unit"]
-    return given if isinstance(given, str) else msgspec.json.encode(given).decode()
+    return [(position_text(unit), position_text(position)) for unit, position in positions]
 
 
 async def change_connector(

@@ -6,6 +6,7 @@ from functools import lru_cache
 from typing import Any
 
 from ottla.client import ConfigError
+from ottla.common.tasks import is_async
 
 from .errors import ProgramError
 from .values import IMMUTABLE
@@ -13,11 +14,6 @@ from .values import IMMUTABLE
 NEVER_AWAITABLE = IMMUTABLE | {dict, list, tuple}
 """Common types of results that are not awaitable, so that fast paths can skip ``is_awaitable``."""
 REMEDY = "Await it in a map before or after this step."
-
-
-def is_async(function: object) -> bool:
-    """Return whether a function is known to return a coroutine."""
-    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
 
 
 @lru_cache(1_000)

@@ -5,8 +5,6 @@ from pathlib import Path
 from shlex import quote
 from typing import Any
 
-import msgspec
-
 from ottla.client import Client, ConfigError, NotAuthorized, TopicNotFound
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, eprint, visible
@@ -20,6 +18,7 @@ from ottla.connect.tasks.offset_store import (
     begin_anew,
     forget_positions,
     move_to_group,
+    position_text,
     read_positions,
     records_in_group,
 )
@@ -77,7 +76,10 @@ def _setting_row(found: SettingDescription) -> Row:
 
 def show_offsets(name: str, servers: str, group: str, output: Output) -> None:
     """Print each unit of a source with its position. Raises NotFound."""
-    rows = [{"unit": _text(unit), "position": _text(position)} for unit, position in _found(name, servers, group)]
+    rows = [
+        {"unit": position_text(unit), "position": position_text(position)}
+        for unit, position in _found(name, servers, group)
+    ]
     show_rows(rows, ("unit", "position"), output)
 
 
@@ -177,10 +179,3 @@ def _found(name: str, servers: str, group: str) -> list[tuple[Any, Any]]:
         )
         raise NotFound(f"no source {name} has stored a position in the worker group {group_of(group).name}", hint=hint)
     return found
-
-
-def _text(given: Any) -> str:
-    """Format a unit or position for display: a string as it is, anything else as JSON."""
-    if isinstance(given, dict) and given.keys() == {"unit"}:
-        given = given["unit"]
-    return given if isinstance(given, str) else msgspec.json.encode(given).decode()

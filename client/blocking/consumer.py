@@ -12,6 +12,7 @@ from types import TracebackType
 from typing import Any, Generic, Self
 
 from ottla.common.durations import Duration, seconds_from_zero
+from ottla.common.tasks import is_async
 from ottla.log.model import TopicPartition
 
 from .. import consumer as _consumer, group_consumer as _group_consumer
@@ -21,7 +22,7 @@ from ..consume.reader import Decode
 from ..consume.runner import DELIVERY_RECORDS, ConsumerRunner
 from ..consume.unfinished_records import Delivery
 from ..errors import ConfigError, OttlaError
-from ..handlers import Around, is_async, with_hook
+from ..handlers import Around, with_hook
 from ..holders import blocking_reader
 from ..records import ConsumerRecord, K, RecordColumns, V
 from ..signals import stopping_on_sigterm

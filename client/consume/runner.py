@@ -16,7 +16,9 @@ from contextlib import ExitStack, closing
 from time import monotonic
 from typing import Any, Protocol
 
-from ..handlers import TURN_S, HandlerThreads, completed, is_async, needs_await
+from ottla.common.tasks import is_async
+
+from ..handlers import TURN_S, HandlerThreads, completed, needs_await
 from .arguments import check_whole
 from .reader import Decode, RecordReader
 from .single_reader import ReaderGuard

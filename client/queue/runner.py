@@ -17,11 +17,11 @@ from time import monotonic
 from typing import Any, NamedTuple
 
 from ottla.common.durations import Duration, seconds_from_zero, seconds_of
-from ottla.common.tasks import wait_at_most
+from ottla.common.tasks import is_async, wait_at_most
 
 from ..cluster.tasks import despite_cancellation
 from ..errors import ConfigError, LockLost, OttlaError
-from ..handlers import TURN_S, HandlerThreads, Outcome, completed, describe, end_if_forked, is_async, needs_await
+from ..handlers import TURN_S, HandlerThreads, Outcome, completed, describe, end_if_forked, needs_await
 from ..interrupts import without_sdk
 from .job import Job, JobInThread
 

@@ -6,7 +6,7 @@ from ..produce.appender import content_size, header_list, header_size
 from ..produce.encoding import OutgoingColumns, encode_columns
 from ..produce.partitioner import Partitioner
 from ..produce.record_placement import MAX_MESSAGE_BYTES
-from ..records import TEN_DIGITS, TopicPartitionKey, timestamp_error
+from ..records import TEN_DIGITS, TopicPartitionKey, filter_records, timestamp_error
 from ..serializers import ClusterCodec, FunctionCodec, JsonCodec, NeedsCluster, Unframed, codec_for, encoder_for
 from ..tables import require_arrow
 from ..typed.annotations import TypeExpression, union_classes
@@ -27,6 +27,7 @@ __all__ = [
     "content_size",
     "encode_columns",
     "encoder_for",
+    "filter_records",
     "header_list",
     "header_size",
     "parse_time",

@@ -10,7 +10,7 @@ Whatever else it refuses, such as an unknown field, also sends the batch to the 
 """
 
 from collections import defaultdict, deque
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from itertools import repeat
 from typing import Any, NamedTuple
@@ -19,7 +19,7 @@ import msgspec
 import pyarrow as pa
 import pyarrow.json
 
-from ..records import RecordColumns
+from ..records import RecordColumns, filter_records
 from ..serializers import UndecodableRecord
 from .cells import column_of, given_parser, has_large_number, variants_of, with_parsed
 from .field_types import FieldType, arrow_type
@@ -100,7 +100,8 @@ class RowConverter:
         if arrays is None:
             rows = self._rows(records, errors)
             if errors:
-                records = _without(records, {each.offset for each in errors})
+                failed = {each.offset for each in errors}
+                records = filter_records(records, [offset not in failed for offset in records.offsets])
             arrays = self._field_arrays(rows, rest)
         arrays |= self._record_arrays(records, rest)
         rows_batch = pa.RecordBatch.from_arrays([arrays[name] for name in self.schema.names], schema=self.schema)
@@ -282,12 +283,6 @@ def _text_or_bytes(data: bytes) -> str | bytes:
         return data.decode()
     except UnicodeDecodeError:
         return data
-
-
-def _without(records: RecordColumns[bytes, bytes], offsets: Collection[int]) -> RecordColumns[bytes, bytes]:
-    kept = [index for index, offset in enumerate(records.offsets) if offset not in offsets]
-    columns: list[Any] = [[column[index] for index in kept] for column in records[2:]]
-    return RecordColumns(records.topic, records.partition, *columns)
 
 
 def _undecodable(records: RecordColumns[bytes, bytes], offset: int, reason: ValueError) -> UndecodableRecord:

@@ -30,6 +30,8 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppres
 from itertools import repeat
 from typing import Any, NamedTuple, Protocol
 
+import msgspec
+
 from ottla.client import (
     BufferFull,
     Client,
@@ -402,3 +404,10 @@ async def _write_positions(
         value = None if position is None else position_value(position)
         for partition in copies.get(key) or (None,):
             await transaction.send(topic, value, key=key, partition=partition)
+
+
+def position_text(given: Any) -> str:
+    """Format a unit or position for display: a string as it is, anything else as JSON."""
+    if isinstance(given, dict) and given.keys() == {"unit"}:
+        given = given["unit"]
+    return given if isinstance(given, str) else msgspec.json.encode(given).decode()

@@ -52,6 +52,11 @@ def is_sink(properties: Properties) -> bool:
     return "topics" in properties or REGEX in properties
 
 
+def type_of(properties: Properties) -> str:
+    """Return the connector's type as Kafka Connect names it: "sink" or "source"."""
+    return "sink" if is_sink(properties) else "source"
+
+
 def task_count(properties: Properties) -> int:
     """Return the number of tasks: one for a source, and ``tasks.max`` for a sink."""
     given = properties.get("tasks.max", "1")

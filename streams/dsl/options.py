@@ -7,8 +7,8 @@ from typing import Any, NamedTuple, TypedDict
 
 from ottla.client import Codec, ConfigError
 from ottla.common.durations import Duration, seconds_of
+from ottla.common.tasks import is_async
 
-from ..awaitables import is_async
 from ..errors import OnError, Retry, check_on_error
 from ..state.codecs import BYTES
 from ..state.steps import Fold

@@ -1,7 +1,6 @@
 """The state directory of a worker. With its files, a restart need not restore whole changelogs."""
 
 import fcntl
-import os
 import time
 import uuid
 from collections.abc import Callable, Iterator
@@ -12,7 +11,7 @@ from typing import IO, NamedTuple
 from urllib.parse import quote, unquote
 
 from ottla.client import OttlaError
-from ottla.common.system import boot_id, sync_file
+from ottla.common.system import boot_id, sync_path
 
 from .task_file import StoreCache, TaskFile
 
@@ -111,7 +110,7 @@ def store_files(directory: Path, memory: StoreCache, now_ms: Callable[[], int]) 
     finally:
         with usable(directory):
             for file in directory.rglob("*"):
-                _sync(file)
+                sync_path(file)
             _write(marker, "")
 
 
@@ -127,13 +126,5 @@ def copies(directory: Path) -> dict[tuple[str, int], float]:
 def _write(file: Path, text: str) -> None:
     file.touch(0o600)
     file.write_text(text)
-    _sync(file)
-    _sync(file.parent)
-
-
-def _sync(file: Path) -> None:
-    descriptor = os.open(file, os.O_RDONLY)
-    try:
-        sync_file(descriptor)
-    finally:
-        os.close(descriptor)
+    sync_path(file)
+    sync_path(file.parent)

@@ -24,6 +24,8 @@ Invariants:
 * A session does not expire while the member waits for a JoinGroup or SyncGroup response.
 """
 
+from collections.abc import Mapping
+
 from ottla.protocol.classic_groups import (
     HeartbeatRequest,
     HeartbeatResponse,
@@ -51,6 +53,16 @@ SESSION, JOIN, SYNC, PENDING, REVOKE = "session", "join", "sync", "pending", "re
 """
 REBALANCE_MS_MAX = 3_600_000
 """Limit of the time that a rebalance waits for its members."""
+
+
+def check_static_member(instances: Mapping[str, str], member_id: str, instance_id: str | None) -> None:
+    """Raise ApiError if a request has an instance id that is unknown, or belongs to another member."""
+    if instance_id is not None:
+        owner = instances.get(instance_id)
+        if owner is None:
+            raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member with the instance id {instance_id}")
+        if owner != member_id:
+            raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another process uses the instance id {instance_id}")
 
 
 def check_session(limits: GroupLimits, request: JoinGroupRequest) -> None:
@@ -165,12 +177,7 @@ class ClassicProtocol:
 
     @staticmethod
     def _require(group: ClassicGroup, member_id: str, instance_id: str | None) -> ClassicMember:
-        if instance_id is not None:
-            owner = group.instances.get(instance_id)
-            if owner is None:
-                raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member with the instance id {instance_id}")
-            if owner != member_id:
-                raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another process uses the instance id {instance_id}")
+        check_static_member(group.instances, member_id, instance_id)
         member = group.members.get(member_id)
         if member is None:
             raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {member_id or 'with an empty id'}")

@@ -34,7 +34,7 @@ from ...errors import ApiError
 from ..state_machine import ResponseHandle, Timers
 from . import targets
 from .assigned_partitions import NO_PARTITIONS, AssignedPartitions
-from .classic import PENDING, REVOKE, SESSION, SYNC, GroupTimerKey, check_session, rebalance_ms
+from .classic import PENDING, REVOKE, SESSION, SYNC, GroupTimerKey, check_session, check_static_member, rebalance_ms
 from .classic_state import CONSUMERS, ClassicGroup, ClassicMember
 from .consumer import ConsumerGroupDecision, reconcile, remove, take_over
 from .consumer_state import ConsumerGroupMember, ConsumerGroupState, subscription_of
@@ -464,12 +464,7 @@ class MixedProtocol:
 
 def require(group: ConsumerGroupState, member_id: str, instance_id: str | None) -> ConsumerGroupMember:
     """Return a member that uses the classic protocol. Raises ApiError."""
-    if instance_id is not None:
-        owner = group.instances.get(instance_id)
-        if owner is None:
-            raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member with the instance id {instance_id}")
-        if owner != member_id:
-            raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another process uses the instance id {instance_id}")
+    check_static_member(group.instances, member_id, instance_id)
     member = group.members.get(member_id)
     if member is None or not member.classic:
         raise ApiError(

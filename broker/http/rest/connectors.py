@@ -163,7 +163,7 @@ async def rows_of(context: RestContext, group: str) -> tuple[list[ConnectorRow],
     rows = [
         ConnectorRow(
             connector=each.name,
-            type=management.type_of(each),
+            type=management.type_of(each.properties),
             use=management.class_of(each),
             state=str(each.state),
             tasks=len(each.tasks),
@@ -185,7 +185,7 @@ async def state_of(context: RestContext, group: str, name: str) -> ConnectorStat
     now = await context.around.metrics.now()
     return ConnectorState(
         connector=name,
-        type=management.type_of(overview),
+        type=management.type_of(overview.properties),
         use=management.class_of(overview),
         state=str(overview.state),
         workers=_workers(overview),
@@ -214,7 +214,9 @@ def _workers(each: ConnectorOverview) -> list[str]:
 def _lag(context: RestContext, now: ClusterSample, each: ConnectorOverview) -> int | None:
     """Return the lag of a sink. None for a source, an unknown lag, or a caller who may not see the sink's group."""
     group = f"connect-{each.name}"
-    return now.lag_of(group) if management.type_of(each) == "sink" and context.may_see("group", group) else None
+    return (
+        now.lag_of(group) if management.type_of(each.properties) == "sink" and context.may_see("group", group) else None
+    )
 
 
 async def _dead_letters(context: RestContext, now: ClusterSample, name: str) -> int:

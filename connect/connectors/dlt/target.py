@@ -15,6 +15,8 @@ os.environ["RUNTIME__DLTHUB_TELEMETRY"] = "false"
 import dlt
 from dlt.common.schema import Schema
 
+from ottla.client.number_types import exact_fraction
+
 from .columns import DltColumn, DltColumns, Inexact
 
 RowsByTable = dict[str, dict[int, dict[str, Any]]]
@@ -33,7 +35,7 @@ def main() -> None:
     rows: RowsByTable = defaultdict(dict)
     keys: list[str] = []
     for number, line in enumerate(sys.stdin.buffer):
-        message = json.loads(line, parse_float=_fraction, parse_int=_integer)
+        message = json.loads(line, parse_float=exact_fraction, parse_int=_integer)
         if message["type"] == "SCHEMA":
             keys = message["key_properties"]
         else:
@@ -95,11 +97,6 @@ def _resource(name: str, rows: dict[int, dict[str, Any]], keys: list[str], hints
 def _key(value: Any) -> str:
     """Return a key field as text, so that 1, 1.0 and "1" are equal, as they are in a column."""
     return str(value).removesuffix(".0") if isinstance(value, float) else str(value)
-
-
-def _fraction(text: str) -> float | Decimal:
-    """Return a number as a float, or as a Decimal if a float would change its value."""
-    return number if Decimal(repr(number := float(text))) == Decimal(text) else Decimal(text)
 
 
 def _integer(text: str) -> int | Decimal:

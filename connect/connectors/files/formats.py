@@ -6,12 +6,13 @@ import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
-from decimal import Decimal
 from functools import partial
 from itertools import islice, takewhile
 from typing import Any, BinaryIO
 
 import msgspec
+
+from ottla.client.number_types import exact_fraction
 
 from ...model import Bad, Headers, Record, Records
 from .cell_types import CellTypes
@@ -261,11 +262,7 @@ def _decoded(line: bytes, key: str) -> Any:
     return _EXACT.decode(line)
 
 
-def _fraction(text: str) -> float | Decimal:
-    return number if Decimal(repr(number := float(text))) == Decimal(text) else Decimal(text)
-
-
-_EXACT = msgspec.json.Decoder(float_hook=_fraction)
+_EXACT = msgspec.json.Decoder(float_hook=exact_fraction)
 
 
 def _is_json(text: str) -> bool:

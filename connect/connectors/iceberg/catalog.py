@@ -22,12 +22,12 @@ from sqlalchemy.exc import ArgumentError, SQLAlchemyError
 
 from ottla.client import ConfigError
 from ottla.common.extras import install_command
-from ottla.common.system import sync_file
+from ottla.common.system import sync_file, sync_path
 from ottla.log.remote.access import BadAccess, is_bucket_url
 
 from ...model import DestinationError
 from ..credentials import parse_credentials
-from ..parquet.folder import make_directory, sync_directory
+from ..parquet.folder import make_directory
 from .projection import correct_projection
 
 CATALOG_FILE, CATALOG_NAME = "catalog.db", "ottla"
@@ -217,6 +217,6 @@ class _SyncedStream(BufferedWriter):
             if not self.closed:
                 self.flush()
                 sync_file(self.fileno())
-                sync_directory(Path(self.name).parent)
+                sync_path(Path(self.name).parent)
         finally:
             super().close()

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from decimal import Context, Decimal, InvalidOperation
-from itertools import accumulate, compress, groupby
+from itertools import accumulate, groupby
 from typing import Any, NamedTuple
 
 import msgspec
@@ -14,6 +14,7 @@ import pyarrow.compute as pc
 from msgspec.structs import replace
 
 from ottla.client import ConfigError
+from ottla.client.spi.records import filter_records
 from ottla.client.spi.schemas import ReadableCodec, SchemaCache
 from ottla.client.spi.tables import (
     ConvertedBatch,
@@ -100,7 +101,8 @@ class TopicRows:
         """Note the offsets of converted records and the reasons of bad ones. Returns the records that became rows."""
         failed = {error.offset: f"the value makes no row: {error.__cause__}" for error in converted.errors}
         self.bad |= {(records.partition, offset): reason for offset, reason in failed.items()}
-        records = _only(records, [offset not in failed for offset in records.offsets]) if failed else records
+        if failed:
+            records = filter_records(records, [offset not in failed for offset in records.offsets])
         self.partitions += [records.partition] * len(records.offsets)
         self.offsets += records.offsets
         return records
@@ -167,11 +169,6 @@ def _rounded(value: Decimal | None, kind: pa.Decimal128Type) -> Decimal | None:
 
 def _names_key(records: Columns) -> bool:
     return any(records.headers) and any(header(headers, KEY) not in (None, b"[]") for headers in records.headers)
-
-
-def _only(records: Columns, mask: Sequence[bool]) -> Columns:
-    lists: list[Any] = [list(compress(column, mask)) for column in records[2:]]
-    return Columns(records.topic, records.partition, *lists)
 
 
 class _FieldConverter(TopicConverter):
@@ -379,7 +376,7 @@ class _UpsertConversion:
             yield known[fields]
 
     def _deletions(self, run: RecordRun) -> pa.Table:
-        records = _only(run.records, [value is None for value in run.records.values])
+        records = filter_records(run.records, [value is None for value in run.records.values])
         records = records._replace(values=[self._key_row(run.shape, key) for key in records.keys])
         converted = self._convert_columns(self._result.state.key_columns, records)
         records = self._result.note(records, converted)
@@ -465,7 +462,9 @@ def _joined(runs: Sequence[RecordRun]) -> list[RecordRun]:
 
 def _with_values(run: RecordRun) -> RecordRun:
     values = run.records.values
-    return run._replace(records=_only(run.records, [value is not None for value in values])) if None in values else run
+    if None not in values:
+        return run
+    return run._replace(records=filter_records(run.records, [value is not None for value in values]))
 
 
 def _field_names(value: bytes | None) -> tuple[str, ...] | None:

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Protocol
 from uuid import uuid4
 
-from ottla.common.system import sync_file
+from ottla.common.system import sync_file, sync_path
 
 from ...model import DestinationError
 from ...tasks.calls import call
@@ -90,7 +90,7 @@ class DirectoryFolder:
 
     def _sync_parents(self, path: Path) -> None:
         for parent in path.relative_to(self._directory).parents:
-            sync_directory(self._directory / parent)
+            sync_path(self._directory / parent)
 
     def _names(self, folder: Path) -> list[str]:
         def fail(error: OSError) -> None:
@@ -108,13 +108,4 @@ def make_directory(path: Path) -> None:
     if not path.is_dir():
         make_directory(path.parent)
         path.mkdir(exist_ok=True)
-        sync_directory(path.parent)
-
-
-def sync_directory(directory: Path) -> None:
-    """Make the names in a directory durable."""
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        sync_file(descriptor)
-    finally:
-        os.close(descriptor)
+        sync_path(path.parent)

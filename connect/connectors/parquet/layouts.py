@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ottla.client import ConfigError, NotAuthorized, SchemaNotFound
+from ottla.client.spi.records import filter_records
 from ottla.client.spi.schemas import SchemaCache
 from ottla.client.spi.tables import (
     VALUE,
@@ -207,9 +208,7 @@ def misfits(converted: ConvertedBatch) -> dict[int, list[str]]:
 
 
 def _at(records: Columns, offsets: set[int]) -> Columns:
-    kept = [index for index, offset in enumerate(records.offsets) if offset in offsets] if offsets else []
-    lists: list[Any] = [[column[index] for index in kept] for column in records[2:]]
-    return Columns(records.topic, records.partition, *lists)
+    return filter_records(records, [offset in offsets for offset in records.offsets] if offsets else [])
 
 
 def _is_text(key: bytes) -> bool:

@@ -15,13 +15,11 @@ import hashlib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Any
 
 import msgspec
 
-from ottla.client.spi.records import TopicPartitionKey
+from ottla.client.spi.records import TopicPartitionKey, filter_records
 
-from ...model import Columns
 from .destination import Database, KeyChange, TableError, TableName
 from .records import RecordRun
 
@@ -129,9 +127,8 @@ def current(facts: Facts, run: RecordRun) -> RecordRun | None:
     truncated_ms = facts.get(Fact.TRUNCATED_MS, records.topic)
     if truncated_ms is None or min(records.timestamps_ms) > truncated_ms:
         return run
-    later = [index for index, time_ms in enumerate(records.timestamps_ms) if time_ms > truncated_ms]
-    lists: list[list[Any]] = [[column[index] for index in later] for column in records[2:]]
-    return RecordRun(run.shape, Columns(records.topic, records.partition, *lists)) if later else None
+    later = filter_records(records, [time_ms > truncated_ms for time_ms in records.timestamps_ms])
+    return RecordRun(run.shape, later) if later.offsets else None
 
 
 class StoredOffsets:

@@ -14,7 +14,7 @@ from ...tasks.supervisor import ConnectorStatus
 from ..configs import STATES, ConfigRecords, Configs, TargetState, created, removed, restarted, restarted_task, targeted
 from ..groups import ConnectorTaskId
 from ..overview import DecideConfigChange, change
-from ..properties import Properties, check_properties, check_storable, is_sink
+from ..properties import Properties, check_properties, check_storable, type_of
 from ..statuses import TOPIC, Status
 from ..subprocess_runner import separately
 from ..worker import ConnectWorker
@@ -70,7 +70,7 @@ class ConnectorHandlers:
     def _info(self, name: str) -> dict[str, Any]:
         properties = self._worker.configs.connectors[name]
         tasks = [{"connector": name, "task": number} for _, number in self._tasks_of(name)]
-        return {"name": name, "config": shown_settings(properties), "tasks": tasks, "type": _type(properties)}
+        return {"name": name, "config": shown_settings(properties), "tasks": tasks, "type": type_of(properties)}
 
     def _status(self, name: str) -> dict[str, Any]:
         configs, statuses = self._worker.configs, self._worker.statuses
@@ -85,7 +85,7 @@ class ConnectorHandlers:
         if target is not TargetState.STARTED:  # the workers may not have reported the new status yet
             found["state"] = STATES[target]
         tasks = [{"id": task[1], **shown(statuses.tasks.get(task, unassigned))} for task in self._tasks_of(name)]
-        return {"name": name, "connector": found, "tasks": tasks, "type": _type(configs.connectors[name])}
+        return {"name": name, "connector": found, "tasks": tasks, "type": type_of(configs.connectors[name])}
 
     async def all(self, request: web.Request) -> web.Response:
         """List connectors, with ``expand`` also their settings and status."""
@@ -175,7 +175,7 @@ class ConnectorHandlers:
         await self._change(decide)
         if not is_new:
             return json_response({**self._info(name), "config": shown_settings(properties)})
-        shown = {"name": name, "config": shown_settings(properties), "tasks": [], "type": _type(properties)}
+        shown = {"name": name, "config": shown_settings(properties), "tasks": [], "type": type_of(properties)}
         return json_response(shown, 201, {"location": f"{request.scheme}://{request.host}/connectors/{name}"})
 
     async def create(self, request: web.Request) -> web.Response:
@@ -247,10 +247,6 @@ class ConnectorHandlers:
         topics = self._worker.statuses.topics.get(name, ())
         await self._worker.write_statuses([(f"{TOPIC}{topic}:connector-{name}", None) for topic in topics])
         return web.Response(status=202)
-
-
-def _type(properties: Properties) -> str:
-    return "sink" if is_sink(properties) else "source"
 
 
 def _shown(status: Status) -> dict[str, Any]:
