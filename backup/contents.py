@@ -28,6 +28,8 @@ _NAME = re.compile(rf"[0-9]{{8}}-[0-9]{{6}}-[0-9]{{3}}-[0-9a-f]{{{_DIGITS}}}")
 """A backup's name: the date, the time in UTC with milliseconds, and the start of the SHA-256. Names sort by age."""
 
 _Sha256 = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{64}\Z")]
+OFFSETS, QUEUES = "__consumer_offsets", "__share_group_state"
+"""The internal topics that have the progress of groups."""
 _Number = Annotated[int, msgspec.Meta(ge=0)]
 _Offset = Annotated[Offset, msgspec.Meta(ge=0)]
 

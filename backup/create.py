@@ -52,6 +52,8 @@ from .contents import (
     DATA,
     FORMAT,
     FORMAT_WITH_POINTERS,
+    OFFSETS,
+    QUEUES,
     SUFFIX,
     Backup,
     LogManifest,
@@ -191,8 +193,6 @@ async def retention_hold(nodes: Nodes) -> AsyncIterator[RetentionHold]:
 
 # --- Copying ----------------------------------------------------------------------------------------------------------
 
-PROGRESS_TOPICS = ("__consumer_offsets", "__share_group_state")
-"""The internal topics that have the progress of groups."""
 CONCURRENCY = 4
 """Logs that are copied at the same time."""
 ATTEMPTS = 3
@@ -318,7 +318,7 @@ async def _copy_topics(
 
     Also returns the producers whose transactions are committed, although some copied logs lack their markers.
     """
-    internal = [image.topics[name] for name in PROGRESS_TOPICS if name in image.topics]
+    internal = [image.topics[name] for name in (OFFSETS, QUEUES) if name in image.topics]
     chosen = [image.topics[name] for name in names]
     await nodes.refresh()
     await _check_deleted(nodes, [topic for topic in (*chosen, *internal) if topic.topic_id not in nodes.topics])

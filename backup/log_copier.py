@@ -14,9 +14,9 @@ from ottla.common.progress import Bar
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.environment.storage import Buffer
 from ottla.log.errors import CorruptBatch
-from ottla.log.model import BrokerId, LeaderEpoch, Offset, ProducerId, TopicIdPartition
+from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicIdPartition
 from ottla.log.partition.leader_epochs import LeaderEpochCache
-from ottla.protocol.backups import AbortedListed, DescribedLog, ListAbortedRequest, LogRead, ReadLogRequest
+from ottla.protocol.backups import AbortedListed, DescribedLog, ListAbortedRequest, LogRead, ReadLogRequest, Uncommitted
 from ottla.raft.metadata.image import NO_REMOTE_STORAGE, RemoteStorage
 
 from .contents import LogManifest, LogPart
@@ -27,7 +27,6 @@ from .nodes import LEADER_TIMEOUT_S, PAUSE_S, Nodes
 # Decides which parts of a log are copied, and cuts it into parts. Pure functions.
 
 PART_BYTES = 32 << 20
-Uncommitted = tuple[ProducerId, Offset, Offset]
 
 
 def parts_to_keep(before: LogManifest | None, log: DescribedLog, sizes: Mapping[str, int | None]) -> list[LogPart]:

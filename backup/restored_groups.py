@@ -21,11 +21,9 @@ from ottla.protocol.message import PIECE, pieces
 from ottla.protocol.offsets import EARLIEST
 from ottla.protocol.primitives import Malformed
 
-from .contents import Backup, BackupDamaged
+from .contents import OFFSETS, QUEUES, Backup, BackupDamaged
 from .locations import BackupLocation, read_stored
 from .nodes import Nodes
-
-OFFSETS, QUEUES = "__consumer_offsets", "__share_group_state"
 
 
 class BackedUpGroups(NamedTuple):

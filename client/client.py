@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, overload
 from uuid import UUID
 
 from .cluster.bulk_loading import without_collector
+from .limits import GROUP_MAX
 
 with without_collector():
     from ottla.common.clock import Clock
@@ -56,7 +57,6 @@ if TYPE_CHECKING:
 
 PRODUCER_ARGUMENTS = ("key", "value", "interceptors")
 TRANSACTION_ARGUMENTS = ("transactional_id", "consumer", "timeout_s", *PRODUCER_ARGUMENTS)
-GROUP_MAX = 255
 CODECS_MAX = 64
 KEY_TYPES = (str, bytes, int, float, UUID)
 """Keys whose encoding follows from their type. Any other may be JSON, or have a schema."""

@@ -6,7 +6,7 @@ header is a JSON object with the type of each field that may have such text:
 ======================  ================================================================================================
 ``"decimal(10,2)"``     a decimal with this precision and scale, such as ``"19.90"``
 ``"decimal"``           a decimal of any size
-``"float64"``           a JSON number, or one of ``NOT_FINITE``
+``"float64"``           a JSON number, or ``"NaN"``, ``"Infinity"`` or ``"-Infinity"``
 ``[TYPE]``              a list
 ``["string", TYPE]``    a map, which is a JSON object
 ``{"field": TYPE}``     a struct, with those of its fields that have such a type
@@ -15,7 +15,6 @@ header is a JSON object with the type of each field that may have such text:
 Readers ignore a type that they do not know. The header says nothing about other fields, nor about other records.
 """
 
-import math
 import re
 from collections.abc import Mapping
 from decimal import Decimal
@@ -25,7 +24,6 @@ from typing import Any, NamedTuple
 import msgspec
 
 TYPES = "ottla.types"
-NOT_FINITE = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
 _NAME = re.compile(r"(float64|decimal)|decimal\(([0-9]{1,3}),([0-9]{1,3})\)")
 
 

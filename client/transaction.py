@@ -42,7 +42,7 @@ from .group.partitions import Consumed
 from .group_consumer import GroupConsumer
 from .interrupts import hide_sdk_frames
 from .keys import NO_CONDITIONS
-from .limits import SECONDS_MAX
+from .limits import GROUP_MAX, SECONDS_MAX
 from .produce.encoding import EncodedColumns, HeadersLike, OutgoingColumns, RecordEncoding
 from .produce.options import ProducerOptions, with_delivery
 from .produce.transactional_id import ABORT_S, CurrentTransaction, TransactionalId
@@ -51,7 +51,6 @@ from .records import K, V
 
 log = logging.getLogger("ottla.client")
 
-GROUP_MAX = 255
 T = TypeVar("T")
 
 

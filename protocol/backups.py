@@ -14,6 +14,9 @@ from ottla.log.remote_pointer import RemotePointer
 from .error_codes import ErrorCode
 from .message import FetchOffset, GroupId, Int32, Many, Message
 
+Uncommitted = tuple[ProducerId, Offset, Offset]
+"""An open or aborted transaction: its producer, and the offsets at which it begins and ends."""
+
 # --- restoring --------------------------------------------------------------------------------------------------------
 # Requests that write the records and queues of a backup into a cluster.
 
@@ -136,7 +139,7 @@ class DescribedLog(Message):
     log_end: Offset = Offset(0)
     size_bytes: int = 0
     epochs: tuple[tuple[LeaderEpoch, Offset], ...] = ()
-    uncommitted: tuple[tuple[ProducerId, Offset, Offset], ...] = ()
+    uncommitted: tuple[Uncommitted, ...] = ()
     has_gaps: bool = False
     unlisted_end: Offset = Offset(0)
 
@@ -185,7 +188,7 @@ class ListAbortedRequest(Message, tag="list_aborted"):
 class AbortedListed(Message, tag="aborted_listed"):
     """The aborted transactions with records below ``end``, which may be lower than that of the request."""
 
-    aborted: tuple[tuple[ProducerId, Offset, Offset], ...]
+    aborted: tuple[Uncommitted, ...]
     end: Offset
 
 

@@ -27,6 +27,8 @@ REASON_LOST = "the reason was lost when the partition's leader changed"
 """The message of a dead letter that a later leader writes, if the cluster's level is too low to store reasons."""
 BLOCKED_MAX = 20_000
 """The most jobs of a partition in an ordered queue that wait for earlier ones with their keys. Later records stall."""
+DELAYED_MAX = 20_000
+"""With so many delayed jobs, later records of the partition are not scanned."""
 KEYS_SHOWN, KEY_BYTES_SHOWN = 10, 100
 """The most blocking keys in the description of a queue, and the most bytes shown of each."""
 JOBS_MAX = 10_000

@@ -37,6 +37,7 @@ from ottla.protocol.backups import (
     RestoreQueueRequest,
     StoreRequest,
     StoreResponse,
+    Uncommitted,
 )
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.commands import RestoreRemotePointers, RestoreRemotePointers2
@@ -55,7 +56,6 @@ from .controller_client import ControllerClient
 READ_BYTES_MAX = 4 << 20
 PARTS_LISTED = 16
 """So many footers are read for one ListAbortedRequest."""
-Uncommitted = tuple[ProducerId, Offset, Offset]
 
 
 async def describe_logs(manager: ReplicaManager, request: DescribeLogsRequest) -> DescribeLogsResponse:

@@ -37,7 +37,7 @@ from math import inf
 
 from ottla.common.backoff import exponential_s
 from ottla.log.model import Offset
-from ottla.protocol.jobs import BLOCKED_MAX
+from ottla.protocol.jobs import BLOCKED_MAX, DELAYED_MAX
 
 from ..peers.coordinator_messages import StateBatch, StateResult, StoredState, merged
 from .key_order import KeyOrder
@@ -56,8 +56,6 @@ from .record_states import (
 
 GRACE_S = 1.0
 """A lock expires this much later than the worker expects, to allow for the response's latency."""
-DELAYED_MAX = 20_000
-"""With so many delayed jobs, later records of the partition are not scanned."""
 REASON_BYTES_MAX = 1_000
 """So much of a reason is stored. A snapshot with the most archiving jobs then still fits into a batch."""
 ACQUISITIONS_MAX = 32_767

@@ -22,7 +22,7 @@ from ottla.common.dead_letters import PER_TOPIC, configured_topic
 from ottla.common.messages import counted, some_of, visible
 from ottla.protocol.addresses import Address
 from ottla.protocol.features import RETIRE_NODE_LEVEL
-from ottla.protocol.jobs import BLOCKED_MAX
+from ottla.protocol.jobs import BLOCKED_MAX, DELAYED_MAX
 from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS, SHARE
 from ottla.protocol.mirrors import STATE_PREFIX, mirror_in
@@ -108,7 +108,6 @@ def certificate_problems(cluster: "ClusterDescription", now_ms: int) -> Iterator
 GROUPS_MAX = 100
 """Further groups are not examined."""
 IDLE_S, DAY_S = 3_600, 86_400
-DELAYED_MAX = 20_000
 RETENTION, RETENTION_GROUPS = "retention.ms", "retention.groups"
 
 QueueProblem = tuple[bool, str, str]

@@ -15,11 +15,11 @@ from ..cluster.connection import ConnectionLost
 from ..cluster.metadata import Cluster
 from ..consume.options import check_name
 from ..errors import ConfigError, OttlaError, error_for
+from ..limits import GROUP_MAX
 from .requests import ask_broker
 
 TIMEOUT_S = 15.0
 ATTEMPT_S = 8.0
-GROUP_NAME_MAX = 255
 _TRY_AGAIN = frozenset(
     {ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}
 )
@@ -30,8 +30,8 @@ R = TypeVar("R", bound=GroupResponse | QueueRestored)
 def check_group(group: object) -> None:
     """Check a group's name. Raises ConfigError."""
     if not isinstance(group, str) or not group:
-        raise ConfigError(f"group is {group!r:.100}.", hint=f"Give a name of 1 to {GROUP_NAME_MAX} characters.")
-    check_name("group", group, GROUP_NAME_MAX)
+        raise ConfigError(f"group is {group!r:.100}.", hint=f"Give a name of 1 to {GROUP_MAX} characters.")
+    check_name("group", group, GROUP_MAX)
 
 
 async def send_to_coordinator(

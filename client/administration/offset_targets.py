@@ -15,6 +15,7 @@ from ..cluster.metadata import Cluster
 from ..consume.offsets import list_offsets, offsets_for_time
 from ..consume.times import parse_time
 from ..errors import ConfigError, OttlaError, RequestFailed
+from ..limits import OFFSET_MAX
 from .group_descriptions import OffsetChange
 from .requests import topic_id_with
 
@@ -24,7 +25,6 @@ SetTo = str | datetime | timedelta | Mapping[TopicPartitionKey, int | str]
 A time is a datetime with a time zone, a timedelta before now, or text such as ``@2026-11-01T00:00Z`` or ``@-1h``. In
 the mapping, a target is an offset, ``earliest`` or ``latest``."""
 
-OFFSET_MAX = 2**63 - 1
 TOPICS_AT_ONCE = 32
 TIMEOUT_S = 8.0
 ENDS = (EARLIEST, LATEST)

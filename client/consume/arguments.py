@@ -8,8 +8,7 @@ from ottla.common.durations import seconds_from_zero
 from ottla.log.model import TopicPartition
 
 from ..errors import ConfigError
-
-OFFSET_MAX = (1 << 63) - 1
+from ..limits import OFFSET_MAX
 
 
 def is_whole(number: Any) -> bool:

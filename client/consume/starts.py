@@ -11,7 +11,8 @@ from ottla.protocol.offsets import EARLIEST, LATEST
 from ottla.protocol.share_groups import BY_DURATION, duration_ms, is_start
 
 from ..errors import ConfigError
-from .arguments import OFFSET_MAX, check_offset, is_whole, pair
+from ..limits import OFFSET_MAX
+from .arguments import check_offset, is_whole, pair
 from .times import parse_time
 
 Start = str | int | datetime | timedelta | Mapping[int, int] | Mapping[tuple[str, int], int]

@@ -20,7 +20,8 @@ from uuid import UUID
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ..number_types import NOT_FINITE
+from ottla.common.non_finite import NON_FINITE
+
 from .field_types import DIGITS_MAX, FLOAT_INTEGER_MAX, FLOATS, INTEGER_RANGES, TIMESTAMPS, FieldType, arrow_type
 from .values import (
     DAY_NANOS,
@@ -93,8 +94,8 @@ def _float(rounded: Callable[[float], float], value: Any) -> float:
 
     An integer is returned as an int, so that the column can later refuse one that it would have to round.
     """
-    if type(value) is str and value in NOT_FINITE:
-        return NOT_FINITE[value]
+    if type(value) is str and value in NON_FINITE:
+        return NON_FINITE[value]
     if (exact := _decimal(value)).as_tuple().exponent == 0:
         return int(exact)
     if math.isinf(number := rounded(float(exact))) or (exact and not number):
@@ -297,7 +298,7 @@ def _fitters(kind: FieldType, form: str) -> dict[type, Convert]:
         exact = _as_float32 if kind.kind == "float32" else float
         return {
             int: lambda number: _if(abs(number) <= FLOAT_INTEGER_MAX, _equal(exact(number), number)),
-            str: NOT_FINITE.__getitem__,
+            str: NON_FINITE.__getitem__,
             JsonFraction: lambda text: _finite(_equal(exact(float(text)), float(text))),
         } | {float: lambda number: number if math.isnan(number) else _equal(exact(number), number)}
     if kind.kind in _TIME_CLASSES:

@@ -17,7 +17,8 @@ import msgspec
 import pyarrow as pa
 from msgspec.structs import replace
 
-from ..number_types import NOT_FINITE
+from ottla.common.non_finite import NON_FINITE
+
 from .values import DayNanos, JsonFraction, LocalNanos, UtcNanos, is_unicode
 
 DIGITS_MAX = 38
@@ -157,7 +158,7 @@ def observed(values: Sequence[Any], declared: FieldType = NULL, depth: int = 0) 
     """Return the type of values. Those that contradict a declared type are ignored, and will not fit their column."""
     if declared.kind == "null":
         kinds = {_INFERRED.get(each, JSON) for each in set(map(type, values)) - {type(None)}}
-        if STRING in kinds and all(value in NOT_FINITE for value in values if type(value) is str):
+        if STRING in kinds and all(value in NON_FINITE for value in values if type(value) is str):
             kinds = kinds - {STRING} | {NOT_FINITE_TEXT}
         return reduce(merged, (observed(values, each, depth) for each in kinds), NULL)
     if declared.kind not in ("struct", "list", "map"):

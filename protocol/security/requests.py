@@ -118,6 +118,7 @@ class ListUsersResponse(Message, tag="list_users"):
 
 # --- acls -------------------------------------------------------------------------------------------------------------
 # Requests that change, list and try the access control lists (ACLs). The fields are those of Kafka's AclBinding.
+# The metadata stores these values too, so a new one needs a feature level.
 
 ResourceType = Literal["topic", "group", "cluster", "transactional-id", "delegation-token", "user"]
 PatternType = Literal["literal", "prefixed"]

@@ -28,7 +28,7 @@ from ..consensus.barrier import RunSync
 from ..consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ..peers.feature_levels import KNOWN
 from ..peers.identity import FIRST_GENERATION, Generation, accepted
-from ..peers.session import BodyTooLarge, read_body
+from ..peers.session import PROOF_HEADER, BodyTooLarge, read_body
 from .bootstrap_rules import (
     JOIN_MISMATCH,
     VOTERS_MAX,
@@ -68,7 +68,6 @@ from .joining import JoinDelayed, JoinRefused, join_cluster
 # Without a secret there are no proofs; nodes with and without a secret refuse each other.
 
 BOOTSTRAP_PATH = "/internal/forming"
-PROOF_HEADER = "X-Ottla-Proof"
 REQUEST_TIMEOUT_S = 2.0
 BODY_BYTES_MAX = 64 << 10
 RESPONSE_BYTES_MAX = 512 << 10

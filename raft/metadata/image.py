@@ -14,6 +14,14 @@ import msgspec
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, Offset, PartitionEpoch, TopicId, new_tuple
 from ottla.log.remote_pointer import NO_POINTER, RemotePointer
 from ottla.protocol.mirrors import MIRROR_WRITER, TopicOrigin
+from ottla.protocol.security.requests import (
+    Mechanism as Mechanism,
+    Operation as Operation,
+    PatternType as PatternType,
+    Permission as Permission,
+    ResourceType as ResourceType,
+    TokenDigest as TokenDigest,
+)
 
 from .array_pieces import LongArray, pieces
 
@@ -31,30 +39,8 @@ ITERATIONS_MIN, ITERATIONS_MAX = 4_096, 16_384
 
 Mode = Literal["open", "trial", "on", "on-tls"]
 """``on-tls`` is mode ``on``, with TLS required from other machines. Plain ``on`` remains from releases without TLS."""
-Mechanism = Literal["SCRAM-SHA-256", "SCRAM-SHA-512"]
-ResourceType = Literal["topic", "group", "cluster", "transactional-id", "delegation-token", "user"]
-PatternType = Literal["literal", "prefixed"]
-Operation = Literal[
-    "all",
-    "read",
-    "write",
-    "create",
-    "delete",
-    "alter",
-    "describe",
-    "cluster-action",
-    "describe-configs",
-    "alter-configs",
-    "idempotent-write",
-    "create-tokens",
-    "describe-tokens",
-    "two-phase-commit",
-]
-Permission = Literal["allow", "deny"]
 
 UserName = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_MAX)]
-TokenDigest = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
-"""SHA-256 of a token, which is 32 random bytes."""
 _Key = Annotated[bytes, msgspec.Meta(min_length=32, max_length=64)]
 
 

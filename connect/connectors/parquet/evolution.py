@@ -19,7 +19,6 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from ottla.client.number_types import NOT_FINITE
 from ottla.client.spi.tables import (
     COLUMNS_MAX,
     RECORD_COLUMNS,
@@ -32,6 +31,7 @@ from ottla.client.spi.tables import (
     field_types as types,
     free_name,
 )
+from ottla.common.non_finite import NON_FINITE
 
 _CONTAINERS = {"struct": dict, "map": dict, "list": list}
 _STORED_AS_DECIMALS = {"uint64", "int128"}
@@ -112,8 +112,8 @@ def _groups(values: Sequence[Any], declared: FieldType, present: Sequence[FieldT
     for value in values:
         groups[float if type(value) is JsonFraction else type(value)].append(value)
     if groups[int] or groups[float] or any(kind.kind in types.NUMBERS for kind in present):
-        groups[float] += [NOT_FINITE[text] for text in groups[str] if text in NOT_FINITE]
-        groups[str] = [text for text in groups[str] if text not in NOT_FINITE]
+        groups[float] += [NON_FINITE[text] for text in groups[str] if text in NON_FINITE]
+        groups[str] = [text for text in groups[str] if text not in NON_FINITE]
     return list(filter(None, groups.values()))
 
 

@@ -11,7 +11,7 @@ from typing import Literal
 
 import msgspec
 
-from ottla.client.number_types import NOT_FINITE
+from ottla.common.non_finite import NON_FINITE
 
 from ..tables.column_types import FLOATS, JSONS, NUMERIC, WIDE_DECIMAL, affinity, is_decimal, sqlite_type
 from ..tables.destination import Cell, Column, RoundedError
@@ -82,7 +82,7 @@ class CellConverter:
             return float(text)
         if self._keeps_text:
             return _text(text, self._kind)
-        if text in NOT_FINITE:
+        if text in NON_FINITE:
             return self._not_finite(text)
         if self._is_decimal and LOOKS_NUMERIC.fullmatch(text):
             return self._number(text)
@@ -92,7 +92,7 @@ class CellConverter:
         if self._is_key or self._is_sqlite or not (self._is_float or self._has_numbers):
             return text
         if text != "NaN":
-            return NOT_FINITE[text]
+            return NON_FINITE[text]
         self._warn(
             "has NaN, which SQLite lacks. It is stored as text, sorts above all numbers, and counts as 0 in sums"
         )
