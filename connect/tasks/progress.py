@@ -160,7 +160,7 @@ class LoggedTotals:
         self._skipped, self._unfit = skipped, unfit
 
 
-class ConnectorTask:
+class BaseTask:
     """What the tasks of sources and sinks share: their counters, and the logging of their progress."""
 
     def __init__(self, connector: Connector, progress: TaskProgress | None) -> None:

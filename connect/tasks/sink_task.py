@@ -45,7 +45,7 @@ from .bisect_batch import FailurePolicy, WriteResult, index_of, is_dropped, writ
 from .calls import call
 from .encoding import encoded, field_values, json_fields
 from .held_topics import HeldTopics
-from .progress import ConnectorTask, TaskProgress, not_tolerated
+from .progress import BaseTask, TaskProgress, not_tolerated
 from .transforms import UNCHANGED, Transform
 
 log = logging.getLogger("ottla.connect")
@@ -134,7 +134,7 @@ def stops_at_recreated_topic(sink: Sink) -> bool:
     return sink.identifies_by_offset or (stores_offsets(sink) and not sink.checks_topic_ids)
 
 
-class SinkTask(ConnectorTask):
+class SinkTask(BaseTask):
     """A task that writes batches to a sink, one at a time.
 
     ``write_dead_letters`` stores the records that the sink cannot write. If the destination fails, ``run`` raises its

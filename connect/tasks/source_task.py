@@ -39,7 +39,7 @@ from ..model import Bad, CaughtUp, Item, Position, Record, Records, SplitPositio
 from .calls import call, iterate
 from .encoding import Form, NoSchema, size_of, unit_key
 from .offset_store import OffsetStore, SourceOutputs
-from .progress import SLOW_S, ConnectorTask, TaskProgress, not_tolerated
+from .progress import SLOW_S, BaseTask, TaskProgress, not_tolerated
 from .transforms import UNCHANGED, AwaitableTransform, Transform
 
 COMMIT_S, QUIET_COMMIT_S = 1.0, 0.1
@@ -57,7 +57,7 @@ NO_RESPONSE = "its origin to respond"
 WriteDeadLetter = Callable[[SourceOutputs, Bad], None]
 
 
-class SourceTask(ConnectorTask):
+class SourceTask(BaseTask):
     """A task that reads all units of a source, and writes their records and positions in transactions.
 
     ``write_dead_letter`` adds the dead letter of a bad record to the open transaction. ``form`` serializes records
