@@ -115,7 +115,7 @@ SEARCHES: dict[str, SeedSearch] = {
     "read_past_high_watermark": SeedSearch(
         "kill,partition,frozen-view", seed=3, found_by="duplicate, inconsistent-offsets", median=2.0
     ),
-    "no_maximal_isr": SeedSearch("stale-join", seconds=30.0, seed=3, found_by="ISR completeness", median=1.0),
+    "no_maximal_isr": SeedSearch("stale-join", seconds=30.0, seed=4, found_by="ISR completeness", median=1.0),
     "isr_counted_before_committed": SeedSearch("lagging-leader", seed=5, found_by="ISR completeness", median=3.0),
     "isr_joins_behind": SeedSearch("kill-while-cut,kill,slowdisk", seed=0, found_by="ISR completeness", median=1.0),
     "truncate_to_high_watermark": SeedSearch(
@@ -133,16 +133,16 @@ SEARCHES: dict[str, SeedSearch] = {
     "deposed_leads_on": SeedSearch("pause,frozen-view", seed=0, found_by="whole again in time", median=1.0),
     "lease_not_rechecked": SeedSearch("pause,frozen-view,partition"),
     "high_watermark_unbounded": SeedSearch(
-        "kill,partition", settings=SMALL_FETCHES, seed=14, found_by="offsets in order", median=4.0
+        "kill,partition", settings=SMALL_FETCHES, seed=3, found_by="offsets in order", median=4.0
     ),
     "latest_before_epoch_start": SeedSearch("kill,pause,partition", seed=0, found_by="latest offset", median=1.0),
     "isr_no_cas": SeedSearch("lagging-leader,kill-while-cut,stale-join"),
     "isr_takes_stale_incarnation": SeedSearch(
-        "stale-join", seconds=30.0, seed=1, found_by="ISR completeness", median=3.0
+        "stale-join", seconds=30.0, seed=4, found_by="ISR completeness", median=3.0
     ),
-    "isr_takes_fenced": SeedSearch("kill,pause,stale-join,delay", seed=2, found_by="ISR completeness", median=4.0),
-    "no_unclean_shutdown_check": SeedSearch("power,last-one", seed=0, found_by="ISR completeness", median=4.0),
-    "boot_id_ignored": SeedSearch("power,last-one", seed=0, found_by="leader completeness"),
+    "isr_takes_fenced": SeedSearch("kill,pause,stale-join,delay", seed=18, found_by="ISR completeness", median=4.0),
+    "no_unclean_shutdown_check": SeedSearch("power,last-one", seed=8, found_by="inconsistent-offsets", median=4.0),
+    "boot_id_ignored": SeedSearch("power,last-one", seed=8, found_by="inconsistent-offsets"),
     "elr_not_kept": SeedSearch(
         "fall",
         nodes=5,
@@ -160,7 +160,7 @@ SEARCHES: dict[str, SeedSearch] = {
     "drain_ignored": SeedSearch("member,kill", nodes=5, seed=0, found_by="a drained broker leads nothing", median=1.0),
     "epoch_kept_when_a_replica_goes": SeedSearch("member,delay,partition", nodes=5, seconds=30.0),
     "raft_counts_unsynced": SeedSearch("swap", workload="meta", seed=1, found_by="equal images"),
-    "raft_answers_before_sync": SeedSearch("swap", workload="meta", seed=30, found_by="not-linearizable"),
+    "raft_answers_before_sync": SeedSearch("swap", workload="meta", seed=0, found_by="not-linearizable"),
     "raft_sync_skipped": SeedSearch("swap", workload="meta", seed=2, found_by="not-linearizable, equal images"),
     "raft_votes_twice": SeedSearch("slow-election", workload="meta", nodes=5, seed=0, found_by="one leader in a term"),
     "vote_not_persisted": SeedSearch("slow-election", workload="meta", nodes=5),
@@ -189,7 +189,7 @@ SEARCHES: dict[str, SeedSearch] = {
     "observer_serves_uncommitted": SeedSearch(
         "partition,pause,swap", workload="meta", observers=1, seed=4, found_by="no node ends by itself"
     ),
-    "no_idempotence": SeedSearch("kill,delay", workload="idem", seed=0, found_by="duplicate"),
+    "no_idempotence": SeedSearch("kill,delay", workload="idem", seed=2, found_by="duplicate"),
     "dedup_lost_at_restart": SeedSearch(
         "kill,kill-all", workload="idem", seed=0, found_by="producers as the log has them"
     ),
@@ -199,7 +199,7 @@ SEARCHES: dict[str, SeedSearch] = {
     "dedup_survives_truncation": SeedSearch(
         "comeback", workload="idem", seconds=30.0, seed=0, found_by="producers as the log has them", median=1.0
     ),
-    "dedup_off_by_one": SeedSearch("kill,delay", workload="idem", seed=0, found_by="duplicate"),
+    "dedup_off_by_one": SeedSearch("kill,delay", workload="idem", seed=2, found_by="duplicate"),
     "log_ends_at_recovery_point": SeedSearch("kill-all,kill", seed=0, found_by="leader completeness"),
     "torn_tail_kept": SeedSearch("power,failpoint", seed=0, found_by="whole again in time"),
     "recovery_point_unsynced": SeedSearch("power"),
@@ -217,7 +217,7 @@ SEARCHES: dict[str, SeedSearch] = {
     ),
     "cut_and_swapped_back": SeedSearch("kill,partition,comeback,pause", workload="compact", rate=60.0),
     "retention_above_high_watermark": SeedSearch(
-        "kill,partition,pause,delay", workload="compact", rate=120.0, seed=0, found_by="offsets in order"
+        "kill,partition,pause,delay", workload="compact", rate=120.0, seed=2, found_by="offsets in order"
     ),
     "retention_takes_too_much": SeedSearch("kill", workload="compact", seed=2, found_by="lost-record"),
     "damage_not_looked_for": SeedSearch("rot,corrupt,kill", seed=1, found_by="equal logs"),
