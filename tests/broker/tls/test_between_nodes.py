@@ -78,13 +78,13 @@ async def test_requests_use_tls_and_fall_back_only_if_that_is_allowed(
     context, headers = nodes_context(loaded), {NONCE_HEADER: "n"}
     async with Node(loaded.server) as private, Node(None) as plain, ClientSession() as session:
         asking = PeerSession(session, Policy(context))
-        async with asking.get(f"{private}/", headers=headers) as response:
+        async with await asking.get(f"{private}/", headers=headers) as response:
             assert await response.json() == [True, False]
         with pytest.raises(ClientSSLError):
             await asking.get(f"{plain}/")
         lenient = PeerSession(session, Policy(context, may_fall_back=True))
         for _ in range(2):
-            async with lenient.get(f"{plain}/") as response:
+            async with await lenient.get(f"{plain}/") as response:
                 assert await response.json() == [False, False]
         assert caplog.text.count("does not answer TLS") == 1
         assert await asking.tls_problem("127.0.0.1", int(private.rsplit(":", 1)[1])) == ""

@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 
 from ottla.broker.node import Node
-from ottla.broker.security import access
+from ottla.broker.security import access, remembered_mode
 from ottla.broker.tls.authority import authority_of, client_certificate, node_certificate
 from ottla.cli.main import run
 from ottla.cli.security.certificates import fingerprints
@@ -332,7 +332,7 @@ async def test_a_running_client_reads_a_new_ca(servers: LocalCluster, tmp_path: 
 async def test_a_starting_node_calls_no_login_wrong(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     is_starting, loaded = False, Node._security
     monkeypatch.setattr(Node, "_security", lambda node: None if is_starting else loaded(node))
-    monkeypatch.setattr(access, "NO_SECURITY", access.Security(mode="on"))
+    monkeypatch.setattr(remembered_mode, "NO_SECURITY", remembered_mode.Security(mode="on"))
     with cluster(secret_file=str(directory / "cluster.key")) as servers:
         is_starting = True
         async with aiohttp.ClientSession(f"http://{next(iter(servers))}") as session:

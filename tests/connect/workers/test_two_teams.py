@@ -57,7 +57,7 @@ OF_STREAMS = {
     "GET /v1/stores/{store}/{key}",
     "GET /v1/{what}/{store}/{key}",
     "POST /internal/stores/{store}",
-    "GET /internal/copies/{unit}/{number}",
+    "GET /internal/copies/{subtopology}/{number}",
 }
 """The routes of the workers' ports. Add a new one here, and to MONITORED if it shows no settings or records."""
 
