@@ -65,7 +65,9 @@ async def test_the_broker_keeps_messages_until_they_are_stored(monkeypatch: pyte
             await begin(url, FailingOffsetStore())
         before = len(offset_store.seen)
         task = begin(url, offset_store)
-        found = (await until(offset_store, task, before + 100))[before:]
+        # Counting is not enough, since the broker may repeat an unacknowledged "warm" first.
+        await polling.until(polling.while_running(task, lambda: any(each[2] == b"99" for each in offset_store.seen)))
+        found = offset_store.seen[before:]
         task.cancel()
         await asyncio.wait([task])
         assert {value for _, _, value in found} >= {b"%d" % number for number in range(100)}
