@@ -16,7 +16,7 @@ import inspect
 import itertools
 import time
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import IO, Any
 
 DEADLINE_S = 120.0
 """Only a failing test waits this long, so it is generous enough for a busy machine."""
@@ -87,6 +87,17 @@ def while_running(task: "asyncio.Future[Any]", condition: Callable[[], Any]) -> 
         return value
 
     return checked
+
+
+def read_until(output: IO[str], text: str) -> str:
+    """Return the next line of a process that has this text. On a busy machine, warnings may come before it."""
+    __tracebackhide__ = True
+    skipped = []
+    for line in iter(output.readline, ""):
+        if text in line:
+            return line
+        skipped.append(line)
+    raise AssertionError(f"the output has ended without {text!r}:\n{''.join(skipped)}")
 
 
 def _pauses(interval_s: float) -> Iterator[float]:

@@ -16,6 +16,7 @@ from ottla.cli.main import run
 from ottla.cli.streams.run import http_of, load_app
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
+from tests.polling import read_until
 
 PROGRAM = """
 from ottla.streams import App
@@ -48,7 +49,7 @@ def test_workers_process_the_topic_until_a_signal(servers: LocalCluster, program
     started = subprocess.Popen([*command, "--servers", ",".join(servers)], stderr=subprocess.PIPE, text=True)
     assert started.stderr is not None
     try:
-        ports = [re.search(r"http://(\S+)/metrics", started.stderr.readline()) for _ in range(workers)]
+        ports = [re.search(r"http://(\S+)/metrics", read_until(started.stderr, "/metrics")) for _ in range(workers)]
         with sync.connect(servers.servers) as client, client.producer(value=str) as producer:
             producer.send("lines", f"Done BY {workers}")
             with client.consumer("words", key=str) as consumer:
@@ -144,20 +145,18 @@ def test_a_killed_worker_starts_again_and_none_survives_the_command(servers: Loc
     started = subprocess.Popen([*command, "--servers", ",".join(servers)], stderr=subprocess.PIPE, text=True)
     assert started.stderr is not None
     try:
-        ready = [started.stderr.readline() for _ in range(2)]
-        assert all("/metrics" in line for line in ready), ready
+        for _ in range(2):
+            read_until(started.stderr, "/metrics")
         os.kill(children_of(started.pid)[0], signal.SIGKILL)
-        assert started.stderr.readline() == "Worker 1 was killed by SIGKILL, and starts again.\n"
-        assert "/metrics" in started.stderr.readline()
+        assert read_until(started.stderr, "was killed by") == "Worker 1 was killed by SIGKILL, and starts again.\n"
+        read_until(started.stderr, "/metrics")
         with sync.connect(servers.servers) as client, client.producer(value=str) as producer:
             producer.send("lines", "again")
             with client.consumer("words", key=str) as consumer:
                 assert "again" in (record.key for record in consumer)
     finally:
         started.kill()
-        started.wait(30)
-    with started.stderr:
-        started.stderr.read()  # it ends when the last worker does
+        started.communicate()  # stderr ends when the last worker does
 
 
 @pytest.mark.long
