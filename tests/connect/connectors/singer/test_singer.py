@@ -1,8 +1,9 @@
 """Taps and targets of Singer, which are programs of their own."""
 
-import asyncio
 import json
 import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -10,11 +11,12 @@ import pytest
 
 from ottla.client import ConfigError
 from ottla.connect import Bad, Batch, Record
-from ottla.connect.connectors.singer import SingerTap, SingerTarget
+from ottla.connect.connectors.singer import SingerTap, SingerTarget, protocol
 from ottla.connect.connectors.singer.protocol import messages
 from ottla.connect.settings import configured
 from ottla.connect.testing import MemoryOffsetStore, check_sink, read_source
 from tests.client.time_limit import limited
+from tests.polling import until
 
 TAP = """
 import argparse, json, subprocess, sys
@@ -80,15 +82,31 @@ async def test_a_tap_that_fails_reports_why(commands: tuple[str, str]) -> None:
 
 
 @limited
-async def test_nothing_is_left_of_a_tap_that_hangs(commands: tuple[str, str], tmp_path: Path) -> None:
-    source = tap(commands[0], until=1, child=str(tmp_path / "child"))
+async def test_nothing_is_left_of_a_tap_that_hangs(
+    commands: tuple[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (file := tmp_path / "child").touch()
+    running = protocol.running
+
+    @asynccontextmanager
+    async def running_with_its_child(*arguments: Any) -> AsyncIterator[protocol.Running]:
+        """Python may need longer than ``silence_s`` to start."""
+        async with running(*arguments) as program:
+            await until(file.read_text)
+            yield program
+
+    def has_ended() -> bool:
+        try:
+            return "(zombie)" in Path(f"/proc/{int(file.read_text())}/status").read_text()
+        except (FileNotFoundError, ProcessLookupError):
+            return True
+
+    monkeypatch.setattr(protocol, "running", running_with_its_child)
+    source = tap(commands[0], until=1, child=str(file))
     source.silence_s = 0.5
     with pytest.raises(TimeoutError):
         await read_source(source)
-    child = int((tmp_path / "child").read_text())
-    status = Path(f"/proc/{child}/status")
-    while status.exists() and "(zombie)" not in status.read_text():
-        await asyncio.sleep(0.01)
+    await until(has_ended)
 
 
 @limited
