@@ -8,6 +8,7 @@ import signal
 import sys
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
@@ -82,13 +83,15 @@ def test_a_connector_from_its_file_to_its_end(
     assert "[one]\n  - topic = beats\n  + topic = changed\n" in capsys.readouterr().out
     until_answered(lambda: len(starts(home, "one")) == 4, worker.said)
     assert ottla(servers, "stop", "one") == 0
+    # A command returns before the marker of its transaction is written. Once the worker sees a change, all clients do.
+    until_answered(lambda: worker.tasks("one") == [], worker.said)
     assert ottla(servers, "show", "one", "-o", "json") == 0
     assert json.loads(capsys.readouterr().out)["state"] == "STOPPED"
     assert len(starts(home, "other")) == 1  # all this did not touch it
 
     assert ottla(servers, "rm", "one", "--yes") == ottla(servers, "rm", "other", "--yes") == 0
-    assert [ottla(servers, command, "one") for command in ("show", "pause", "restart")] == [3, 3, 3]
     until_answered(lambda: worker.ask("GET", "/connectors") == [], worker.said)
+    assert [ottla(servers, command, "one") for command in ("show", "pause", "restart")] == [3, 3, 3]
 
 
 def test_a_source_continues_in_a_worker_where_run_has_stopped(
@@ -124,7 +127,9 @@ def test_a_password_is_nowhere_after_a_failed_login_and_a_new_one_heals_the_task
     until_answered(lambda: "locked-0 failed, and tries again" in worker.said())
     places = [worker.said(), json.dumps(worker.ask("GET", "/connectors?expand=info&expand=status"))]
     places += [str(values(servers, topic)) for topic in ("connect-configs", "connect-status")]
-    places += [file.read_text() for file in Path("/proc").glob("[0-9]*/cmdline") if os.access(file, os.R_OK)]
+    for pid in filter(str.isdecimal, os.listdir("/proc")):
+        with suppress(FileNotFoundError, ProcessLookupError, PermissionError):  # any process may end meanwhile
+            places.append(Path("/proc", pid, "cmdline").read_text(errors="replace"))
     assert [place for place in places if "top-secret-word" in place] == []
     (home / "secrets").write_text("key=open sesame\n")
     until_answered(lambda: state(worker, "locked") == "RUNNING", worker.said)
