@@ -320,7 +320,7 @@ async def test_a_backup_and_a_mirror_of_the_shared_positions_have_the_moved_ones
     own = "connect-offsets.saved.x"
     await shared.add_user("saved", is_team=True)
     await append_and_copy(shared, "saved", "saved.x", tmp_path / "a.log", "one")
-    before = await shared.values(own)
+    before = await until(lambda: shared.values(own))  # its transaction marker may come after that of the record
     async with shared.client() as admin:
         await ClusterOffsetStore(admin, "other").positions()
     assert await shared.command("admin", f"backup create {tmp_path}/backup --topic connect-offsets") == 0
@@ -479,7 +479,9 @@ async def test_commands_warn_of_the_shared_group_and_repeat_the_teams_own(
         assert "is shared" in warning
         assert "--group PREFIX.workers" in warning
     assert "is shared" not in await output_of("ls --group other")
-    for line, hint in ((f"apply {file} -y", "start"), ("ls", "start"), ("show x", "ls"), ("pause x", "ls")):
+    assert "ottla connect start --group site.workers" in await output_of(f"apply {file} -y --group site.workers")
+    await until(lambda: shared.values("site.workers-configs"))  # the marker of its transaction may come later
+    for line, hint in (("ls", "start"), ("show x", "ls"), ("pause x", "ls")):
         assert f"ottla connect {hint} --group site.workers" in await output_of(f"{line} --group site.workers")
     assert "in the worker group connect" in await output_of("offsets site.logs")
     async with shared.client("site") as team:
