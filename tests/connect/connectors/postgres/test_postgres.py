@@ -16,6 +16,7 @@ from ottla.connect.secrets import Secret
 from ottla.connect.settings import configured
 from ottla.connect.tasks.bisect_batch import write_bisecting
 from ottla.connect.testing import MemoryOffsetStore, check_sink
+from tests import polling
 from tests.client.time_limit import limited
 from tests.connect.connectors.postgres.capturing import begin, end, source, until
 
@@ -164,6 +165,8 @@ async def test_a_preview_leaves_the_position_of_a_stopped_source_alone(url: str,
     task = begin(url, offset_store)
     await until(offset_store, task, 2)
     await end(task)
+    active = "SELECT FROM pg_replication_slots WHERE active"  # the WAL sender may not have read the last confirmation
+    await polling.until(lambda: database.execute(active), accept=lambda found: not found.rowcount)
     before = await slots()
     assert before
     assert await preview(shown, "", 1) == rows[:1]
