@@ -68,6 +68,7 @@ async def test_a_commit_that_others_do_not_see_yet_is_not_undone_by_the_copy(
 
     async def begin_after_the_change(reader: Any, table: Any, state: Any, on_asked: Any) -> snapshot.SnapshotChunk:
         if state.after and not hanging:
+            await database.execute("CHECKPOINT")  # commits wait only once the checkpointer has reloaded its settings
             hanging.append(asyncio.create_task(change()))
             waits = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
             while await (await database.execute(waits)).fetchone() is None:
