@@ -25,7 +25,7 @@ LARGE = "(SELECT string_agg(md5(n::text), '') FROM generate_series(1, 200) n)"
 def _quick(monkeypatch):
     for name, value in (("stream.CHECK_S", 0.02), ("stream.REPORT_S", 0.02), ("source.REPORT_S", 0.02)):
         monkeypatch.setattr(f"ottla.connect.connectors.postgres.{name}", value)
-    monkeypatch.setattr("ottla.connect.connectors.postgres.publication.FREE_S", 2.0)
+    monkeypatch.setattr("ottla.connect.connectors.postgres.publication.FREE_S", 60.0)  # for a slow WAL sender to end
 
 
 class Reading:
@@ -282,10 +282,15 @@ async def test_the_server_can_shut_down_while_nothing_can_be_stored():
 @limited
 async def test_a_silent_server_is_noticed(kind, url, database):
     await database.execute(THINGS)
-    async with Reading(f"{url}?application_name=frozen", timeout_s=1.5) as source:
+    async with Reading(f"{url}?application_name=frozen", timeout_s=30) as source:
         await source.has([[1, "early"]])
         named = f"SELECT pid FROM pg_stat_activity WHERE application_name = 'frozen' AND backend_type = '{kind}'"
         process = await value(database, f"{named} ORDER BY backend_start DESC")
+        made = source.task._source
+        for connection in (made._session, made._replication):  # only now, since a busy server may start slowly
+            assert connection._timeout_s == 30
+            connection._timeout_s = 1.5
+        await made._session.execute("SELECT")  # waits for a statement that still has the long timeout
         os.kill(process, signal.SIGSTOP)
         try:
             with pytest.raises(TimeoutError, match="PostgreSQL has"):
