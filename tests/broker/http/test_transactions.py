@@ -12,7 +12,9 @@ from ottla.broker.coordinator.transaction import hanging
 from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
+from tests.broker.transaction_markers import wait_for_markers
 from tests.inside_node import one_node
+from tests.polling import wait_until
 
 from .record_requests import JSON, ask
 
@@ -32,6 +34,7 @@ def refusal(
 
 
 def values(client: sync.Client, topic: str) -> list[bytes | None]:
+    wait_for_markers(client, topic)
     with client.consumer(topic) as consumer:
         return [record.value for record in consumer.read_to_end()]
 
@@ -48,8 +51,10 @@ def test_a_request_is_one_transaction_over_any_topics(ottla_cluster: LocalCluste
         assert (stored[1]["topic"], stored[1]["offset"]) == ("b", 0)
         assert values(client, "a") == [b"1"]
         assert values(client, "b") == [b'"x"']
-        listed = json.loads(ask(ottla_cluster, PATH))
-        assert [each["state"] for each in listed["transactions"]] == ["CompleteCommit"]
+        wait_until(
+            lambda: [each["state"] for each in json.loads(ask(ottla_cluster, PATH))["transactions"]],
+            accept=lambda states: states == ["CompleteCommit"],
+        )
 
 
 @pytest.mark.parametrize(

@@ -34,6 +34,13 @@ async def fetched(client: Any, *, stable: bool = False) -> int | ErrorCode | Non
     return found.error or found.offset
 
 
+async def fetched_after_the_marker(client: Any) -> int | ErrorCode | None:
+    """The coordinator holds a request for stable offsets only for half a second, and the marker may take longer."""
+    return await until(
+        lambda: fetched(client, stable=True), accept=lambda found: found is not ErrorCode.UNSTABLE_OFFSET_COMMIT
+    )
+
+
 async def test_a_commit_takes_its_group_into_the_transaction() -> None:
     with cluster() as servers:
         async with connect(servers) as client:
@@ -54,6 +61,6 @@ async def test_a_commit_takes_its_group_into_the_transaction() -> None:
                 end = EndTransactionRequest("bill", producer.producer_id, producer.producer_epoch, commits, version=2)
                 late, producer = commit(1, begins=True), await ask(client, end)
                 assert producer.error is ErrorCode.NONE
-                assert await fetched(client, stable=True) == expected
+                assert await fetched_after_the_marker(client) == expected
                 assert (await ask(client, late)).error is ErrorCode.INVALID_PRODUCER_EPOCH
             assert await fetched(client) == 9

@@ -16,6 +16,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.transactions import HangingTransaction
 from tests.broker.kafka.kio_bytes import inner, request_class
 from tests.broker.kafka.node import Raw
+from tests.broker.transaction_markers import wait_for_markers
 from tests.first_level import founding_at_the_first_level
 from tests.inside_node import OneNode, append, one_node
 
@@ -98,6 +99,7 @@ def test_a_producer_that_sends_while_the_coordinators_respond_keeps_its_records(
     make(client, "late")
     with client.transaction("first") as first:  # until then, there is no coordinator to ask
         first.send("late", b"zero")
+    wait_for_markers(client, "late")
     one.send("late", 900, 0, b"one")
     replica, find = one.on("late", lambda replica: replica), transactions.find_transactions
 

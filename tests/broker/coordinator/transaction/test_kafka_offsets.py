@@ -13,10 +13,11 @@ import pytest
 
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
+from tests.broker.transaction_markers import wait_for_markers
 
 COUNT = 6
 AT_ONCE = 2
-WAIT_S = 20
+WAIT_S = 60
 
 
 class Program(ABC):
@@ -203,6 +204,7 @@ def name(three: LocalCluster) -> str:
 
 def written(three: LocalCluster, name: str) -> list[bytes]:
     with sync.connect(three) as client, client.consumer(f"{name}-out") as consumer:
+        wait_for_markers(client, f"{name}-out")
         return [record.value for record in consumer.read_to_end()]
 
 

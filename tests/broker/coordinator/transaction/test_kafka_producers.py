@@ -12,6 +12,7 @@ import pytest
 
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
+from tests.broker.transaction_markers import wait_for_markers
 
 TOPIC = "t"
 PARTITIONS = 3
@@ -118,6 +119,7 @@ def three() -> Iterator[LocalCluster]:
 
 def committed(servers: LocalCluster) -> list[bytes]:
     with sync.connect(servers) as client, client.consumer(TOPIC) as consumer:
+        wait_for_markers(client, TOPIC)
         return sorted(record.value for record in consumer.read_to_end())
 
 
@@ -160,12 +162,4 @@ def test_transactions_stay_whole_while_nodes_die(three: LocalCluster) -> None:
         three.start(number % 3 + 1)
     producer.close()
     assert len(expected) >= 12
-    with sync.connect(three) as client, client.consumer(TOPIC) as consumer:
-        while sum((consumer.end_offsets()).values()) < sum(three_ends(three).values()):
-            pass  # the last transaction ends in all partitions, with any coordinator
     assert committed(three) == sorted(expected)
-
-
-def three_ends(servers: LocalCluster) -> dict[int, int]:
-    with sync.connect(servers) as client, client.consumer(TOPIC, isolation="read_uncommitted") as consumer:
-        return consumer.end_offsets()

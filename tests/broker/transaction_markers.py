@@ -1,0 +1,10 @@
+"""Waits for the markers of transactions. A commit is answered once it is decided, before they are written."""
+
+from ottla.client import sync
+from tests.polling import wait_until
+
+
+def wait_for_markers(client: sync.Client, topic: str) -> None:
+    """Wait until no transaction is open in the topic, so that a reader of committed records gets to its end."""
+    with client.consumer(topic) as stable, client.consumer(topic, isolation="read_uncommitted") as everything:
+        wait_until(lambda: everything.end_offsets() == stable.end_offsets(), f"the transactions in {topic} end")
