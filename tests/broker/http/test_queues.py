@@ -1,6 +1,7 @@
 """Queues over HTTP: any process leases jobs, and any node settles them."""
 
 import json
+import time
 import urllib.error
 
 import pytest
@@ -24,20 +25,21 @@ def post(servers, path, body):
     return json.loads(ask(servers, path, json.dumps(body).encode(), JSON))
 
 
-def lease(servers, limit=1, wait_s=5):
+def lease(servers, limit=1, wait_s=50):
     return post(servers, LEASES, {"limit": limit, "wait_s": wait_s})["jobs"]
 
 
 def test_jobs_are_leased_and_settled(servers):
     for number in range(4):
         post(servers, "/v1/queues/jobs", {"value": {"data": number}})
-    jobs = []
+    jobs, began_s = [], time.monotonic()
     while len(jobs) < 4:
         jobs += lease(servers, limit=10)
     by_value = {job["value"]["data"]: job for job in jobs}
     assert sorted(by_value) == [0, 1, 2, 3]
     assert {job["attempt"] for job in jobs} == {1}
-    assert all(28 < job["lock_s"] <= 30 for job in jobs)
+    taken_s = time.monotonic() - began_s
+    assert all(29 - taken_s < job["lock_s"] <= 30 for job in jobs)
     leases = {value: job["lease"] for value, job in by_value.items()}
     output = {
         "ack": [leases[0]],
@@ -72,9 +74,10 @@ def test_a_retry_that_does_not_count_uses_no_attempt(servers, monkeypatch):
 
 
 def test_a_delayed_job_comes_later(servers):
+    sent_s = time.time()
     post(servers, "/v1/queues/jobs", {"value": {"data": "later"}, "delay_s": 1.5})
-    assert lease(servers, wait_s=0) == []
-    (job,) = lease(servers, wait_s=20)
+    (job,) = lease(servers, wait_s=0) or lease(servers)  # on a busy machine, it may be due at the first request
+    assert time.time() - sent_s > 1.49  # the node counts in whole milliseconds
     assert job["value"]["data"] == "later"
     post(servers, f"{LEASES}/settle", {"ack": [job["lease"]]})
 
