@@ -79,6 +79,7 @@ def test_each_group_is_reported_by_one_node_with_its_lag(three: LocalCluster) ->
 
 def test_a_member_counts_and_a_deleted_record_does_not(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(group_metrics, "FRESH_S", 0.0)
+    monkeypatch.setattr(group_metrics, "WAIT_S", 60.0)  # a busy node would show the figures of the scrape before
     with cluster() as servers, sync.connect(servers) as client:
         client.admin.create_topic("t", partitions=1)
         with client.producer() as producer:

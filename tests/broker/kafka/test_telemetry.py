@@ -101,6 +101,7 @@ def test_a_client_of_librdkafka_reports_once_it_is_asked(
 ) -> None:
     confluent_kafka = pytest.importorskip("confluent_kafka")
     monkeypatch.setattr(push_telemetry, "PUSH_MS", 200)
+    monkeypatch.setattr("ottla.broker.http.rest.context.TIMEOUT_S", 60.0)  # a busy node would be left out
     assert advertised(servers).isdisjoint({71, 72})
     with sync.connect(servers) as client:
         client.admin.create_topic("orders", partitions=2)

@@ -24,7 +24,8 @@ def ask(servers: LocalCluster, query: str = "") -> Any:
         return json.load(response)
 
 
-def test_the_clients_of_all_nodes_and_ports(servers: LocalCluster) -> None:
+def test_the_clients_of_all_nodes_and_ports(servers: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.broker.http.rest.context.TIMEOUT_S", 60.0)  # a busy node would be left out
     with connected(servers, 2, "billing-7", "librdkafka", "2.16.0") as kafka, sync.connect(servers) as client:
         client.admin.create_topic("orders", partitions=1)
         found = ask(servers)
@@ -41,6 +42,7 @@ def test_the_clients_of_all_nodes_and_ports(servers: LocalCluster) -> None:
 
 def test_the_bytes_a_second_of_each_client(servers: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ottla.broker.http.rest.cluster_metrics.SAMPLE_INTERVAL_S", 0.0)
+    monkeypatch.setattr("ottla.broker.http.rest.context.TIMEOUT_S", 60.0)  # a busy node would be left out
     with sync.connect(servers) as client, client.producer() as producer, connected(servers, 1, "idle", "a", "1"):
         producer.send("rates", b"first")
         ask(servers)

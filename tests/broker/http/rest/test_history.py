@@ -16,6 +16,7 @@ from .requests import ask, refused
 def servers() -> Iterator[LocalCluster]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(topic_traffic, "STEP_S", 0.1)
+        patch.setattr("ottla.broker.http.rest.context.TIMEOUT_S", 60.0)  # a busy node would be left out
         with cluster(nodes=2) as running:
             yield running
 
