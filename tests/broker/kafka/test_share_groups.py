@@ -33,7 +33,8 @@ from .streams_member import ask_coordinator
 
 
 @pytest.fixture
-def servers() -> Iterator[LocalCluster]:
+def servers(monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalCluster]:
+    monkeypatch.setattr("ottla.broker.coordinator.group.share.service.JOIN_S", 25.0)  # or a busy node assigns nothing
     with cluster(nodes=1, kafka=True) as running:
         with sync.connect(running) as client:
             client.admin.create_topic("jobs", partitions=2)

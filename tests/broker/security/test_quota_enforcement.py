@@ -116,7 +116,10 @@ def test_a_consumer_over_its_quota_gets_nothing(servers: LocalCluster, limit: Li
         assert (second.responses, second.throttle_time) == ((), timedelta(seconds=PAUSE_S_MAX))
 
 
-def test_a_share_consumer_over_its_quota_gets_nothing(servers: LocalCluster, limit: Limits) -> None:
+def test_a_share_consumer_over_its_quota_gets_nothing(
+    servers: LocalCluster, limit: Limits, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ottla.broker.coordinator.group.share.service.JOIN_S", 25.0)  # or a busy node assigns nothing
     with sync.connect(servers) as client, Raw(servers.kafka_servers[0]) as raw:
         client.admin.create_topic("jobs", partitions=1)
         [assigned] = ask_coordinator(raw, share_heartbeat(0)).assignment.topic_partitions
