@@ -56,7 +56,10 @@ def company(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Company]:
                 client.admin.grant("Role:readers", "consume", "orders", groups="billing")
                 client.admin.grant("Role:strangers", "read", "topic:orders", deny=True)
                 client.admin.set_security_mode("on")
-            yield Company(issuer, servers)
+            found = Company(issuer, servers)
+            # The first login imports PyJWT and reads the keys, which can outlast a token that is about to expire.
+            assert found.get("/v1/session", issuer.token())[0] == 200
+            yield found
 
 
 def with_roles(issuer: Issuer, *roles: str) -> str:
