@@ -6,6 +6,7 @@ import struct
 import threading
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -13,6 +14,7 @@ from structlog.testing import capture_logs
 
 from ottla.broker.kafka.versions import ApiKey
 from ottla.client.testing import LocalCluster, cluster
+from tests.polling import wait_until
 
 from ...examples import examples
 from .kio_bytes import frame_of, inner, read_response, request_class, split_header
@@ -74,28 +76,45 @@ def _until_served(small: LocalCluster) -> None:
     raise AssertionError("nobody is served any more")
 
 
+def _served(running: LocalCluster) -> Raw:
+    """Return a connection that has got a response. On a busy machine, a short handshake timeout may close some."""
+
+    def connect() -> Raw | None:
+        connection = Raw(running.kafka_servers[0])
+        with suppress(ConnectionError):
+            if connection.is_served():
+                return connection
+        connection.close()
+        return None
+
+    return wait_until(connect)
+
+
 def test_a_client_that_sends_nothing_or_a_partial_frame_is_disconnected() -> None:
     with cluster(kafka=True, handshake_timeout_ms=200, stream_send_timeout_ms=200) as running:
         with Raw(running.kafka_servers[0]) as silent, Raw(running.kafka_servers[0]) as slow:
             slow.write(struct.pack(">i", 100) + b"half")
             assert silent.receive() is None
             assert slow.receive() is None
-        with Raw(running.kafka_servers[0]) as known:
-            ask(known)
+        with _served(running) as known:
             known.write(struct.pack(">i", 100) + b"half")
             assert known.receive() is None
 
 
 def test_one_that_has_spoken_may_be_silent_until_it_is_idle_for_too_long() -> None:
     with (
-        cluster(kafka=True, handshake_timeout_ms=100, connections_max_idle_ms=3_000) as running,
-        Raw(running.kafka_servers[0]) as known,
+        cluster(kafka=True, handshake_timeout_ms=100) as running,
+        _served(running) as known,
         Raw(running.kafka_servers[0]) as silent,
     ):
-        ask(known)
         assert silent.receive() is None
         ask(known)
-        assert known.receive() is None, "after three seconds"
+    with (
+        cluster(kafka=True, handshake_timeout_ms=600_000, connections_max_idle_ms=100) as running,
+        Raw(running.kafka_servers[0]) as known,
+    ):
+        ask(known)
+        assert known.receive() is None
 
 
 def test_a_large_request_of_another_kind_than_produce_is_refused() -> None:
@@ -152,9 +171,5 @@ def test_a_client_that_reads_no_responses_is_dropped_and_blocks_no_other() -> No
 
         threading.Thread(target=pour, daemon=True).start()
         with Raw(running.kafka_servers[0]) as other:
-            for _ in range(400):
-                if ended.wait(0.05):
-                    break
-                ask(other)
-            assert ended.is_set()
+            wait_until(lambda: ask(other) or ended.is_set(), "the greedy client is dropped", interval_s=0.05)
         greedy.close()
