@@ -15,8 +15,9 @@ from ottla.broker.kafka.listener import KafkaPortTaken, open_kafka
 from ottla.broker.metrics.node_metrics import Metrics
 from ottla.broker.node import Node
 from ottla.client.testing import cluster
-from ottla.raft.metadata.image import KAFKA, KAFKA_EXTERNAL
+from ottla.raft.metadata.image import KAFKA, KAFKA_EXTERNAL, MetadataImage
 from tests.budgets import budgets
+from tests.polling import until
 from tests.ports import free_ports
 
 WITHOUT = 3
@@ -44,12 +45,17 @@ class Cluster:
             flags["kafka.external.advertise"] = "localhost"
         return flags
 
+    def images(self) -> list[MetadataImage]:
+        """Return the metadata of each node. A Kafka client may ask any of them, and one may learn of a change late."""
+        return [node.components.manager.image for node in self.nodes]
+
 
 @pytest.fixture
 async def three(tmp_path: Path) -> AsyncIterator[Cluster]:
     cluster = Cluster(tmp_path)
     try:
         await asyncio.gather(*(node.start() for node in cluster.nodes))
+        await until(lambda: sum(not each.fenced for image in cluster.images() for each in image.brokers.values()) == 9)
         yield cluster
     finally:
         await asyncio.gather(*(node.stop(drain=False) for node in cluster.nodes))
@@ -102,6 +108,7 @@ async def test_each_client_is_sent_to_the_listener_that_it_came_through(three: C
 async def test_who_comes_from_outside_sees_no_leader_on_a_node_without_that_listener(three: Cluster) -> None:
     inside, outside = f"127.0.0.1:{three.inside[0]}", f"localhost:{three.outside[0]}"
     await asyncio.to_thread(make_topic, inside)
+    await until(lambda: all("t" in image.topics for image in three.images()))
     assert await asyncio.to_thread(advertised_leaders, inside) == [1, 2, 3]
     assert await asyncio.to_thread(advertised_leaders, outside) == [1, 2, -1]
     assert await asyncio.to_thread(exchange, outside, range(2)) == {b"0", b"1"}
