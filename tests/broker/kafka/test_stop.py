@@ -17,6 +17,7 @@ from ottla.broker.metrics.node_metrics import Metrics
 from ottla.broker.node import Node
 from ottla.broker.server.components import Components
 from tests.budgets import budgets
+from tests.polling import until
 
 from .kio_bytes import frame_of, inner, on_the_wire, read_response, request_class, split_header
 
@@ -120,13 +121,12 @@ def join(member_id: str) -> Any:
 
 async def joined(peer: Peer) -> Any:
     """Join a group as its only member, and return the answer."""
-    for _ in range(50):
-        asked = await peer.ask(join(""))
-        if asked.error_code == MEMBER_ID_REQUIRED:
-            return await peer.ask(join(asked.member_id))
-        await peer.ask(request_class(ApiKey.FIND_COORDINATOR, 2)(key=GROUP, key_type=0))
-        await asyncio.sleep(0.1)
-    raise AssertionError("there is no coordinator")
+    await until(
+        lambda: peer.ask(request_class(ApiKey.FIND_COORDINATOR, 2)(key=GROUP, key_type=0)),
+        accept=lambda response: response.error_code == 0,
+    )
+    asked = await until(lambda: peer.ask(join("")), accept=lambda response: response.error_code == MEMBER_ID_REQUIRED)
+    return await peer.ask(join(asked.member_id))
 
 
 @pytest.fixture

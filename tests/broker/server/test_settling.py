@@ -1,9 +1,9 @@
 """A node counts as settled when the next one may be restarted."""
 
 import json
-import time
 import urllib.error
 import urllib.request
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -14,9 +14,9 @@ from ottla.broker.server.readiness import IsrCatchUp
 from ottla.client.testing import cluster
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch, TopicId
 from ottla.raft.metadata.image import Partition, Topic
+from tests.polling import wait_until
 
 ME, OTHER = BrokerId(1), BrokerId(2)
-WAITING_S = 60.0
 
 
 def topic(name: str, *in_sync: tuple[BrokerId, ...], replicas: tuple[BrokerId, ...] = (ME, OTHER)) -> Topic:
@@ -81,18 +81,16 @@ def test_a_node_that_misses_records_is_ready_but_not_settled() -> None:
         made = client.admin.create_topic("orders", 1, 2, config={"min.insync.replicas": 1})
         leader, follower = (int(replica) for replica in made.partitions[0].replicas)
         address = servers.servers[follower - 1]
-        assert get(address, "/health/settled")[0] == 200
+        settled = partial(get, address, "/health/settled")  # during an election, it has another reason to refuse
+        wait_until(settled, accept=lambda answer: answer[0] == 200, interval_s=0.05)
         servers.kill(follower)
         with client.producer() as producer:
             producer.send("orders", b"which only the leader has")
         servers.kill(leader)
         servers.start(follower)
         assert get(address, "/health/ready")[0] == 200
-        status, problem = get(address, "/health/settled")
+        status, problem = wait_until(settled, accept=lambda answer: "no contact" not in str(answer), interval_s=0.05)
         assert (status, problem["code"]) == (503, "OTTLA-NOT-SETTLED")
         assert "orders-0" in str(problem["detail"])
         servers.start(leader)
-        deadline = time.monotonic() + WAITING_S
-        while get(address, "/health/settled")[0] != 200:
-            assert time.monotonic() < deadline, get(address, "/health/settled")
-            time.sleep(0.05)
+        wait_until(settled, accept=lambda answer: answer[0] == 200, interval_s=0.05)
