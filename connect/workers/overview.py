@@ -3,6 +3,7 @@
 import asyncio
 import random
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import msgspec
@@ -174,9 +175,18 @@ async def change_through(new_client: Callable[[], Client], group: WorkerGroup, d
                         for key, value in records.items()
                     ]
                     offsets = [(await each).offset or 0 for each in sent]
+                if offsets:
+                    await _wait_until_readable(client, group.configs)
                 return max(offsets, default=-1)
         except (Fenced, TransactionAborted) as error:
             if not isinstance(error, Fenced) and not isinstance(error.__cause__, Fenced):
                 raise
         await asyncio.sleep(PAUSE_S * random.random())
     raise TransactionAborted("other processes change connectors all the time.")
+
+
+async def _wait_until_readable(client: Client, topic: str) -> None:
+    """Wait for the marker of this client's commit, so that the user's next command sees the change."""
+    with suppress(OttlaError):  # the change is committed all the same
+        async with client.consumer(topic) as consumer:
+            await consumer.end_offsets()
