@@ -107,6 +107,8 @@ def certificate_problems(cluster: "ClusterDescription", now_ms: int) -> Iterator
 
 GROUPS_MAX = 100
 """Further groups are not examined."""
+DYING_PAUSES_S = (0.1,) * 20
+"""For all queues together: the pauses in which dead letters that are being written may arrive."""
 IDLE_S, DAY_S = 3_600, 86_400
 RETENTION, RETENTION_GROUPS = "retention.ms", "retention.groups"
 
@@ -126,6 +128,7 @@ async def queue_problems(client: "Client", mirrored: Collection[str] = ()) -> li
         return []  # the findings about nodes have the reason
     now_ms = client.cluster.clock.now_ms()
     problems: list[QueueProblem] = []
+    pauses_s = list(DYING_PAUSES_S)
     if len(groups) > GROUPS_MAX:
         what = f"Only the queues of {GROUPS_MAX} of {len(groups):,} groups were examined."
         problems.append((False, what, "List all: ottla queue ls"))
@@ -137,6 +140,9 @@ async def queue_problems(client: "Client", mirrored: Collection[str] = ()) -> li
                 continue  # its workers run in the source
             try:
                 queue = await client.admin.describe_queue(topic, group.group_id)
+                while queue.dying and pauses_s:
+                    await asyncio.sleep(pauses_s.pop())
+                    queue = await client.admin.describe_queue(topic, group.group_id)
                 configs = {entry.name: entry.value for entry in await client.admin.topic_config(topic)}
             except NotAuthorized as error:
                 problems.append(_not_examined(f"{visible(topic)} for {visible(group.group_id)} was", error))

@@ -1,6 +1,10 @@
 """`ottla doctor` names queues that need an operator."""
 
+import pytest
+
+from ottla.cli.cluster import doctor
 from ottla.cli.cluster.doctor import _problems
+from ottla.client import connect
 from ottla.client.administration.queues import QueueDescription, QueuePartition
 
 HOUR_MS = 3_600_000
@@ -30,3 +34,20 @@ def test_what_needs_somebody_is_named():
 def test_jobs_that_are_kept_until_they_are_done_are_not_deleted():
     assert found({"retention.ms": "-1"}, waiting=5, held=1, age_h=9000) == []
     assert found({**WEEK, "retention.groups": "workers"}, waiting=5, held=1, age_h=9000) == []
+
+
+@pytest.mark.parametrize(("counts", "expected"), [([1, 1, 0], 0), ([1] * 4, 1)])
+async def test_a_dead_letter_that_is_being_written_is_no_problem(ottla_cluster, monkeypatch, counts, expected):
+    async def describe_queue(topic, group):
+        return QueueDescription(topic, group, (QueuePartition(0, dying=next(dying)),))
+
+    dying = iter(counts)
+    monkeypatch.setattr(doctor, "DYING_PAUSES_S", (0,) * 3)
+    async with connect(ottla_cluster.servers) as client:
+        async with client.producer() as producer:
+            await producer.send("jobs", b"one")
+        async with client.queue("jobs", group="workers") as queue:
+            await (await queue.take()).ack()
+        monkeypatch.setattr(client.admin, "describe_queue", describe_queue)
+        assert len(await doctor.queue_problems(client)) == expected
+    assert next(dying, None) is None
