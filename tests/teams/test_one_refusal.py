@@ -22,14 +22,19 @@ NUMBERS = itertools.count()
 
 @pytest.fixture(scope="module")
 def filled(shared: Shared) -> Shared:
+    """Create all that any case needs, since a worker may run only some of them, and in any order."""
     (shared.directory / "line").write_text("key:tea\n")
     (shared.directory / "int.avsc").write_text('"int"')
     for words in (
         "topic create orders -c key.index=true",
         "produce orders -k : < line",
+        "produce orders -k : < line",  # two cases read as the same group
+        "group seek former --to start -t orders -y",
         "produce spare < line",
+        "topic create doomed",
         "queue put jobs < line",
         "queue work jobs -g workers -n 1 -- sh -c 'exit 65'",
+        "queue put jobs < line",
     ):
         assert shared.command("admin", words)[0] == 0, words
     return shared
@@ -57,7 +62,7 @@ def follow(shared: Shared, user: str, advice: str) -> list[str]:
         ("consume orders -g billing -n 1", ["consume orders -g billing"]),
         ("get orders key", ["consume orders"]),
         ("group seek billing --to start -t orders -y", ["consume orders -g billing"]),
-        ("group forget billing orders -y", ["consume orders", "delete group:billing"]),
+        ("group forget former orders -y", ["consume orders", "delete group:former"]),
         (
             "queue dead jobs -g workers --retry -y",
             ["consume dlq.jobs jobs -g workers -g workers:jobs-retried", "describe-configs group:workers"],
@@ -73,7 +78,7 @@ def follow(shared: Shared, user: str, advice: str) -> list[str]:
         ("topic create another", ["create,describe topic:another"]),
         ("topic grow spare -p 2", ["alter topic:spare"]),
         ("topic trim spare --to end -y", ["delete topic:spare"]),
-        ("topic rm spare -y", ["delete topic:spare"]),
+        ("topic rm doomed -y", ["delete topic:doomed"]),
     ],
 )
 def test_a_command(filled: Shared, words: str, grants: list[str]) -> None:
