@@ -22,6 +22,8 @@ def reject_one_of_each(shared: Shared, group: str, topics: list[str]) -> dict[st
             queue.take().reject("no")
     with shared.connect("admin") as client:
         found = {topic: wait_until(lambda t=topic: client.admin.list_dead_letters(t, group)) for topic in topics}
+        # A job counts as dying for a moment after its dead letter is readable, and the doctor would name its group.
+        wait_until(lambda: not any(client.admin.describe_queue(topic, group).dying for topic in topics))
     return {topic: [each.record.topic for each in letters] for topic, letters in found.items()}
 
 
