@@ -56,9 +56,12 @@ def test_ctrl_c_while_modules_are_loaded(servers: LocalCluster, tmp_path: Path, 
 
 
 def _interrupted(arguments: list[str], loaded: str) -> None:
-    """Interrupt a command when it loads this module. Python lists the loaded modules on standard error."""
+    """Interrupt a command when it loads this module. Python lists the loaded modules on standard error.
+
+    The small pipe stops the command if this process falls behind. Otherwise it might have started or ended by then.
+    """
     command = [sys.executable, "-X", "importtime", *arguments]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, pipesize=4096) as process:
         assert process.stderr is not None
         while process.stderr.readline().rpartition("|")[2].strip() != loaded:
             assert process.poll() is None
@@ -82,7 +85,9 @@ def test_a_member_that_is_ended_commits_and_leaves_its_group(
         assert member.stdout is not None
         assert member.stdout.readline() == b"one\n"
         member.send_signal(number)
-        assert member.communicate(timeout=60) == (b"", b"")
+        printed, reported = member.communicate(timeout=60)
+    unexpected = [line for line in reported.splitlines() if not line.startswith(b"Waiting for partitions")]  # slow join
+    assert (printed, unexpected) == (b"", [])
     assert member.returncode == 128 + number
     capfd.readouterr()
     assert run(["group", "show", group, "-o", "json", *address]) == 0
