@@ -9,6 +9,7 @@ from ottla.cli.main import run
 from ottla.cli.records import consume
 from ottla.client import sync
 from ottla.client.testing import LocalCluster
+from tests.polling import read_until
 
 COMMAND = [sys.executable, "-m", "ottla.cli.main", "consume", "-f", "--servers"]
 
@@ -28,12 +29,14 @@ def test_the_others_are_read_on(ottla_cluster: LocalCluster, read: str) -> None:
             try:
                 assert {reader.stdout.readline(), reader.stdout.readline()} == {"one\n", "two\n"}
                 client.admin.delete_topic("day-1")
-                assert "he topic day-1 was deleted." in reader.stderr.readline()
+                assert "he topic day-1 was deleted." in read_until(reader.stderr, "deleted")
                 producer.send("day-2", b"three")
                 assert reader.stdout.readline() == "three\n"
                 client.admin.delete_topic("day-2")
                 if "--pattern" not in read:
-                    assert reader.stderr.readline() == "OTTLA-UNKNOWN-TOPIC-ID: the topic day-2 was deleted.\n"
+                    assert (
+                        read_until(reader.stderr, "deleted") == "OTTLA-UNKNOWN-TOPIC-ID: the topic day-2 was deleted.\n"
+                    )
                     assert reader.wait(60) == 3
             finally:
                 reader.terminate()
