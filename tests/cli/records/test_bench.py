@@ -94,7 +94,6 @@ def test_a_group_reads_what_it_has_left(bench: Callable[[str], tuple[int, str, s
 
 async def test_what_compaction_has_taken_is_not_waited_for(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bench_read, "_ended_early", lambda *output: pytest.fail(f"waited: {output}"))
-    monkeypatch.setattr(bench_read, "IDLE_S", 1.0)
     await client.admin.create_topic("short", partitions=1)
     async with client.producer() as producer:
         for number in range(5):
