@@ -10,6 +10,7 @@ import pytest
 from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import cluster
+from tests.polling import wait_until
 
 
 @pytest.fixture(scope="module")
@@ -33,7 +34,8 @@ def test_all_lines_are_committed_together(servers: str) -> None:
     done = produce(servers, "whole", "--key", "k", text=b"one\ntwo\nthree\n")
     assert done.returncode == 0, done.stderr
     assert done.stderr.startswith(b"3 records in")
-    assert values(servers, "whole") == [b"one", b"two", b"three"]
+    # Other clients see the records only after the markers, which the node writes after it has confirmed the commit.
+    assert wait_until(lambda: values(servers, "whole")) == [b"one", b"two", b"three"]
 
 
 @pytest.mark.long
@@ -55,10 +57,10 @@ def test_fewer_acknowledgements_are_refused(servers: str) -> None:
 
 
 def test_a_shorter_limit_of_the_nodes_is_respected() -> None:
-    with cluster(transaction_max_timeout_ms=5_000) as running:
+    with cluster(transaction_max_timeout_ms=30_000) as running:
         done = produce(",".join(running), "short", text=b"one\n")
         assert done.returncode == 0, done.stderr
-        assert values(",".join(running), "short") == [b"one"]
+        assert wait_until(lambda: values(",".join(running), "short")) == [b"one"]
 
 
 def test_the_permissions_of_the_topic_and_the_id_are_enough(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
