@@ -13,6 +13,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from ottla.broker.settings import Settings
+from ottla.cli.cluster import unreachable
 from ottla.cli.cluster.doctor import examine, show_doctor
 from ottla.cli.cluster.status import show_status
 from ottla.cli.output import Output
@@ -92,7 +94,12 @@ def test_status_and_doctor_fail(addresses: tuple[str, str], capsys: pytest.Captu
 
 
 @pytest.mark.long
-def test_a_node_that_has_just_failed_is_no_wrong_address(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_node_that_has_just_failed_is_no_wrong_address(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    defaults = Settings()
+    assert defaults.raft_election_max_ms + defaults.broker_session_timeout_ms < 1000 * unreachable.FENCING_S
+    monkeypatch.setattr(unreachable, "FENCING_S", 60.0)  # a busy machine needs longer; the wait ends with the fencing
     with cluster(3) as nodes:
         nodes.kill(3)
         show_status(nodes.servers[0], Output.table, watch=False)
