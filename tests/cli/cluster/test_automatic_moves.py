@@ -223,6 +223,8 @@ def test_pins_more_replicas_and_a_lost_disk(capfd: pytest.CaptureFixture[str], m
         shutil.rmtree(running._directory / "n3")
         running.start(3)
         wait_until(lambda: [sorted(replicas) for replicas in partitions("replicas")] == [[1, 2, 4]] * 3, interval_s=0.1)
+        # The quorum replaces its voter independently of these moves.
+        wait_until(lambda: json.loads(get("/v1/cluster"))["problems"], accept=lambda found: not found, interval_s=0.1)
         assert "replaced by n4" in ottla("node ls")
         assert "decommission" not in ottla("status") + ottla("doctor")
         state, metrics = json.loads(get("/v1/cluster")), get("/metrics")
