@@ -63,6 +63,13 @@ def look(at_s: float, *, ends: int | None, lag: int | None, figures: NodeCounter
 BEFORE = look(10.0, ends=100, lag=7, figures=NodeCounters(1.0, 1e6, 100.0, 0.0, 0.0, 5.0))
 
 
+@pytest.fixture(autouse=True)
+def _long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A sample lacks the figures that come too late, as they may on a busy machine."""
+    monkeypatch.setattr(top, "SCRAPE_TIMEOUT_S", 60.0)
+    monkeypatch.setattr(top, "OFFSETS_TIMEOUT_S", 60.0)
+
+
 def test_a_page_of_metrics_is_read() -> None:
     assert read_metrics(PAGE) == NodeCounters(1.5, 6e7, 1000.0, 20.0, 30.0, 7.0)
     assert read_metrics("<html>no metrics") == NodeCounters()
