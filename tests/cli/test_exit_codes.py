@@ -114,6 +114,7 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
         (directory / name).write_text(text)
     (directory / "cluster.key").chmod(0o600)
     settings = {"auto_leader_rebalance_enable": False, "secret_file": str(directory / "cluster.key")}
+    settings["broker_session_timeout_ms"] = 60_000  # fencing a slow node would change the leaders in `Shell.state`
     with cluster(3, offsets_topic_num_partitions=1, transaction_state_log_num_partitions=1, **settings) as running:
         shell = Shell(running.servers, directory)
         shell.tokens = asyncio.run(fill(running.servers))
