@@ -1,5 +1,6 @@
 """Notes the requests to coordinators, and loses some of them."""
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -39,3 +40,14 @@ class Asked:
         """Return the types of the requests since the last call."""
         taken, self.requests = self.requests, []
         return [type(request) for request in taken]
+
+
+def give_up_commit_soon(transaction: ottla.Transaction[Any, Any]) -> None:
+    """Shorten the delivery timeout for the commit only. The requests before it must succeed on a busy machine, too."""
+    commit = transaction._commit
+
+    async def impatient(*arguments: Any) -> None:
+        transaction._options = replace(transaction._options, delivery_timeout_s=0.2)
+        await commit(*arguments)
+
+    transaction._commit = impatient  # type: ignore[method-assign,assignment]

@@ -9,10 +9,12 @@ import pytest
 
 import ottla.client as ottla
 from ottla.client import sync
+from ottla.client.group import partitions
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.transactions import EndTransactionRequest
-from tests.client.asked_coordinators import Asked
+from tests.client.asked_coordinators import Asked, give_up_commit_soon
 from tests.client.time_limit import limited
+from tests.polling import until
 
 
 @pytest.fixture(scope="module")
@@ -60,8 +62,10 @@ async def test_each_record_is_copied_once_although_transactions_fail(client: ott
             if done == 20:
                 break
     assert await copied(client, "copy", 20) == list(range(20))
-    offsets = (await client.admin.describe_group("copiers")).partitions
-    assert {found.committed for found in offsets} == {10}
+    await until(  # the marker of the offsets may be written after those of the records
+        lambda: client.admin.describe_group("copiers"),
+        accept=lambda group: {found.committed for found in group.partitions} == {10},
+    )
 
 
 @limited
@@ -160,9 +164,13 @@ async def test_a_revocation_waits_for_the_end_of_the_block(client: ottla.Client)
 
 
 @limited
-async def test_a_block_that_is_too_slow_for_a_revocation_is_aborted(client: ottla.Client) -> None:
+async def test_a_block_that_is_too_slow_for_a_revocation_is_aborted(
+    client: ottla.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The revocation waits for 0.45 s. A rebalance timeout as short as that would also remove the member from its group.
+    monkeypatch.setattr(partitions, "LEFT_MARGIN", 0.45 / 60)
     await fill(client, "slow", 2)
-    shared = Shared(client, "slow", max_poll_interval_s=0.5)
+    shared = Shared(client, "slow", max_poll_interval_s=60)
 
     async def is_slow(first: ottla.GroupConsumer[bytes, bytes], second: ottla.GroupConsumer[bytes, bytes]) -> None:
         async with client.transaction("slow", consumer=first) as tx:
@@ -189,7 +197,8 @@ async def test_after_an_unknown_commit_the_consumer_ends(client: ottla.Client, a
     await fill(client, "unknown", 4)
 
     async def commits(consumer: ottla.GroupConsumer[bytes, bytes]) -> None:
-        async with client.transaction("know", consumer=consumer, delivery_timeout_s=0.3) as tx:
+        async with client.transaction("know", consumer=consumer) as tx:
+            give_up_commit_soon(tx)
             await tx.send("know", (await anext(consumer)).value)
             asked.loses = EndTransactionRequest
 

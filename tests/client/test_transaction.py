@@ -18,7 +18,7 @@ from ottla.client.produce import transactional_id
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.model import ProducerEpoch, ProducerId, ProducerIdAndEpoch
 from ottla.protocol.transactions import EndTransactionRequest, InitTransactionsRequest
-from tests.client.asked_coordinators import Asked
+from tests.client.asked_coordinators import Asked, give_up_commit_soon
 from tests.client.time_limit import limited
 
 
@@ -351,7 +351,7 @@ async def test_a_block_that_stops_waiting_leaves_the_id_usable(client: ottla.Cli
         await asyncio.wait([cancelled])
     assert client._transactional_ids.get("waited").is_idle
     async with client.transaction("waited") as tx:
-        await tx.send("busy", b"a")
+        await tx.send("waited", b"a")
 
 
 def test_threads_wait_for_each_other_but_not_for_themselves(servers: LocalCluster) -> None:
@@ -395,7 +395,8 @@ async def test_wrong_ids_are_refused(client: ottla.Client, name: Any) -> None:
 
 async def commit_unnoticed(client: ottla.Client, name: str, asked: Asked, lost: str) -> None:
     async def commits() -> None:
-        async with client.transaction(name, delivery_timeout_s=0.2) as tx:
+        async with client.transaction(name) as tx:
+            give_up_commit_soon(tx)
             await tx.send(name, b"first", partition=0)
             setattr(asked, lost, True)
 
