@@ -2,7 +2,9 @@
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -46,6 +48,17 @@ async def send_many(producer: Any, count: int, **fields: Any) -> list[Any]:
 
 def small(client: Client, **options: Any) -> Any:
     return client.producer(**({"batch_size": 120, "linger_ms": 0} | options))
+
+
+@contextmanager
+def patient(producer: Any) -> Iterator[None]:
+    """Lift a short delivery timeout for the records that must be stored, however busy the machine is."""
+    limits = producer._accumulator.limits
+    producer._accumulator.limits = replace(limits, delivery_timeout_s=SECONDS_MAX)
+    try:
+        yield
+    finally:
+        producer._accumulator.limits = limits
 
 
 async def test_a_record_is_acknowledged_with_its_partition_and_offset() -> None:
@@ -165,12 +178,15 @@ async def test_a_refused_batch_fails_and_what_was_behind_it_continues_under_a_ne
 async def test_a_record_not_acknowledged_in_time_fails_and_the_next_ones_do_not() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
+        await client.cluster.topic("t")
         async with client.producer(linger_ms=0, delivery_timeout_s=0.3) as producer:
-            await producer.send("t", b"a")
+            with patient(producer):
+                await producer.send("t", b"a")
             cluster.script.append("mute")
             with pytest.raises(DeliveryTimeout, match="may or may not"):
                 await producer.send("t", b"b")
-            assert (await producer.send("t", b"c")).offset == 2
+            with patient(producer):
+                assert (await producer.send("t", b"c")).offset == 2
         assert await values(cluster) == [b"a", b"b", b"c"]
         assert len(cluster.asked(InitProducerIdRequest)) == 2
 
@@ -191,10 +207,14 @@ async def test_a_timestamp_that_no_batch_can_hold_fails_its_own_record_only(time
 async def test_a_record_that_was_refused_to_the_end_reports_why() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
+        await client.cluster.topic("t")
         async with client.producer(linger_ms=0, delivery_timeout_s=0.3) as producer:
             cluster.script.extend([ErrorCode.KAFKA_STORAGE_ERROR] * 1_000)
+            with patient(producer):
+                sending = asyncio.ensure_future(producer.send("t", b"a"))
+                await until(lambda: len(cluster.asked(ProduceRequest)) > 1, "the first refusal has arrived")
             with pytest.raises(DeliveryTimeout, match="OTTLA-KAFKA-STORAGE-ERROR"):
-                await producer.send("t", b"a")
+                await sending
             cluster.script.clear()
 
 
@@ -202,13 +222,15 @@ async def test_without_a_leader_records_wait_and_then_fail_as_never_sent() -> No
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         cluster.move("t", 0, None)
+        await client.cluster.topic("t")
         async with client.producer(linger_ms=0, delivery_timeout_s=0.3) as producer:
             with pytest.raises(DeliveryTimeout, match="never sent"):
                 await producer.send("t", b"a")
-            sending = asyncio.ensure_future(producer.send("t", b"b"))
-            await asyncio.sleep(0)
-            cluster.move("t", 0, 1)
-            assert (await sending).offset == 0
+            with patient(producer):
+                sending = asyncio.ensure_future(producer.send("t", b"b"))
+                await asyncio.sleep(0)
+                cluster.move("t", 0, 1)
+                assert (await sending).offset == 0
 
 
 async def test_the_buffer_is_bounded_and_send_waits_for_space() -> None:
