@@ -110,7 +110,7 @@ async def test_a_plain_function_in_an_event_loop_works_and_is_named_once(servers
             return client.admin.list_topics()
 
     assert helper() == await asyncio.to_thread(helper)
-    [warning] = caplog.messages
+    [warning] = [each.message for each in caplog.records if each.name == "ottla.client"]  # the node logs here, too
     assert "helper" in warning
 
 

@@ -8,6 +8,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from ottla.client.testing import LocalCluster, cluster
+from tests.polling import read_until
 
 CONSUMER = """
 import sys
@@ -41,7 +42,7 @@ def send(servers: LocalCluster, value: str) -> None:
 
 def hears_of_the_end(process: "subprocess.Popen[str]") -> bool:
     assert process.stderr is not None
-    gone = process.stderr.readline()
+    gone = read_until(process.stderr, "The client keeps trying")
     return gone.startswith("OTTLA-CONNECT-FAILED: no node answered (127.0.0.1:") and gone.endswith(
         "The client keeps trying.\n"
     )
@@ -49,7 +50,7 @@ def hears_of_the_end(process: "subprocess.Popen[str]") -> bool:
 
 def hears_of_the_return(process: "subprocess.Popen[str]") -> bool:
     assert process.stderr is not None
-    return process.stderr.readline().startswith("The cluster answers again, after ")
+    return read_until(process.stderr, "answers again").startswith("The cluster answers again, after ")
 
 
 @pytest.mark.long
@@ -89,4 +90,4 @@ def test_a_writer_gets_an_error() -> None:
         servers.start(1)
         assert hears_of_the_return(process)
         process.stdin.close()
-        assert process.stderr.readline().startswith("2 records in ")
+        assert read_until(process.stderr, " records in ").startswith("2 records in ")

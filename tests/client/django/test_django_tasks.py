@@ -13,6 +13,7 @@ import pytest
 from ottla.client import sync
 from ottla.client.testing import cluster
 from tests.connect.postgres_server import server
+from tests.polling import read_until
 
 SECONDS_MAX = 120
 SETTINGS = """
@@ -232,7 +233,7 @@ def test_sigterm_lets_a_task_finish_or_run_again(project, finishes):
     with project.started("django", "ottla_worker", "--grace", "600" if finishes else "0") as worker:
         assert next_output(worker) == ["waiting"]
         worker.send_signal(signal.SIGTERM)
-        assert "SIGTERM" in worker.stderr.readline()
+        read_until(worker.stderr, "SIGTERM")
         if finishes:
             worker.stdin.close()
         assert (worker.wait(SECONDS_MAX) == 0) == finishes

@@ -43,7 +43,8 @@ def test_a_table_has_the_rows_of_its_range_or_warns(client, caplog, topic, since
     times = client.table(topic, since=at(since), until=at(until)).to_arrow()["_timestamp"].to_pylist()
     is_exact = times == 2 * [at(hour) for hour in HOURS[topic] if (since or 0) <= hour < (until or 9)]
     assert is_exact == (warning is None)
-    assert [warning in message for message in caplog.messages] == ([] if is_exact else [True])
+    messages = [each.message for each in caplog.records if each.name == "ottla.client"]  # the node logs here, too
+    assert [warning in message for message in messages] == ([] if is_exact else [True])
 
 
 @pytest.mark.parametrize("limit", ["CHECKED_RECORDS_MAX", "CHECKED_BYTES_MAX"])
