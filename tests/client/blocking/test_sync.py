@@ -219,8 +219,8 @@ def test_ctrl_c_ends_a_wait(fake: FakeCluster) -> None:
     me = threading.get_ident()
     with connect(fake.servers) as client, client.consumer("t") as consumer:
         timer = threading.Timer(0.1, lambda: signal.pthread_kill(me, signal.SIGINT))
-        timer.start()
-        with pytest.raises(KeyboardInterrupt):
+        with pytest.raises(KeyboardInterrupt):  # noqa: PT012 - an early signal must not end the whole run
+            timer.start()
             next(consumer)
 
 
