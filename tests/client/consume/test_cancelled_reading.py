@@ -106,7 +106,7 @@ async def test_cancelled_anywhere_it_continues_where_it_was(seed: int, grouped: 
                 records = await cancelled_after(random.randint(0, 60), any_way(random)(consumer))
                 shown.add(records or [])
                 check_commits(cluster, shown)
-                if not random.randrange(4) and sum(shown.ends) < PARTITIONS * RECORDS:
+                if not random.randrange(4) and sum(shown.ends) < sum(state.end for state in topic.partitions):
                     shown.add(await soon(one(consumer)))  # otherwise the test would not make progress
                 for number, state in enumerate(topic.partitions):
                     if state.end < RECORDS and not random.randrange(6):
