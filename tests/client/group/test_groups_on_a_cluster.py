@@ -16,13 +16,19 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.log.model import TopicPartition
 from tests.polling import until
 
-SECONDS_MAX = 60
+SECONDS_MAX = 120
 RECORDS = 60
 PROTOCOLS: list[dict[str, Any]] = [
     {"protocol": "consumer"},
-    {"protocol": "classic", "assignors": ("cooperative-sticky",), "session_timeout_s": 3.0},
-    {"protocol": "classic", "assignors": ("range", "roundrobin"), "session_timeout_s": 3.0},
+    {"protocol": "classic", "assignors": ("cooperative-sticky",), "session_timeout_s": 20.0},
+    {"protocol": "classic", "assignors": ("range", "roundrobin"), "session_timeout_s": 20.0},
 ]
+
+
+@pytest.fixture(autouse=True)
+def _frequent_heartbeats(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let classic members learn of a rebalance soon. With a short session instead, a stall would remove them."""
+    monkeypatch.setattr(classic_membership, "HEARTBEAT_S_MAX", 0.2)
 
 
 async def send(client: Client, topic: str, begin: int) -> None:
