@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from ottla.client.client import Client, connect
-from ottla.client.group import silent_members
+from ottla.client.group import classic_membership, silent_members
 from ottla.client.testing import LocalCluster, cluster
 from tests.polling import until
 
@@ -35,12 +35,24 @@ async def client(servers: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> Asyn
     ],
 )
 async def test_a_successor_names_its_wait(
-    client: Client, caplog: pytest.LogCaptureFixture, name: str, partitions: int, options: dict[str, Any], said: str
+    client: Client,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+    name: str,
+    partitions: int,
+    options: dict[str, Any],
+    said: str,
 ) -> None:
+    async def check_once_joining(*arguments: Any) -> None:
+        """A classic member checks only once, and its request to join may take longer than the shortened SILENCE_S."""
+        await until(lambda: client.admin.describe_group(name), accept=lambda group: group.state == "PreparingRebalance")
+        await silent_members.warn_of_slow_join(*arguments)
+
     await client.admin.create_topic(name, partitions=partitions)
     async with client.consumer(name, group=name, **options) as killed:
         await until(lambda: len(killed.assignment) == partitions)
         await killed._membership.stop()  # no more heartbeats, and it does not leave
+        monkeypatch.setattr(classic_membership, "warn_of_slow_join", check_once_joining)
         async with client.consumer(name, group=name, **options):
             (warning,) = await until(lambda: [each for each in caplog.records if "waits for" in each.message])
     assert warning.levelname == "WARNING"  # Python prints these without any setup of logging
