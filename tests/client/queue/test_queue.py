@@ -99,6 +99,8 @@ async def test_a_worker_decides_by_hand(client):
 
     async def handler(job):
         seen.append((job.value, job.attempt))
+        if len(seen) == 6:  # any of the jobs may be the last
+            over.set()
         if job.value == b"reject":
             raise ottla.Reject("empty")
         if job.value == b"later" and job.attempt == 1:
@@ -106,8 +108,6 @@ async def test_a_worker_decides_by_hand(client):
         if job.value == b"block" and job.attempt < 3:
             async with job:
                 raise KeyError("logged and retried")
-        if len(seen) == 6:
-            over.set()
 
     await work(client, "hand", handler, until=over)
     assert Counter(seen) == Counter(
