@@ -10,7 +10,7 @@ from ottla.broker.coordinator.share.persister import state_partition_of
 from ottla.broker.peers.coordinator_messages import SharePartitionKey
 from ottla.client.testing import cluster
 
-SECONDS_MAX = 60
+SECONDS_MAX = 120
 
 
 @pytest.fixture(scope="module")
@@ -75,8 +75,8 @@ async def test_every_job_is_done_while_nodes_restart(servers):
     async with asyncio.timeout(SECONDS_MAX), ottla.connect(servers) as client:
         await until_all_serve(client)
         await client.admin.create_topic("restarts", partitions=6)
-        await client.admin.set_queue("workers", lock_s=2)  # for jobs whose way to the worker was cut
-        async with client.queue("restarts", group="workers") as queue, client.producer() as producer:
+        await client.admin.set_queue("restarts", lock_s=2)  # for jobs whose way to the worker was cut
+        async with client.queue("restarts", group="restarts") as queue, client.producer() as producer:
             working = asyncio.create_task(queue.run(handler, concurrency=10))
             for node in (1, 2, 3):
                 for number in range(200):

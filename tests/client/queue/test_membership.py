@@ -66,6 +66,7 @@ async def test_a_dead_worker_blocks_nothing_after_its_session_and_a_living_one_r
         membership._heartbeats.cancel()
         await until(partial(is_empty, client, "dead"))
         await client.admin.delete_group("dead", validate_only=True)
+        await alter_group_configs(client.cluster, "dead", {"share.session.timeout.ms": 45_000})
         membership._due_s = 0
         await membership.heartbeat()
         assert len(await members(client, "dead")) == 1

@@ -14,6 +14,7 @@ import pytest
 
 import ottla.client as ottla
 from ottla.client import sync
+from ottla.client.administration.configs import alter_group_configs
 from ottla.client.queue import queue as queue_module
 from ottla.client.queue.leasing import LeaseManager
 from ottla.client.testing import cluster
@@ -266,6 +267,7 @@ async def test_the_last_attempt_after_an_expired_lock_runs_alone(client, others_
     topic = f"alone-{others_are_long}"
     await put(client, topic, b"suspect", **attempts(2), **ONE_SECOND_LOCKS)
     assert len(await LeaseManager(client.cluster).take(topic, topic, 1, 30)) == 1  # as a worker that dies
+    await alter_group_configs(client.cluster, topic, {"share.record.lock.duration.ms": 30_000})  # no other lock expires
     async with client.producer() as producer:
         for number in range(400):
             producer.send_nowait(topic, b"%d" % number)
