@@ -22,6 +22,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from grpc_tools import protoc
 
 from ottla.client import sync
+from tests.broker.transaction_markers import wait_for_markers
 
 PARTITIONS = 3
 Row = dict[str, Any]
@@ -245,4 +246,5 @@ def send_history(
                 if step == "abort":
                     raise _Abort
                 history |= records
+    wait_for_markers(client, topic)  # until its marker is written, an aborted transaction hides the records after it
     return history
