@@ -337,6 +337,7 @@ async def test_a_gap_is_no_tombstone_if_the_source_had_caught_up_within_the_rete
         await until(time_ms, accept=lambda found: found > 1, interval_s=0.1)
     async with move.old.transaction("writer") as transaction:
         await transaction.send("users", b"b", key=b"b")
+    await until(lambda: keys_of(move.old, "users"), "the marker is written", accept=lambda keys: keys == "ab")
     await send(move.old, "users", "c")
     await move.copy()
     assert await keys_of(move.new, "users") == "abc"
