@@ -20,6 +20,7 @@ from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.connect.configuration import read_file
 from ottla.connect.run import run as run_connectors
+from tests.broker.transaction_markers import wait_for_markers
 from tests.connect.workers.beating import configuration, ottla, starts, values, write
 from tests.connect.workers.running import RunningWorker, until_answered, workers
 
@@ -274,6 +275,7 @@ def test_dead_letters_are_written_again_once(servers: LocalCluster, capsys: pyte
         assert capsys.readouterr().out.split("\n")[1].split() == ["orders", "7", "{}", "no", "such", "table"]
         for _ in range(2):
             assert ottla(servers, "dead", "copy", "--retry", "--yes") == 0
+        wait_for_markers(client, "orders")
         with client.consumer("orders") as consumer:
             assert [(found.key, found.value, found.headers) for found in consumer.read_to_end()] == [
                 (b"7", b"{}", (("own", b"1"),))
