@@ -26,6 +26,8 @@ _numbers = itertools.count()
 SOON_FORGOTTEN_MS = 1_000
 """The time after which the brokers of a ``forgetful`` target forget a silent producer."""
 TRIES = 300
+LONG_SESSION = "broker.session.timeout.ms=30000"
+"""A slow node keeps its leaderships. A killed one is still fenced at once, because its port refuses connections."""
 
 
 class Target:
@@ -174,6 +176,7 @@ class OurTarget(Target):
     def _make(self, topic: str, partitions: int, replicas: int, configs: dict[str, str]) -> None:
         with sync.connect(self.cluster.servers) as client:
             client.admin.create_topic(topic, partitions=partitions, replication=replicas, config=configs)
+        self.until_known(topic)
 
 
 class KafkaTarget(Target):
@@ -256,6 +259,7 @@ def running(
     cluster: Cluster | ApacheKafka
     if kafka_jars is None:
         flags = [word for name, value in more.items() for word in ("--set", f"{name}={value}")]
+        flags += ["--set", LONG_SESSION]
         if SECURED:
             flags += ["--secret-file", str(secret_in(directory))]
         cluster = Cluster(directory, 3, *flags, kafka=True, racks=True)

@@ -24,6 +24,7 @@ from ottla.protocol.offsets import AT_TIME, EARLIEST, EARLIEST_LOCAL, LATEST, LA
 from tests.processes.harness import Cluster
 
 from .registry import SHORT_LIVED_JAVA
+from .target import LONG_SESSION
 
 JARS = os.environ.get("TESTS_KAFKA_JARS", "")  # conftest.py renames OTTLA_KAFKA_JARS
 
@@ -211,7 +212,7 @@ class History:
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 4))])
 async def test_a_tiered_and_a_local_topic_give_each_client_the_same_results(seed: int, tmp_path: Path) -> None:
-    flags = ["--remote", str(tmp_path / "store"), *(f"--set={each}" for each in SETTINGS)]
+    flags = ["--remote", str(tmp_path / "store"), *(f"--set={each}" for each in (*SETTINGS, LONG_SESSION))]
     async with (
         asyncio.timeout(600),
         Cluster(tmp_path, 3, *flags, kafka=True) as cluster,
