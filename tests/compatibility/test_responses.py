@@ -100,12 +100,12 @@ class Where:
 
 
 def _loads(response: Any) -> bool:
-    """Return whether an answer says, in any of its fields, that a new coordinator or leader is still loading."""
+    """Return whether an answer says, in any of its fields, that a new coordinator or leader is not ready."""
     if isinstance(response, tuple):
         return any(map(_loads, response))
     if not is_dataclass(response):
         return False
-    return getattr(response, "error_code", 0) in (6, 14, 16) or any(
+    return getattr(response, "error_code", 0) in (6, 14, 15, 16) or any(
         _loads(getattr(response, f.name)) for f in fields(response)
     )
 
@@ -218,7 +218,8 @@ def nameless(where: Where) -> Nameless:
     while _loads(stored := where.ask(found.node_id, ApiKey.OFFSET_COMMIT, 8, group_id="", **commit)):
         pass
     topics = ({"name": where.topic, "partition_indexes": (0,)},)
-    fetched = where.ask(found.node_id, ApiKey.OFFSET_FETCH, 7, group_id="", topics=topics)
+    while _loads(fetched := where.ask(found.node_id, ApiKey.OFFSET_FETCH, 7, group_id="", topics=topics)):
+        pass
     return Nameless(0, int(stored.topics[0].partitions[0].error_code), _offset_in(fetched))
 
 
