@@ -8,6 +8,7 @@ import pytest
 from ottla.broker.kafka.versions import ApiKey
 from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
+from tests.polling import wait_until
 
 from .conftest import start
 from .records import TRIES, not_offered_is_a_skip
@@ -60,7 +61,7 @@ def test_producing_continues_when_the_leader_dies(
             other.produce(topic, [Sent(value, partition=0) for value in batch], idempotent=True, **options)
             acknowledged += batch
         killer.join()
-        assert target.leader(topic) != leader
+        wait_until(lambda: target.leader(topic) != leader, interval_s=0.1)  # the kill may follow the last batch
         found = [record.value for record in other.consume(topic, len(acknowledged))]
         assert found == acknowledged
     finally:
