@@ -15,6 +15,7 @@ from ottla.client.testing import cluster
 from tests.broker.kafka.node import Raw
 from tests.broker.kafka.share_member import heartbeat
 from tests.broker.kafka.streams_member import ask_coordinator
+from tests.polling import wait_until
 
 from .registry import SHORT_LIVED_JAVA
 
@@ -71,5 +72,6 @@ def test_kafkas_consumer_is_a_worker() -> None:
         assert sorted(java("KafkaShareWorker", running.kafka_servers[0], "7")) == [
             *("0 1", "1 1", "2 1", "2 2", "3 1", "4 1", "5 1")
         ]
-        described = client.admin.describe_group("workers")
-        assert (described.lag, described.members) == (0, ())
+        assert client.admin.describe_group("workers").members == ()
+        # The rejected job is done only when its dead letter is written.
+        wait_until(lambda: client.admin.describe_group("workers").lag, accept=lambda lag: lag == 0, interval_s=0.1)
