@@ -7,6 +7,7 @@ import shutil
 import subprocess
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -51,10 +52,14 @@ def ca(issuer: Issuer) -> str:
 
 @pytest.fixture(scope="module")
 def address(ca: str, issuer: Issuer) -> Iterator[str]:
-    """Start a node with one user, who also has a token. Sessions are short, so that clients must log in again.
+    """Sessions outlast the tests, because not every client survives the end of one during its first requests."""
+    with node(ca, issuer, session_ms=3_600_000) as found:
+        yield found
 
-    It answers plain text and TLS.
-    """
+
+@contextmanager
+def node(ca: str, issuer: Issuer, session_ms: int) -> Iterator[str]:
+    """Start a node with one user, who also has a token, and yield its address. It answers plain text and TLS."""
     made: list[Components] = []
     init = Components.__init__
 
@@ -66,7 +71,7 @@ def address(ca: str, issuer: Issuer) -> Iterator[str]:
         patch.setattr(Components, "__init__", remember)
         patch.setenv("SSL_CERT_FILE", ca)
         settings = {"tls_cert": str(Path(ca).with_name("node.pem")), "tls_ca": ca, **issuer.settings}
-        with cluster(kafka=True, connections_max_reauth_ms=1_500, **settings) as running:
+        with cluster(kafka=True, connections_max_reauth_ms=session_ms, **settings) as running:
             with sync.connect(running) as client:
                 client.admin.add_user(NAME, PASSWORD)
                 client.admin.create_topic("t", partitions=1)
@@ -139,7 +144,9 @@ class PythonToken(kafka.net.sasl.oauth.AbstractTokenProvider):  # type: ignore[m
         return self._secret
 
 
-def with_kafka_python(address: str, mechanism: str, secret: str, ca: str | None = None) -> bytes:
+def with_kafka_python(
+    address: str, mechanism: str, secret: str, ca: str | None = None, bootstrap_ms: int = 60_000
+) -> bytes:
     settings: dict[str, Any] = {
         "bootstrap_servers": address,
         "security_protocol": protocol(ca),
@@ -152,7 +159,9 @@ def with_kafka_python(address: str, mechanism: str, secret: str, ca: str | None 
         settings |= {"sasl_plain_username": NAME, "sasl_plain_password": secret}
     value = os.urandom(8)
     try:
-        with kafka.KafkaAdminClient(**settings, bootstrap_timeout_ms=5_000) as admin:  # it tries again until then
+        with kafka.KafkaAdminClient(
+            **settings, bootstrap_timeout_ms=bootstrap_ms
+        ) as admin:  # it tries again until then
             admin.list_topics()
     except kafka.errors.KafkaError as error:
         raise Refused(str(error)) from error
@@ -219,6 +228,13 @@ async def _with_aiokafka(address: str, mechanism: str, secret: str, ca: str | No
 LIBRARIES = [with_confluent, with_kafka_python, with_aiokafka]
 
 
+def assert_refused(write_and_read: Callable[..., bytes], address: str, mechanism: str, secret: str) -> None:
+    """kafka-python gives up only at its timeout, so that is short here."""
+    options = {"bootstrap_ms": 5_000} if write_and_read is with_kafka_python else {}
+    with pytest.raises(Refused):
+        write_and_read(address, mechanism, secret, **options)
+
+
 @pytest.mark.parametrize("mechanism", MECHANISMS)
 @pytest.mark.parametrize("write_and_read", LIBRARIES)
 @pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])
@@ -234,8 +250,7 @@ def test_a_client_logs_in(
 def test_a_client_reports_that_it_could_not_log_in(
     address: str, mechanism: str, write_and_read: Callable[[str, str, str], bytes]
 ) -> None:
-    with pytest.raises(Refused):
-        write_and_read(address, mechanism, TOKEN[:-2] + "AA" if mechanism == "OAUTHBEARER" else "wrong")
+    assert_refused(write_and_read, address, mechanism, TOKEN[:-2] + "AA" if mechanism == "OAUTHBEARER" else "wrong")
 
 
 @pytest.mark.parametrize("write_and_read", LIBRARIES)
@@ -243,8 +258,7 @@ def test_a_client_logs_in_with_a_token_of_another_issuer(
     address: str, issuer: Issuer, write_and_read: Callable[[str, str, str], bytes]
 ) -> None:
     assert write_and_read(address, "OAUTHBEARER", issuer.token())
-    with pytest.raises(Refused):
-        write_and_read(address, "OAUTHBEARER", issuer.token(aud="others"))
+    assert_refused(write_and_read, address, "OAUTHBEARER", issuer.token(aud="others"))
 
 
 def test_librdkafka_gets_its_token_from_the_identity_provider(address: str, issuer: Issuer) -> None:
@@ -296,14 +310,16 @@ sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginMo
 @pytest.mark.skipif(not shutil.which("java"), reason="java is not installed")
 @pytest.mark.skipif(not JARS or not Path(JARS).is_dir(), reason="OTTLA_KAFKA_JARS names no directory of Kafka's jars")
 @pytest.mark.parametrize("tls", [pytest.param(False, marks=pytest.mark.slow, id="plain"), pytest.param(True, id="tls")])
-def test_the_java_client_logs_in_and_reports_a_failure(address: str, ca: str, tls: bool) -> None:
+def test_the_java_client_logs_in_and_reports_a_failure(ca: str, issuer: Issuer, tls: bool) -> None:
+    """Sessions are short, so that the client must log in again."""
     program = str(Path(__file__).with_name("KafkaLogin.java"))
-    ran = subprocess.run(
-        [*SHORT_LIVED_JAVA, "-cp", f"{JARS}/*", program, address, NAME, PASSWORD, TOKEN, *([ca] if tls else [])],
-        capture_output=True,
-        text=True,
-        timeout=120,
-    )
+    with node(ca, issuer, session_ms=1_500) as address:
+        ran = subprocess.run(
+            [*SHORT_LIVED_JAVA, "-cp", f"{JARS}/*", program, address, NAME, PASSWORD, TOKEN, *([ca] if tls else [])],
+            capture_output=True,
+            text=True,
+            timeout=120,
+        )
     assert ran.returncode == 0, ran.stderr
     expected = [
         f"{mechanism} {outcome}" for mechanism in MECHANISMS for outcome in ("read 3", "SaslAuthenticationException")
