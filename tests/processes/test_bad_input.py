@@ -30,7 +30,7 @@ MEMORY_BYTES_MAX = 250 << 20
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
     """Start one node for all tests, since each leaves it unchanged."""
-    cluster = Cluster(tmp_path_factory.mktemp("bad-input"), 1, "--set", "handshake.timeout.ms=500")
+    cluster = Cluster(tmp_path_factory.mktemp("bad-input"), 1)
 
     async def begin() -> None:
         await cluster.start()
@@ -89,12 +89,14 @@ async def test_random_bytes_on_the_port(node):
     assert "Traceback" not in node.log, "a stranger's bytes fill no log"
 
 
-async def test_a_silent_connection_is_closed(node):
-    reader, writer = await asyncio.open_connection("127.0.0.1", node.port)
-    async with asyncio.timeout(120):
-        with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
-            await reader.readexactly(1)
-    writer.close()
+async def test_a_silent_connection_is_closed(tmp_path):
+    """It has its own node, because the short timeout would also close the connections of a slow test."""
+    async with Cluster(tmp_path, 1, "--set", "handshake.timeout.ms=500") as cluster:
+        reader, writer = await asyncio.open_connection("127.0.0.1", cluster.node(1).port)
+        async with asyncio.timeout(120):
+            with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
+                await reader.readexactly(1)
+        writer.close()
 
 
 def bad_frames() -> list[bytes]:
