@@ -15,6 +15,7 @@ from ottla.common.randomness import SystemRandomSource
 from ottla.raft.consensus.codec import RequestVote, encode
 from ottla.raft.membership.bootstrap import PROOF_HEADER
 from ottla.raft.peers.handshake import ClientHandshake, PeerIdentity, introduce
+from tests.polling import until
 
 from ..broker.internal_input import mutate, pickles, raft_message, valid_frames
 from .harness import Cluster, NodeProcess
@@ -35,7 +36,13 @@ async def cluster(tmp_path):
     async with Cluster(tmp_path, 3, "--secret-file", str(tmp_path / "secret"), *quiet) as nodes:
         async with connect(nodes.servers) as client, client.producer() as producer:
             await producer.send("t", b"kept")
+        await until(lambda: len(indexes(nodes)) == 1, "every node has applied the producer's commands")
         yield nodes
+
+
+def indexes(nodes: Cluster) -> set[int]:
+    reports = [node.describe() for node in nodes]
+    return {report[name] for report in reports for name in ("commit_index", "applied_index")}
 
 
 def of_disk(node: NodeProcess) -> tuple[dict[str, str], dict]:
