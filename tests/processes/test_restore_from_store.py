@@ -84,12 +84,15 @@ async def test_a_new_cluster_is_restored_from_the_periodic_backup(
 
 
 async def test_a_failed_backup_is_logged_with_its_reason_and_counted(tmp_path: Path) -> None:
-    async with Cluster(tmp_path, 1, "--remote", str(tmp_path / "store"), *OFTEN) as cluster:
+    async with Cluster(tmp_path, 1, "--remote", str(tmp_path / "store")) as cluster:
         node = cluster.node(1)
         (tmp_path / "store").mkdir(exist_ok=True)
         folder = tmp_path / "store" / node.describe()["cluster_id"]
         folder.mkdir()
         (folder / "data").write_text("a file in place of the folder")
+        assert await node.stop() == 0
+        node._arguments += OFTEN  # only now, or the first backup could create the folder
+        await cluster.start()
         await until_logged(node, "remote.backup_failed")
         assert "/data" in next(line for line in node.log.splitlines() if "remote.backup_failed" in line)
         assert re.search(r"ottla_remote_backup_failures [1-9]", await asyncio.to_thread(get, node.address, "/metrics"))
