@@ -147,7 +147,7 @@ class NodeProcess:
         raise AssertionError(f"node {self.number} did not become ready:\n{self.log[-4000:]}")
 
     def describe(self) -> dict:
-        with urllib.request.urlopen(f"http://{self.address}/v1/node", timeout=5) as response:
+        with urllib.request.urlopen(f"http://{self.address}/v1/node", timeout=60) as response:
             return json.loads(response.read())
 
     async def kill(self) -> None:

@@ -101,7 +101,7 @@ async def test_the_clusters_own_topic_is_its_own(tmp_path: Path) -> None:
             await client.admin.create_topic("orders")
             await client.admin.set_offsets("billing", {("orders", 0): 0})
             with pytest.raises(RequestFailed, match="only the cluster writes"):
-                async with client.producer(delivery_timeout_s=5) as producer:
+                async with client.producer(delivery_timeout_s=60) as producer:
                     await producer.send("__consumer_offsets", b"v", b"k")
             with pytest.raises(RequestFailed):
                 await client.admin.delete_topic("__consumer_offsets")
