@@ -13,6 +13,7 @@ import fcntl
 import itertools
 import json
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -50,8 +51,7 @@ def run(*command: object, directory: Path) -> subprocess.CompletedProcess[str]:
         cwd=directory,
         env=environment,
         stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
+        capture_output=True,
         text=True,
         timeout=COMMAND_TIMEOUT_S,
     )
@@ -93,7 +93,7 @@ def raise_to_the_newest_level(server: str, directory: Path) -> None:
 
     for step in range(level() + 1, KNOWN.newest + 1):
         done = run(OTTLA, "upgrade", "finalize", "-y", "--servers", server, directory=directory)
-        assert (done.returncode, level()) == (0, step), done.stdout
+        assert (done.returncode, level()) == (0, step), done.stdout + done.stderr
 
 
 def cases() -> Iterator[object]:
@@ -115,12 +115,16 @@ def test_released_data_and_a_released_program_still_work(
     flags = (released / "flags").read_text().split() if (released / "flags").exists() else []
     try:
         started = run(OTTLA, "dev", "-n", 3, "--data", data, *ports, *flags, "--detach", directory=tmp_path)
-        assert started.returncode == 0, f"the nodes do not start with data that {commit} stored:\n{started.stdout}"
+        assert started.returncode == 0, (
+            f"the nodes do not start with data that {commit} stored:\n{started.stdout}{started.stderr}"
+        )
         server, written = f"127.0.0.1:{HTTP_PORT}", released / f"{stopped}.json"
         if stopped == "killed":
             raise_to_the_newest_level(server, tmp_path)
         verdict = run(sys.executable, released / "program.py", "read", server, written, directory=tmp_path)
     finally:
         ended = run(OTTLA, "dev", "stop", "--data", data, directory=tmp_path)
-    assert (verdict.returncode, verdict.stdout) == (0, "ok\n"), f"the program of {commit} says:\n{verdict.stdout}"
-    assert ended.returncode == 0, ended.stdout
+    said = f"the program of {commit} says:\n{verdict.stdout}{verdict.stderr}"
+    assert (verdict.returncode, verdict.stdout) == (0, "ok\n"), said
+    assert not re.search(r"Traceback|\wWarning: ", verdict.stderr), said  # the SDK may log that a node is slow
+    assert ended.returncode == 0, ended.stdout + ended.stderr

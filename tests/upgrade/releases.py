@@ -73,7 +73,10 @@ class Release:
         try:
             assert process.stdout is not None
             async with asyncio.timeout(60):
-                assert await process.stdout.readline() == b"started\n", (await process.communicate())[0].decode()
+                earlier = b""  # on a busy machine, the SDK's warnings come first
+                while (line := await process.stdout.readline()) != b"started\n":
+                    assert line, f"clients of {self.commit}:\n{earlier.decode()}"
+                    earlier += line
             yield
             async with asyncio.timeout(90):
                 output, _ = await process.communicate(b"")
