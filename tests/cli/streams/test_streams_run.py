@@ -141,6 +141,11 @@ def children_of(process: int) -> list[int]:
 
 @pytest.mark.long
 def test_a_killed_worker_starts_again_and_none_survives_the_command(servers: LocalCluster, program: Path) -> None:
+    # It has its own application and topics, since what it leaves uncommitted would count in another test's metrics.
+    program.write_text(PROGRAM.replace('"words"', '"killed"').replace('"lines"', '"killed-lines"'))
+    with sync.connect(servers.servers) as client:
+        client.admin.create_topic("killed-lines")
+        client.admin.create_topic("killed")
     command = [sys.executable, "-m", "ottla.cli.main", "streams", "run", str(program), "--workers", "2"]
     started = subprocess.Popen([*command, "--servers", ",".join(servers)], stderr=subprocess.PIPE, text=True)
     assert started.stderr is not None
@@ -151,8 +156,8 @@ def test_a_killed_worker_starts_again_and_none_survives_the_command(servers: Loc
         assert read_until(started.stderr, "was killed by") == "Worker 1 was killed by SIGKILL, and starts again.\n"
         read_until(started.stderr, "/metrics")
         with sync.connect(servers.servers) as client, client.producer(value=str) as producer:
-            producer.send("lines", "again")
-            with client.consumer("words", key=str) as consumer:
+            producer.send("killed-lines", "again")
+            with client.consumer("killed", key=str) as consumer:
                 assert "again" in (record.key for record in consumer)
     finally:
         started.kill()
