@@ -20,6 +20,27 @@ from ottla.raft.peers.handshake import PeerIdentity
 
 WAIT_S = 20  # only a hang lasts so long
 FAST = QuorumSettings(heartbeat_s=0.05, election_min_s=0.4, election_max_s=0.8)
+STEP_S_MAX = 0.1
+
+
+class StallFreeClock(SystemClock):
+    """Leaves out the stalls of the event loop. Otherwise one of a second would depose the leader that a test uses."""
+
+    def __init__(self) -> None:
+        self._now_s = self._read_s = super().monotonic()
+        self._tick()
+
+    def _tick(self) -> None:
+        self.monotonic()
+        self._timer = asyncio.get_running_loop().call_later(STEP_S_MAX / 2, self._tick)
+
+    def monotonic(self) -> float:
+        before_s, self._read_s = self._read_s, super().monotonic()
+        self._now_s += min(self._read_s - before_s, STEP_S_MAX)
+        return self._now_s
+
+    def close(self) -> None:
+        self._timer.cancel()
 
 
 class Node:
@@ -37,6 +58,7 @@ class Node:
         self.runner: web.AppRunner | None = None
         self.quorum: MetadataQuorum | None = None
         self._executor = ThreadPoolExecutor(1)
+        self._clock = StallFreeClock()
 
     async def listen(self) -> None:
         """Open the port, with a route to the quorum that runs at the time of a request."""
@@ -90,7 +112,7 @@ class Node:
             voters=voters,
             directory=self.directory,
             storage=self.storage,
-            clock=SystemClock(),
+            clock=self._clock,
             rng=SystemRandomSource(),
             secret=self.secret,
             apply=self.apply,
@@ -116,6 +138,7 @@ class Node:
         if self.runner is not None:
             await self.runner.cleanup()
         self._executor.shutdown()
+        self._clock.close()
 
 
 async def until(nodes: list[Node], condition: Callable[[], Any]) -> Any:
