@@ -10,6 +10,7 @@ from ottla.wire.stream import BACKLOG_BYTES, QUEUE_MESSAGES_MAX, StreamEnded
 
 from .fake_transport import give
 from .server_end import End
+from .virtual_time import on_virtual_time
 
 BINARY = Opcode.BINARY
 
@@ -242,16 +243,19 @@ async def test_a_peer_that_we_do_not_read_is_not_left_for_its_silence() -> None:
     assert not end.transport.aborted
 
 
-async def test_a_peer_that_responds_to_pings_is_kept() -> None:
-    end = End(ping_interval_s=0.02)
-    end.deliver()
-    for answered in range(1, 4):
-        while len(end.sent_frames()) < answered:
-            await asyncio.sleep(0.001)
-        end.hear((Opcode.PONG, b""))
-    assert not end.transport.aborted
-    await asyncio.wait_for(end.stream.ended(), 10)
-    assert len(end.sent_frames()) == 4, "a peer that has answered is pinged again, and left if it is silent then"
+def test_a_peer_that_responds_to_pings_is_kept() -> None:
+    async def run() -> None:
+        end = End(ping_interval_s=0.02)
+        end.deliver()
+        for answered in range(1, 4):
+            while len(end.sent_frames()) < answered:
+                await asyncio.sleep(0.001)
+            end.hear((Opcode.PONG, b""))
+        assert not end.transport.aborted
+        await asyncio.wait_for(end.stream.ended(), 10)
+        assert len(end.sent_frames()) == 4, "a peer that has answered is pinged again, and left if it is silent then"
+
+    on_virtual_time(run())  # each pong is due within 10 ms
 
 
 @pytest.mark.parametrize(
