@@ -25,7 +25,8 @@ def of_size(kind: str) -> RegisteredSchema:
     )
 
 
-def test_another_process_gives_the_same_responses() -> None:
+def test_another_process_gives_the_same_responses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(subprocess_runner, "TIMEOUT_S", 120.0)  # on a busy machine, Python starts slowly
     old, new = of_size("integer"), of_size("string")
     assert run_here_or_in_subprocess(Normalize(old), StoredSchema) == StoredSchema(old.text.schema, old.text.schema)
     found: list[CompatibilityResult] = run_here_or_in_subprocess(

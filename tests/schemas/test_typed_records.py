@@ -169,9 +169,7 @@ async def test_records_without_a_schema_are_reported(servers):
             await producer.send("plain", b"\0\xff\xff\xff\xff1")
         failures = []
         async with client.consumer("plain", value=ottla.Avro(Order), on_error=failures.append) as consumer:
-            with pytest.raises(TimeoutError):
-                async with asyncio.timeout(0.5):
-                    await anext(consumer)
+            assert [record async for record in consumer.read_to_end()] == []
     assert "it has no schema id; it looks like plain JSON" in str(failures[0])
     assert "its schema 4294967295 is not in the registry" in str(failures[1])
 
