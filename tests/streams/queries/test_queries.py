@@ -17,10 +17,12 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App, Count, Max
 from ottla.streams.queries.service import OtherWorkers, StoreQuery
 from ottla.streams.queries.texts import read_key, spans_between
+from ottla.streams.registry import announcer
 from ottla.streams.registry.entries import RUNNING, TaskEntry, WorkerEntry, this_network
 from ottla.streams.registry.reader import WorkerRegistry, read_registry
 from ottla.streams.state.store import Store, StoreSpec
 from tests.client.time_limit import limited
+from tests.polling import until
 from tests.streams.queries.serving import until_registered, working
 
 
@@ -96,11 +98,12 @@ async def test_stores_are_shown_over_http(servers: LocalCluster, tmp_path: Path)
             async with client.consumer("word-counts") as consumer:
                 for _ in range(6):
                     await anext(consumer)
+            # A consumer may see a commit before the worker does.
+            everything = [{"key": key, "value": count} for key, count in (("be", 2), ("not", 1), ("or", 1), ("to", 2))]
+            await until(lambda: get("/v1/stores/counts"), accept=lambda found: found == (200, everything))
             assert await get("/v1/stores/counts/be") == (200, {"key": "be", "value": 2})
             assert await app.get("counts", "be") == 2
             assert await app.get("counts", "nobody") is None
-            everything = [{"key": key, "value": count} for key, count in (("be", 2), ("not", 1), ("or", 1), ("to", 2))]
-            assert await get("/v1/stores/counts") == (200, everything)
             assert await get("/v1/stores/counts?from=c&to=to&limit=5") == (200, everything[1:3])
             assert await get("/v1/stores/counts?limit=1") == (200, everything[:1])
             for path, status, output in (
@@ -136,6 +139,7 @@ async def test_changes_of_stores_are_events(
 
             async with client.consumer("seen-counts") as consumer:
                 await anext(consumer)
+            await until(lambda: app.get("seen", "a"), "the worker has learnt of its commit")
             of_key = events("/v1/stores/seen/a")
             assert await anext(of_key) == {"key": "a", "value": 1}, "the present value comes first"
             coming = asyncio.ensure_future(anext(events("/v1/stores/seen?from=b")))  # type: ignore[arg-type]
@@ -158,7 +162,10 @@ async def test_changes_of_stores_are_events(
 
 
 @limited
-async def test_any_worker_serves_queries_for_all(servers: LocalCluster, tmp_path: Path) -> None:
+async def test_any_worker_serves_queries_for_all(
+    servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(announcer, "LEAVE_S", 60.0)  # so that a stall leaves no entry behind
     app = App("shared")
     app.stream("shared-in", key=str, value=int).count("counts").to("shared-out")
     keys = [f"k{number:02}" for number in range(30)]
@@ -180,6 +187,7 @@ async def test_any_worker_serves_queries_for_all(servers: LocalCluster, tmp_path
                 assert {f"http://{entry.address}" for entry in entries} == {first, second}
                 group = await client.admin.describe_group(app.name)
                 assert {entry.member for entry in entries} == {member.member_id for member in group.members}
+                await until(lambda: get(first, "/elsewhere"), accept=lambda found: "value" in found)
                 for address in (first, second):
                     while await get(address, "?from=k") != everything:  # the last records may be under way
                         await asyncio.sleep(0.05)

@@ -13,6 +13,7 @@ import ottla.client as ottla
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App, Record, Store, hopping, session, sliding, tumbling
 from tests.client.time_limit import limited
+from tests.polling import until
 
 from .serving import until_registered, working
 
@@ -103,6 +104,7 @@ async def test_changes_of_windows_are_events(servers: LocalCluster, tmp_path: Pa
         async with working(app, servers, tmp_path) as address, aiohttp.ClientSession(address) as session:
             async with client.consumer("minutes-now") as consumer:
                 await anext(consumer)
+            await until(lambda: app.windows("minutes", "home", at=T), "the worker has learnt of its commit")
 
             async def events() -> AsyncIterator[Any]:
                 headers = {"accept": "text/event-stream"}

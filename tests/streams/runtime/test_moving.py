@@ -34,6 +34,7 @@ from ottla.streams.state.storage import ChangelogBounds
 from ottla.streams.state.store import EntryChange
 from ottla.streams.state.task_file import StoreCache, TaskFile
 from tests.client.time_limit import limited
+from tests.polling import until
 from tests.streams.queries.serving import until_registered
 from tests.streams.state.stores import open_store, spec_of
 
@@ -250,6 +251,7 @@ async def test_a_new_worker_copies_stores_before_it_gets_their_tasks(
         first, second = (ApplicationWorker(app, ",".join(servers), "127.0.0.1:0", str(tmp_path)) for _ in range(2))
         running = [asyncio.create_task(first.run())]
         await count(1)
+        await until(lambda: first.engine.is_idle, "the worker has learnt of its commit")
         reads.clear()
         running.append(asyncio.create_task(second.run()))
         moved = asyncio.create_task(until_registered(client, app, 2, 2))
@@ -286,6 +288,8 @@ async def test_a_worker_that_starts_again_gets_its_large_tasks_back(
                 producer.send_nowait("back-in", 1, key=key)
             for _ in range(COUNT):
                 await anext(consumer)
+        # The stores count as large only once their workers have learnt of the commit.
+        await until(lambda: all(worker.engine.is_idle for worker in workers[:2]))
         assert workers[1]._stores is not None
         files = copies(workers[1]._stores).keys()
         await stopped(running[0])

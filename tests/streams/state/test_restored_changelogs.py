@@ -6,6 +6,7 @@ import pytest
 
 from ottla.protocol.mirrors import TopicOrigin
 from ottla.streams import App
+from ottla.streams.runtime.worker import ApplicationWorker
 from ottla.streams.state.changelog import ClusterChangelogs
 from ottla.streams.state.task_file import TaskFile
 from tests import polling
@@ -30,11 +31,13 @@ async def test_a_count_is_exact_and_only_a_store_beyond_the_fork_is_rebuilt(
     async def count(records):
         before = len(await stored(client, output))
         await send(client, f"{name}-in", *[b"1"] * records, key=b"a")
-        worker = asyncio.create_task(app.serve(",".join(servers), data=str(tmp_path / "stores")))
+        worker = ApplicationWorker(app, ",".join(servers), None, str(tmp_path / "stores"))
+        running = asyncio.create_task(worker.run())
         try:
             await polling.until(lambda: stored(client, output), accept=lambda found: len(found) >= before + records)
+            await polling.until(lambda: worker.engine.is_idle, "the worker has noted the commit in its file")
         finally:
-            await stopped(worker)
+            await stopped(running)
         return [int.from_bytes(record.value) for record in await stored(client, output)]
 
     def note_position(file, topic, bounds):
