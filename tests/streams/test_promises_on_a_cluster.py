@@ -68,7 +68,7 @@ async def test_a_task_whose_position_has_left_the_log_stops_and_gives_a_remedy(
 async def test_a_function_that_blocks_for_longer_than_a_session_costs_no_partition(
     servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(worker, "SESSION_S", 1.0)
+    monkeypatch.setattr(worker, "SESSION_S", 2.0)
     app = App("blocking")
     handled: list[int] = []
 

@@ -85,6 +85,7 @@ async def test_a_worker_with_repartition_topics_waits_for_those_of_an_older_form
     app = App("mixed")
     app.stream("words", value=str).key_by(str, key=str).count("counts").to("word-counts")
     async with ottla.connect(servers) as client, client.producer(value=str) as producer:
+        await client.admin.create_topic("word-counts")
         await producer.send("words", "tea")
         with monkeypatch.context() as older:
             older.setattr(announcer, "FORMAT", 2)
