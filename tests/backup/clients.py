@@ -31,6 +31,7 @@ class Clients:
     def __init__(self, client: ottla.Client) -> None:
         self._client = client
         self._ends = False
+        self._billed: set[int] = set()  # partitions
         self.steps = 0
         self.prices: dict[tuple[int, int], tuple[bytes, bytes | None]] = {}
         self.done: set[tuple[int, int]] = set()
@@ -51,17 +52,29 @@ class Clients:
         wanted = self.steps + steps
         await until(lambda: self.steps >= wanted)
 
+    async def until_all_have_worked(self) -> None:
+        """Return once each kind of work has left a trace. Coordinators and compaction may start late."""
+
+        async def is_compacted() -> bool:
+            written = set(self.prices)
+            return not written <= {row[:2] for row in await read_all(self._client, "prices")}
+
+        await until(lambda: len(self._billed) == PARTITIONS and self.done)
+        await until(lambda: read_all(self._client, "left"), interval_s=0.1)
+        await until(is_compacted, interval_s=0.1)
+
     async def _order(self) -> None:
         async with self._client.producer() as producer:
             for number in itertools.count():
-                if self._ends:
-                    return
+                is_last = self._ends  # the readers notice the end only with a record that comes after it
                 text = b"%d" % number
                 await asyncio.gather(
                     producer.send("orders", text * 9, key=text, headers={"n": text}),
                     producer.send("jobs", text, partition=number % PARTITIONS),
                 )
                 self.steps += 1
+                if is_last:
+                    return
 
     async def _price(self) -> None:
         async with self._client.producer() as producer:
@@ -93,8 +106,9 @@ class Clients:
 
     async def _bill(self) -> None:
         async with self._client.consumer("orders", group="billing", start="earliest") as consumer:
-            async for _ in consumer:
+            async for order in consumer:
                 await consumer.commit()
+                self._billed.add(order.partition)
                 if self._ends:
                     return
 

@@ -13,7 +13,7 @@ from ottla.client.testing import LocalCluster, cluster
 from .backed_up import newest, topic_of
 from .clients import PARTITIONS, TOPICS, Clients, Row, read_all
 
-SECONDS_MAX = 90
+SECONDS_MAX = 300
 COMPACTED = {"cleanup.policy": "compact", "segment.bytes": "2000", "min.cleanable.dirty.ratio": "0.01"}
 
 Rows = dict[str, list[Row]]
@@ -70,6 +70,7 @@ async def test_everything_is_there_again(servers: LocalCluster, key: Path, tmp_p
             clients = Clients(client)
             async with clients.working():
                 await clients.until(100)
+                await clients.until_all_have_worked()
                 await type_(servers, key, "backup", "create", str(tmp_path))
                 await clients.until(30)
             before = {topic: await read_all(client, topic) for topic in TOPICS}
