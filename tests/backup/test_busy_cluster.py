@@ -61,8 +61,8 @@ async def test_no_group_has_read_more_than_the_backup_has(
         _, made, _ = await make_backup(client, DirectoryLocation(tmp_path), BackupSelection())
     offsets = await asyncio.to_thread(committed_offsets, tmp_path, made)
     (log,) = topic_of(made, "orders").logs
-    assert offsets == {("billing", "orders", 0): 1}
-    assert log.end == 2
+    assert log.end >= 2  # more if a stall has made the backup choose another cut
+    assert offsets == {("billing", "orders", 0): log.end - 1}
 
 
 @pytest.mark.long

@@ -202,15 +202,15 @@ def test_old_backups_are_removed_with_the_files_that_only_they_have(
 def test_a_partition_without_a_leader_is_named(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr("ottla.backup.nodes.LEADER_TIMEOUT_S", 0.1)
-    monkeypatch.setattr("ottla.backup.nodes.LEADER_REPORT_S", 0)
     with cluster(3) as running, ottla_sync(running) as client:
         client.admin.create_topic("orders", partitions=1)
         client.admin.create_topic("lonely", partitions=3, replication=1)
         running.kill(2)
         create = ["backup", "create", str(tmp_path), "--servers", ",".join(running)]
+        assert run([*create, "--topic", "orders"]) == 0  # it waits for the new leader of orders
+        monkeypatch.setattr("ottla.backup.nodes.LEADER_TIMEOUT_S", 0.1)
+        monkeypatch.setattr("ottla.backup.nodes.LEADER_REPORT_S", 0)
         assert run(create) == 1
         errors = capsys.readouterr().err
         assert "Waiting up to 0 s, because " in errors
         assert "OTTLA-LEADER-NOT-AVAILABLE: these partitions have no leader: lonely-" in errors
-        assert run([*create, "--topic", "orders"]) == 0

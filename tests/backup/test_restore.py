@@ -239,9 +239,10 @@ async def test_a_topic_takes_no_records_before_all_its_replicas_are_whole(
         async with client.producer(delivery_timeout_s=0.5, request_timeout_s=0.3) as producer:
             with pytest.raises(ottla.OttlaError):
                 await producer.send("bills", b"too early")
-            assert not restoring.done()
-            await asyncio.to_thread(new.start, 3)
-            assert await restoring == 0
+        assert not restoring.done()
+        await asyncio.to_thread(new.start, 3)
+        assert await restoring == 0
+        async with client.producer() as producer:
             assert (await producer.send("bills", b"new")).offset == 10
 
 
