@@ -393,7 +393,7 @@ def test_the_page_shows_that_its_node_does_not_respond(browser: Browser) -> None
         page.goto(url(alone, "overview"))
         expect(page.get_by_text("1 of 1")).to_be_visible()
         alone.kill(1)
-        expect(page.get_by_role("alert").first).to_contain_text("does not answer", timeout=10_000)
+        expect(page.get_by_role("alert").first).to_contain_text("does not answer")
         expect(page.get_by_text("1 of 1")).to_be_visible()  # the last figures stay
         page.close()
 
