@@ -52,6 +52,10 @@ class _Reader:
         if self._changed:
             self._has_changes.set()
 
+    def take_present(self, entries: Iterable[EntryChange]) -> None:
+        """Queue the result of a query, except for keys that have changed during it, since it may be older."""
+        self.take([(key, value) for key, value in entries if key not in self._changed])
+
     def end(self, error: OttlaError) -> None:
         """End the stream, because there are no more changes."""
         self.error = error
@@ -131,7 +135,7 @@ class Events:
         response = web.StreamResponse(headers=HEADERS)
         async with self._reader(spec.changelog, spans) as reader:
             if present is not None:
-                reader.take((await present()).entries)
+                reader.take_present((await present()).entries)
             await response.prepare(request)
             try:
                 while reader.error is None:

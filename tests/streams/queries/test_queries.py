@@ -15,7 +15,8 @@ import pytest
 import ottla.client as ottla
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App, Count, Max
-from ottla.streams.queries.service import OtherWorkers, StoreQuery
+from ottla.streams.queries.events import _Reader
+from ottla.streams.queries.service import OtherWorkers, QueryService, StoreQuery
 from ottla.streams.queries.texts import read_key, spans_between
 from ottla.streams.registry import announcer
 from ottla.streams.registry.entries import RUNNING, TaskEntry, WorkerEntry, this_network
@@ -156,6 +157,30 @@ async def test_changes_of_stores_are_events(
                 while (await anext(consumer))[4:6] != ("a", 3):
                     pass
     assert [record for record in caplog.records if record.levelno >= logging.ERROR] == []
+
+
+@limited
+async def test_a_change_during_the_first_query_is_not_replaced_by_its_result(
+    servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def slow_entry(*arguments: Any) -> Any:
+        found = await entry(*arguments)
+        await producer.send("overtaken-in", 1, key="a")
+        [(key, value)] = found.entries
+        await until(lambda: dict(taken).get(key, value) != value, "the change has arrived")
+        return found
+
+    entry, take, taken = QueryService.entry, _Reader.take, []
+    app = App("overtaken")
+    app.stream("overtaken-in", key=str, value=int).count("seen")
+    async with ottla.connect(servers) as client, client.producer(key=str, value=int) as producer:
+        await producer.send("overtaken-in", 1, key="a")
+        async with working(app, servers, tmp_path) as address, aiohttp.ClientSession(address) as session:
+            await until(lambda: app.get("seen", "a"))
+            monkeypatch.setattr(QueryService, "entry", slow_entry)
+            monkeypatch.setattr(_Reader, "take", lambda reader, changes: take(reader, changes) or taken.extend(changes))
+            async with session.get("/v1/stores/seen/a", headers={"accept": "text/event-stream"}) as response:
+                assert await response.content.readline() == b'data: {"key":"a","value":2}\n'
 
 
 # --- several workers --------------------------------------------------------------------------------------------------
