@@ -479,9 +479,7 @@ async def test_commands_warn_of_the_shared_group_and_repeat_the_teams_own(
         assert "is shared" in warning
         assert "--group PREFIX.workers" in warning
     assert "is shared" not in await output_of("ls --group other")
-    assert "ottla connect start --group site.workers" in await output_of(f"apply {file} -y --group site.workers")
-    await until(lambda: shared.values("site.workers-configs"))  # the marker of its transaction may come later
-    for line, hint in (("ls", "start"), ("show x", "ls"), ("pause x", "ls")):
+    for line, hint in ((f"apply {file} -y", "start"), ("ls", "start"), ("show x", "ls"), ("pause x", "ls")):
         assert f"ottla connect {hint} --group site.workers" in await output_of(f"{line} --group site.workers")
     assert "in the worker group connect" in await output_of("offsets site.logs")
     async with shared.client("site") as team:

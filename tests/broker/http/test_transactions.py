@@ -90,16 +90,17 @@ def test_a_mistake_is_named_before_anything_is_sent(ottla_cluster: LocalCluster,
             assert consumer.end_offsets() == {0: 0}
 
 
-def test_a_record_that_is_refused_later_aborts_all(ottla_cluster: LocalCluster) -> None:
-    with sync.connect(ottla_cluster) as client:
+def test_a_record_that_is_refused_later_aborts_all(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.broker.http.produce.TIMEOUT_S", 600.0)  # or it would abort while `values` waits
+    with cluster() as servers, sync.connect(servers) as client:
         client.admin.create_topic("t", partitions=1)
         client.admin.create_topic("small", partitions=1, config={"max.message.bytes": 1000})
         large = {"topic": "small", "value": {"type": "STRING", "data": "x" * 5000}}
         body = json.dumps({"records": [{"topic": "t", "value": {"data": 1}}, large]}).encode()
-        status, problem = refusal(ottla_cluster, PATH, body)
+        status, problem = refusal(servers, PATH, body)
         assert (status, problem["code"]) == (413, "OTTLA-MESSAGE-TOO-LARGE")
         assert problem["detail"].startswith("records[1]: ")
-        send(ottla_cluster, {"topic": "t", "value": {"data": 2}})
+        send(servers, {"topic": "t", "value": {"data": 2}})
         assert values(client, "t") == [b"2"]
 
 

@@ -84,15 +84,13 @@ def test_a_connector_from_its_file_to_its_end(
     assert "[one]\n  - topic = beats\n  + topic = changed\n" in capsys.readouterr().out
     until_answered(lambda: len(starts(home, "one")) == 4, worker.said)
     assert ottla(servers, "stop", "one") == 0
-    # A command returns before the marker of its transaction is written. Once the worker sees a change, all clients do.
-    until_answered(lambda: worker.tasks("one") == [], worker.said)
     assert ottla(servers, "show", "one", "-o", "json") == 0
     assert json.loads(capsys.readouterr().out)["state"] == "STOPPED"
     assert len(starts(home, "other")) == 1  # all this did not touch it
 
     assert ottla(servers, "rm", "one", "--yes") == ottla(servers, "rm", "other", "--yes") == 0
-    until_answered(lambda: worker.ask("GET", "/connectors") == [], worker.said)
     assert [ottla(servers, command, "one") for command in ("show", "pause", "restart")] == [3, 3, 3]
+    until_answered(lambda: worker.ask("GET", "/connectors") == [], worker.said)
 
 
 def test_a_source_continues_in_a_worker_where_run_has_stopped(
