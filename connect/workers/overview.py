@@ -138,6 +138,8 @@ TRIES = 20
 PAUSE_S = 0.1
 TIMEOUT_S = 10.0
 """The transaction timeout. If a process dies during a change, others see no further changes for this time."""
+READABLE_S = 5.0
+"""How long a committed change waits to become readable. That takes milliseconds, unless a node has just failed."""
 
 DecideConfigChange = Callable[[Configs], ConfigRecords]
 """Gets the current desired state, and returns the records to write to the config topic. May raise an error."""
@@ -187,6 +189,6 @@ async def change_through(new_client: Callable[[], Client], group: WorkerGroup, d
 
 async def _wait_until_readable(client: Client, topic: str) -> None:
     """Wait for the marker of this client's commit, so that the user's next command sees the change."""
-    with suppress(OttlaError):  # the change is committed all the same
-        async with client.consumer(topic) as consumer:
+    with suppress(OttlaError, TimeoutError):  # the change is committed all the same
+        async with asyncio.timeout(READABLE_S), client.consumer(topic) as consumer:
             await consumer.end_offsets()
