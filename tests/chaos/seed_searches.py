@@ -280,11 +280,9 @@ SEARCHES: dict[str, SeedSearch] = {
         "kill,partition", workload="keys", seconds=10.0, seed=0, found_by="not-linearizable, refused-write, wrong-sum"
     ),
     "condition_sees_only_committed": SeedSearch(
-        "pause", workload="keys", seconds=10.0, seed=0, found_by="condition-ignored, not-linearizable"
+        "pause", workload="keys", seconds=10.0, seed=0, found_by="condition-ignored, not-linearizable, overdrawn"
     ),
-    "key_index_survives_truncation": SeedSearch(
-        "comeback", workload="keys", seed=0, found_by="history-differs, too-hard"
-    ),
+    "key_index_survives_truncation": SeedSearch("comeback", workload="keys", seed=0, found_by="not-linearizable"),
     "permission_is_remembered": SeedSearch(
         "kill,rolling", workload="access", seed=0, found_by="refused-in-vain", median=1.0
     ),

@@ -14,7 +14,7 @@ from typing import Any, ClassVar
 
 from ottla.client import NEW, Conflict
 from ottla.client.client import Client, connect
-from ottla.client.errors import DeliveryTimeout, OttlaError, TopicExists
+from ottla.client.errors import ConfigError, DeliveryTimeout, OttlaError, TopicExists
 from ottla.client.producer import Producer
 from ottla.protocol.key_hash import key_partition
 from ottla.protocol.keys import KeyLookup, KeyRecord, KeysResponse, ReadKeysRequest
@@ -217,16 +217,19 @@ class _Caller:
         """Return whether the records were stored."""
         content = {"topic": topic, "key": key, "values": values, "after": after}
         op = self._history.invoke(self._process, "key-write", content)
-        encoded, condition = [each and each.encode() for each in values], NEW if after == "new" else after
+        encoded = [each and each.encode() for each in values]
+        condition: dict[str, Any] = {} if after is None else {"after": NEW if after == "new" else after}
         try:
             if len(values) == 1:
-                stored = [await producer.send(topic, encoded[0], key=key.encode(), after=condition)]
+                stored = [await producer.send(topic, encoded[0], key=key.encode(), **condition)]
             else:
-                stored = await producer.send_all(topic, encoded, key.encode(), after=condition)
+                stored = await producer.send_all(topic, encoded, key.encode(), **condition)
         except Conflict as conflict:
             self._history.complete(op, "ok", {**content, "conflict": True, "offset": conflict.offset})
             self._known[topic, key] = "new" if conflict.offset is None else conflict.offset
             return False
+        except ConfigError as error:  # it would count as a write with an unknown outcome
+            raise AssertionError(f"the SDK refuses the call: {error}") from error
         except OttlaError as error:
             is_unknown = after is None or isinstance(error, DeliveryTimeout)
             self._history.complete(op, "info" if is_unknown else "fail", error=_text_of(error))
