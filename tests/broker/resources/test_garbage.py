@@ -65,7 +65,7 @@ def test_survivors_are_frozen_before_there_are_many_and_are_not_counted_each_tim
     gc.callbacks.append(note)
     monkeypatch.setattr(gc, "get_freeze_count", lambda: pytest.fail("the frozen objects were counted"))
     try:
-        many += (Node() for _ in range(100_000))
+        many += (Node() for _ in range(200_000))
     finally:
         gc.callbacks.remove(note)
         collections.stop()
