@@ -19,11 +19,12 @@ LATE = {
 NEVER = {"aiohttp.web", "argparse", "importlib.metadata", "ottla.broker", "ottla.raft", "ottla.cli", "pydantic"}
 PRELUDE = "import sys\nimport ottla.client.sync as ottla\nclient = ottla.connect(sys.argv[1])\n"
 USE_ALL = """
+import os
 def use_all():
     client.admin.list_topics()
     client.queue("t", group="workers")
     client.consumer("t", group="readers").close()
-    print("used", flush=True)
+    os.write(1, b"used ")  # a fork during another thread's print would leave sys.stdout locked in the child
 """
 
 
@@ -79,7 +80,7 @@ def test_an_exit_handler_may_be_the_first_to_use_the_rest(servers: LocalCluster)
 
 
 FORK_DURING_IMPORT = """
-import os, threading
+import threading
 importing, forking = threading.Event(), threading.Event()
 
 class Pause:
@@ -90,7 +91,7 @@ class Pause:
             spec.loader.exec_module = lambda module: (importing.set(), forking.wait(), execute(module))
             return spec
 
-import importlib.machinery, signal, warnings
+import faulthandler, importlib.machinery, signal, warnings
 warnings.simplefilter("ignore", DeprecationWarning)  # of a fork with threads
 sys.meta_path.insert(0, Pause())
 os.register_at_fork(before=forking.set)
@@ -100,6 +101,7 @@ thread = threading.Thread(target=use_all)
 thread.start()
 assert importing.wait(30)
 if not (child := os.fork()):
+    faulthandler.register(signal.SIGALRM, chain=True)
     signal.alarm(30)
     use_all()
     os._exit(0)
