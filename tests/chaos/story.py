@@ -4,9 +4,11 @@ import asyncio
 import contextlib
 from collections.abc import Sequence
 from typing import Any
+from unittest import mock
 
 import msgspec
 
+from ottla.log.cleaning import digests, key_map
 from tests.simulation.invariants import (
     Invariants,
     check_equal_logs,
@@ -88,6 +90,9 @@ def run_seed(seed: int, config: Config, acts: Sequence[Act] | None = None) -> Li
         with (
             armed(story.hit),
             small_key_indexes(),
+            # A workload's buffer for ten keys of compaction would hold one key of a scrub. Scrubs would then last
+            # longer than SCRUB_MS, and hold compaction all the time.
+            mock.patch.object(digests, "BYTES_PER_KEY", key_map.BYTES_PER_KEY),
             tiering.scaled_down() if config.remote else contextlib.nullcontext(),
         ):
             outcome = simulate(
