@@ -14,8 +14,11 @@ import asyncio
 import functools
 import inspect
 import itertools
+import os
+import signal
 import time
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import IO, Any
 
 DEADLINE_S = 120.0
@@ -98,6 +101,19 @@ def read_until(output: IO[str], text: str) -> str:
             return line
         skipped.append(line)
     raise AssertionError(f"the output has ended without {text!r}:\n{''.join(skipped)}")
+
+
+def freeze(pid: int) -> None:
+    """Send SIGSTOP and wait for it. Until the thread that gets the signal has a CPU, the others continue."""
+
+    def has_stopped(thread: str) -> bool:
+        try:
+            return Path(f"/proc/{pid}/task/{thread}/stat").read_text().rpartition(") ")[2][0] in "TZX"
+        except (FileNotFoundError, ProcessLookupError):  # it has ended
+            return True
+
+    os.kill(pid, signal.SIGSTOP)
+    wait_until(lambda: all(map(has_stopped, os.listdir(f"/proc/{pid}/task"))), "all threads have stopped")
 
 
 def _pauses(interval_s: float) -> Iterator[float]:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from ottla.client.client import Client, connect
-from tests.polling import until
+from tests.polling import freeze, until
 from tests.ports import free_ports
 
 from .harness import Cluster, NodeProcess
@@ -22,7 +22,7 @@ async def follower_and_leader(cluster: Cluster, client: Client) -> tuple[NodePro
 
 
 def copy_disk(node: NodeProcess, to: Path) -> Path:
-    node.signal(signal.SIGSTOP)
+    freeze(node.pid)
     try:
         return shutil.copytree(node.directory, to)
     finally:

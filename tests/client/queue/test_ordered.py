@@ -15,7 +15,7 @@ from ottla.cli.main import run
 from ottla.client import dead_letters
 from ottla.client.administration.group_requests import send_to_coordinator
 from ottla.protocol.share_groups import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
-from tests.polling import until
+from tests.polling import freeze, until
 
 from .queues import client, servers
 
@@ -147,7 +147,7 @@ async def test_a_worker_that_was_frozen_begins_no_job_that_another_has_finished(
             await producer.send("thaw", b"first", key=b"ann")
             assert await worker.stdout.readline() == b"first\n"
             await until(lambda: has(held=0))
-            worker.send_signal(signal.SIGSTOP)
+            freeze(worker.pid)
             await producer.send("thaw", b"old", key=b"ann")
             async with client.queue("thaw", group="thaw") as queue:
                 await (await queue.take()).ack()

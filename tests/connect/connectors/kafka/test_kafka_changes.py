@@ -20,7 +20,7 @@ from tests.client.time_limit import limited
 from tests.compatibility.oracle import ApacheKafka
 from tests.connect.connectors.kafka.foreign_cluster import ALONE, confluent
 from tests.connect.tasks.background import running as running_task
-from tests.polling import until
+from tests.polling import freeze, until
 from tests.processes.harness import ottla
 
 pytestmark = pytest.mark.real_system
@@ -234,7 +234,7 @@ async def test_a_silent_cluster_is_noticed(kafka, monkeypatch):
     async with aclosing(source.read("", None)) as items:
         assert await anext(items) == Waiting("a topic that matches the patterns")
         monkeypatch.setattr(f"{SOURCE}.RESPONSE_TIMEOUT_S", 0.3)
-        kafka.broker._process.send_signal(signal.SIGSTOP)
+        freeze(kafka.broker._process.pid)
         try:
             with pytest.raises(OttlaError, match=f"{kafka.servers} cannot be read"):
                 await anext(items)
@@ -404,7 +404,7 @@ async def test_an_idle_source_waits_while_the_cluster_is_silent(kafka, monkeypat
     task = SourceTask(kafka.source("idle"), MemoryOffsetStore(), None)
     async with running_task(task):
         await until(lambda: task.is_idle)
-        kafka.broker._process.send_signal(signal.SIGSTOP)
+        freeze(kafka.broker._process.pid)
         try:
             await until(lambda: task.progress.waiting == NO_RESPONSE and not task.is_idle)
         finally:
