@@ -85,6 +85,7 @@ class Segments:
         self._directory = directory
         self._storage = storage
         self._segments: list[_Segment] = []
+        self._noted_end = 0, 0  # the file's number and durable size that ``wal.made`` had at the start
         self.unneeded = 0  # entries up to this one are not needed on disk, because a durable snapshot has them
         self.notes_end: Callable[[], bool] = lambda: False  # whether the feature level allows that
 
@@ -117,10 +118,13 @@ class Segments:
             number, size, crc = _END.unpack(self._storage.read_bytes(made_path(self._directory)))
         except struct.error:
             return
-        if crc == _crc_of(number, size) and (self.current.number, self.current.file.size()) < (number, size):
+        if crc != _crc_of(number, size):
+            return
+        if (self.current.number, self.current.file.size()) < (number, size):
             raise WalDamaged(
                 f"{self._directory / _name(number)} is missing, or has less than {size} bytes. {WAL_ADVICE}"
             )
+        self._noted_end = number, size
 
     def note_end(self, synced: int) -> None:
         """Write into ``wal.made`` that the log is durable up to this position. Blocks. Errors are ignored."""
@@ -201,6 +205,8 @@ class Segments:
             return
         if not last or not bare:
             raise WalDamaged(f"the record at byte {end} is invalid, but the log continues after it. {WAL_ADVICE}")
+        if (segment.number, end) < self._noted_end:
+            raise WalDamaged(f"the record at byte {end} is invalid, but it was durable. {WAL_ADVICE}")
         segment.file.truncate(end)
 
     # Writing

@@ -3,6 +3,7 @@
 import asyncio
 import errno
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +11,7 @@ import pytest
 from hypothesis import given, settings, strategies as st
 
 from ottla.log.environment.storage import SystemStorage
+from ottla.protocol.features import WAL_END_LEVEL
 from ottla.raft.consensus.barrier import GroupCommit
 from ottla.raft.consensus.wal import WalFull, WriteAheadLog
 from ottla.raft.consensus.wal_format import (
@@ -169,6 +171,23 @@ def test_damage_to_durable_entries_refuses_the_start_and_names_the_position() ->
         with pytest.raises(WalDamaged, match=r"OTTLA-WAL-DAMAGED: .* at byte [0-9]+") as refused:
             WriteAheadLog.open(WAL_DIRECTORY, with_content(bytes(bad)))
         assert str(FILE) in str(refused.value)
+
+
+def test_a_damaged_last_record_of_a_closed_log_is_no_torn_write() -> None:
+    storage = fresh()
+    wal = WriteAheadLog.open(WAL_DIRECTORY, storage)
+    wal.follow_level(lambda: WAL_END_LEVEL)
+    for step in ("add", b"a"), ("vote", 2), ("sync", None):
+        take(wal, step, 1)
+    wal.close()
+    data = storage.read_bytes(FILE)
+    damaged = data[:-1] + bytes([data[-1] ^ 0x40])
+    with closing(storage.open(FILE)) as file:
+        file.truncate(0)
+        file.append(damaged)
+    with pytest.raises(WalDamaged, match="it was durable"):
+        WriteAheadLog.open(WAL_DIRECTORY, storage)
+    assert storage.read_bytes(FILE) == damaged
 
 
 def test_a_file_cut_anywhere_gives_the_records_before_the_cut() -> None:
