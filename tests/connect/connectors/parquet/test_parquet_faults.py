@@ -149,6 +149,7 @@ async def test_fifty_kills_a_paused_process_and_lost_responses_repeat_nothing(ar
     from tests.connect.parquet_writer import write
 
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[4]), prepend=os.pathsep)
+    monkeypatch.syspath_prepend(Path(__file__).parents[4])  # for a fork server that another test has started
     context, random, processes = multiprocessing.get_context("forkserver"), Random(7), []
     context.set_forkserver_preload(["tests.connect.parquet_writer"])
 
