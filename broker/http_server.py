@@ -1,7 +1,6 @@
 """The HTTP listeners. One port serves clients, operators and other nodes; an external one only clients."""
 
 import asyncio
-import contextlib
 import ssl
 from collections.abc import Callable
 from functools import partial
@@ -12,6 +11,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from ottla.common.errors import OttlaError
+from ottla.common.tasks import wait_at_most
 from ottla.protocol.frames import STREAM_PATH
 from ottla.protocol.nodes import PlainClient
 from ottla.protocol.requests import Response
@@ -284,9 +284,7 @@ class HttpServer:
         await self._budgets.memory.idle()
 
     async def close(self) -> None:
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(CLOSE_WAIT_S):
-                await self._streams.leave()
+        await wait_at_most(CLOSE_WAIT_S, self._streams.leave())
         for listener in self._listeners():
             await listener.close()
         self._logins.close()

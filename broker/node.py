@@ -15,7 +15,7 @@ import structlog
 from ottla.common.clock import Clock, SystemClock
 from ottla.common.errors import OttlaError
 from ottla.common.randomness import RandomSource, SystemRandomSource, new_id
-from ottla.common.tasks import cancel_and_wait
+from ottla.common.tasks import cancel_and_wait, wait_at_most
 from ottla.log.environment.storage import Storage
 from ottla.log.errors import CorruptCheckpoint, LogError
 from ottla.protocol.addresses import Address
@@ -565,9 +565,7 @@ class Node:
         await cancel_and_wait(*self._tasks)
         await self._hang_up(components)
         if components is not None:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(APPLY_WAIT_S):
-                    await components.manager.wait_until_applied()
+            await wait_at_most(APPLY_WAIT_S, components.manager.wait_until_applied())
             if departure is not None:
                 await departure.finish()
             await self._workers.run_for_logs(components.logs.close)

@@ -12,10 +12,10 @@ appended without an await in between. A retry is recognized in that same step, b
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import suppress
 from typing import Any, NamedTuple
 
 from ottla.common.scheduling import TurnLimit
+from ottla.common.tasks import wait_at_most
 from ottla.log.batch.pieces import decoded_pieces
 from ottla.log.batch.records import RecordBatch
 from ottla.log.errors import LogError
@@ -260,9 +260,7 @@ class KeysApi:
                     or any(each.value is not None for each in found.result.records)
                 ):
                     return found
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(left_s):
-                        await changed.wait()
+                await wait_at_most(left_s, changed.wait())
 
     # --- conditional appends -----------------------------------------------------------------------------------------
 

@@ -31,7 +31,6 @@ A response that is not committed in time becomes COORDINATOR_NOT_AVAILABLE; its 
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from math import inf
@@ -41,7 +40,7 @@ import structlog
 
 from ottla.common.clock import Clock
 from ottla.common.scheduling import RunBlocking
-from ottla.common.tasks import cancel_and_wait
+from ottla.common.tasks import cancel_and_wait, wait_at_most
 from ottla.log.batch.records import batches_in
 from ottla.log.errors import LogError
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicIdPartition
@@ -744,9 +743,7 @@ class BackupHold:
     async def may_commit(self) -> None:
         """Wait until no backup holds the commits of transactions."""
         while (left_s := self._commit_from_s - self._clock.monotonic()) > 0:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(left_s):
-                    await self._changed.wait()
+            await wait_at_most(left_s, self._changed.wait())
 
     def backup_completed(self) -> None:
         self._last_backup_s = self._clock.monotonic()

@@ -40,6 +40,7 @@ import structlog
 from ottla.common.clock import Clock
 from ottla.common.randomness import RandomSource
 from ottla.common.scheduling import TurnLimit, next_tick
+from ottla.common.tasks import wait_at_most
 from ottla.log.errors import LogError
 from ottla.protocol.nodes import PlainClient
 from ottla.protocol.primitives import ELEMENTS_MAX, TooLarge
@@ -226,9 +227,7 @@ class KafkaServer:
     async def _until_closed(self) -> None:
         if self._connections:
             self._last_closed = asyncio.get_running_loop().create_future()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(CLOSE_WAIT_S):
-                    await self._last_closed
+            await wait_at_most(CLOSE_WAIT_S, self._last_closed)
 
     @cached_property
     def _shared(self) -> bytearray:

@@ -28,7 +28,6 @@ Invariants:
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
@@ -37,6 +36,7 @@ from msgspec.structs import replace
 
 from ottla.common.backoff import Backoff
 from ottla.common.scheduling import in_turns
+from ottla.common.tasks import wait_at_most
 from ottla.log.environment.page_cache import ReadPending
 from ottla.log.errors import LogError
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicIdPartition
@@ -293,9 +293,7 @@ class RemoteLogManager:
             if self._manager.image.remote.store_id and self._manager.active:
                 await self._pass()
             await asyncio.sleep(len(replicas) / REPLICAS_PER_S / 20)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(PASS_S + len(replicas) / REPLICAS_PER_S):
-                    await self._wake.wait()
+            await wait_at_most(PASS_S + len(replicas) / REPLICAS_PER_S, self._wake.wait())
 
     async def _pass(self) -> None:
         offloaded, self._offloaded = self._offloaded, {}

@@ -23,6 +23,7 @@ from ottla.common.clock import Clock
 from ottla.common.errors import ConfigError
 from ottla.common.extras import missing_extra
 from ottla.common.randomness import RandomSource, new_id
+from ottla.common.tasks import wait_at_most
 from ottla.log.environment.storage import Buffer, Storage
 from ottla.log.errors import RemotePartLost, RemoteUnavailable
 from ottla.log.remote.access import BadAccess, StoreThreads, is_bucket_url, read_keys
@@ -150,9 +151,7 @@ class StoreClient:
                 await asyncio.sleep(backoff.next_s())
                 continue
             backoff.reset()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(FORGET_S if self._failed_names else None):
-                    await self._failed.wait()
+            await wait_at_most(FORGET_S if self._failed_names else None, self._failed.wait())
         log.error("remote.unavailable", problem=NO_STORE)
 
     def _needs_repeats(self) -> bool:

@@ -21,7 +21,6 @@ Invariants:
 """
 
 import asyncio
-import contextlib
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import NamedTuple
@@ -30,6 +29,7 @@ import structlog
 
 from ottla.common.clock import Clock
 from ottla.common.failpoints import failpoint
+from ottla.common.tasks import wait_at_most
 from ottla.log.model import BrokerEpoch, BrokerId, TopicIdPartition
 from ottla.protocol.features import ISR_BATCHES_LEVEL
 from ottla.raft.metadata.commands import MAX_DAMAGED, MAX_ISR_CHANGES, AlterPartition, AlterPartitions, ReplicasOffline
@@ -113,9 +113,7 @@ class AlterPartitionManager:
         self._wake.set()
 
     async def _roles_change_within(self, wait_s: float) -> bool:
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(wait_s):
-                await self._wake.wait()
+        await wait_at_most(wait_s, self._wake.wait())
         return self._wake.is_set()
 
     def check(self) -> None:

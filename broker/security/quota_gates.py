@@ -23,9 +23,10 @@ import math
 from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Callable, Hashable
-from contextlib import suppress
 from heapq import heappop, heappush
 from itertools import count
+
+from ottla.common.tasks import wait_at_most
 
 from .quotas import DEBT_S, Allowance, QuotaManager
 
@@ -270,9 +271,7 @@ class QuotaGate:
         """Wait until the gate has stopped waiting, but not for longer than ``timeout_s``."""
         if self.is_waiting:
             paid = self._paid = self._paid or asyncio.Event()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(timeout_s):
-                    await paid.wait()
+            await wait_at_most(timeout_s, paid.wait())
 
     async def reserve_within(self, size: int, timeout_s: float) -> bool:
         """Return whether ``size`` bytes are reserved after at most ``timeout_s``. Other tasks may use the gate too."""

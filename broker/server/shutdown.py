@@ -1,7 +1,6 @@
 """A node's clean shutdown: hand over leaderships, complete open requests, and make the logs durable."""
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
@@ -10,6 +9,7 @@ import structlog
 from ottla.common.clock import Clock
 from ottla.common.failpoints import failpoint
 from ottla.common.scheduling import RunBlocking, in_turns
+from ottla.common.tasks import wait_at_most
 from ottla.log.errors import LogError
 from ottla.log.model import BrokerEpoch
 from ottla.protocol.features import CLOSED_LOGS_LEVEL
@@ -73,17 +73,13 @@ class ControlledShutdown:
         """
         led = self._components.manager.led
         log.info("node.draining", leading=len(led))
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(RESPONSE_WAIT_S):
-                await self._components.queues.queues.drain()
+        await wait_at_most(RESPONSE_WAIT_S, self._components.queues.queues.drain())
         try:
             async with asyncio.timeout(timeout_s):
                 await self._unless_without_quorum(self._hand_over())
         except (ControllerUnavailable, TimeoutError) as error:
             log.warning("node.drain.incomplete", problem=str(error), leading=len(self._components.manager.led))
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(RESPONSE_WAIT_S):
-                await wait_for_responses()
+        await wait_at_most(RESPONSE_WAIT_S, wait_for_responses())
 
     @failpoint("node.hand_over")
     async def _hand_over(self) -> None:

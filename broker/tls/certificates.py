@@ -14,6 +14,7 @@ import structlog
 
 from ottla.common.scheduling import RunBlocking
 from ottla.common.system import interface_addresses
+from ottla.common.tasks import wait_at_most
 from ottla.raft.peers.identity import accepted
 from ottla.wire.tls import ServerContext
 
@@ -213,11 +214,7 @@ class Certificates:
     async def run(self) -> None:
         """Check for newer certificates, for as long as the node runs."""
         while True:
-            try:
-                async with asyncio.timeout(RELOAD_INTERVAL_S):
-                    await self._reload_requested.wait()
-            except TimeoutError:
-                pass
+            await wait_at_most(RELOAD_INTERVAL_S, self._reload_requested.wait())
             self._reload_requested.clear()
             await self.reload()
 

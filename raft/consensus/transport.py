@@ -10,7 +10,6 @@ This module never calls the engine. It puts events into an inbox, which the driv
 """
 
 import asyncio
-import contextlib
 import struct
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -24,7 +23,7 @@ from pysyncobj.node import Node
 
 from ottla.common.backoff import Backoff
 from ottla.common.randomness import RandomSource
-from ottla.common.tasks import retrieve_exception
+from ottla.common.tasks import retrieve_exception, wait_at_most
 from ottla.wire.accept import accept_stream
 from ottla.wire.frames import CloseCode, Payload
 from ottla.wire.stream import StreamEnded, WebSocketStream
@@ -336,9 +335,7 @@ class RaftTransport(BarrierTransport):
         # The pause ends early when the peer connects to this node, because no response, not even a vote, can reach the
         # peer before this node has connected to it.
         await asyncio.sleep(min(seconds, BACKOFF_FIRST_S))
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds - BACKOFF_FIRST_S):
-                await link.met.wait()
+        await wait_at_most(seconds - BACKOFF_FIRST_S, link.met.wait())
 
     async def _converse(self, node_id: int, peer: VoterEndpoint, link: Outbound) -> bool:
         """Open one connection and use it until it ends. Returns whether messages could be sent."""

@@ -9,7 +9,6 @@ is dropped when a broker or a setting changes. The state machine checks each mov
 """
 
 import asyncio
-import contextlib
 import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
@@ -18,6 +17,7 @@ from functools import partial
 import structlog
 
 from ottla.common.scheduling import RunBlocking
+from ottla.common.tasks import wait_at_most
 from ottla.log.model import BrokerId, TopicIdPartition
 
 from ..metadata.commands import (
@@ -240,9 +240,7 @@ class BalanceManager:
         self._unmeasured = {number for number, broker in image.brokers.items() if broker.active}
         self._sizes_index, self._reports = image.index, []
         self._has_reports.clear()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(SIZES_WAIT_S):
-                await self._has_reports.wait()
+        await wait_at_most(SIZES_WAIT_S, self._has_reports.wait())
         reports, self._reports, self._unmeasured = self._reports, [], set()
         return reports
 

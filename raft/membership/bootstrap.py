@@ -9,7 +9,6 @@ of those that are silent (generations.py), and a node that is queried by another
 """
 
 import asyncio
-import contextlib
 import hashlib
 import hmac
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -22,6 +21,7 @@ import msgspec
 from aiohttp import web
 
 from ottla.common.randomness import RandomSource
+from ottla.common.tasks import wait_at_most
 from ottla.protocol.addresses import Address
 
 from ..consensus.barrier import RunSync
@@ -410,9 +410,7 @@ async def _original_cluster(
 ) -> OriginalCluster | None:
     """Return the cluster that has members at the addresses of these founders, if it queries this node in time."""
     if wait_s:
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(wait_s):
-                await handler.queried_by_stranger.wait()
+        await wait_at_most(wait_s, handler.queried_by_stranger.wait())
     return await handler.find_original(session, lambda: [voter.address for voter in decision.voters])
 
 
