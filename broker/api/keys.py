@@ -34,6 +34,7 @@ from ottla.protocol.keys import (
     is_indexed,
 )
 
+from ..coordinator.transaction.markers import CommitWaiter
 from ..errors import ApiError
 from ..keys.key_index import BATCH_COST, RECORDS_PER_TURN, KeyIndex
 from ..keys.key_indexes import KeyIndexes
@@ -83,19 +84,6 @@ class ReadBarrier:
                 if not each.done():
                     each.set_result(outcome)
         self._is_running = False
-
-
-class _Commit:
-    """Waits until a high watermark has passed an offset, or the replica's role has changed."""
-
-    def __init__(self) -> None:
-        self.over: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-
-    def committed(self, replica: Replica) -> None:
-        self.over.set_result(None)
-
-    def lost(self, replica: Replica, error: ErrorCode) -> None:
-        self.over.set_result(None)
 
 
 class _Served(NamedTuple):
@@ -193,15 +181,15 @@ class KeysApi:
         for each in pending:
             if each.end > each.served.leader.high_watermark and each.served.replica.leader is each.served.leader:
                 ends[each.served] = max(each.end, ends.get(each.served, 0))
-        commits = {served.replica: _Commit() for served in ends}
+        commits = {served.replica: CommitWaiter() for served in ends}
         try:
             for served, end in ends.items():
                 served.replica.when_committed(Offset(end), commits[served.replica])
             if commits:
-                await asyncio.wait([each.over for each in commits.values()], timeout=COMMIT_WAIT_S)
+                await asyncio.wait([each.error for each in commits.values()], timeout=COMMIT_WAIT_S)
         finally:
             for replica, commit in commits.items():
-                if not commit.over.done():
+                if not commit.error.done():
                     replica.stop_waiting(commit)
         results = tuple(self._confirmed(each) if isinstance(each, _Pending) else each for each in outcomes)
         return KeysResponse(results, sum(each.size for each in pending))

@@ -152,8 +152,8 @@ AppendMarker = Callable[[Replica, PartitionMarker], Offset]
 """Appends a marker and returns the log's end. Raises ApiError."""
 
 
-class _Commit:
-    """Waits until a partition has committed a marker."""
+class CommitWaiter:
+    """Waits until a high watermark has passed an offset, or the replica's role has changed."""
 
     def __init__(self) -> None:
         self.error: asyncio.Future[ErrorCode] = asyncio.get_running_loop().create_future()
@@ -182,7 +182,7 @@ async def write_markers(
 
 def _begin(
     manager: ReplicaManager, request: PartitionMarker, append: AppendMarker
-) -> ErrorCode | tuple[Replica, _Commit]:
+) -> ErrorCode | tuple[Replica, CommitWaiter]:
     topic = manager.image.topics.get(request.topic)
     if topic is None:
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
@@ -193,14 +193,14 @@ def _begin(
         end = append(replica, request)
     except ApiError as refused:
         return refused.error
-    commit = _Commit()
+    commit = CommitWaiter()
     # The coordinator never repeats a confirmed marker. So it must survive a leader change, or the transaction would
     # stay open in this partition.
     replica.when_committed(end, commit)
     return replica, commit
 
 
-def _result(replica: Replica, commit: _Commit) -> ErrorCode:
+def _result(replica: Replica, commit: CommitWaiter) -> ErrorCode:
     if commit.error.done():
         return commit.error.result()
     replica.stop_waiting(commit)
