@@ -6,11 +6,11 @@ each piece they pause for as long as it took: so cleaning uses at most half a co
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Protocol
+from typing import Any
 
 import structlog
 
@@ -29,6 +29,8 @@ from ottla.log.model import BrokerId, Offset, TopicPartition
 from ottla.log.partition.data_directory import NO_SPACE
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.segment import Segment
+
+from .absent_replicas import AbsentReplicas
 
 log = structlog.get_logger(__name__)
 
@@ -58,16 +60,6 @@ class CleanerTotals:
     cleaned: CleaningStats = field(default_factory=CleaningStats)
 
 
-class OtherReplicas(Protocol):
-    """What the other replicas demand of compaction (absent_replicas.py)."""
-
-    def has_notices(self) -> bool:
-        """Return whether logs store their removals of tombstones and markers."""
-
-    def awaited(self, partition_log: PartitionLog) -> list[BrokerId]:
-        """Return the replicas for which the log must keep its tombstones and markers."""
-
-
 class LogCleaner:
     """Applies retention and compaction to all logs of a node.
 
@@ -85,12 +77,12 @@ class LogCleaner:
         high_watermark: Callable[[PartitionLog], Offset | None],
         run_blocking: RunBlocking,
         settings: LogCleanerSettings,
-        beside: Sequence[Callable[[], Awaitable[None]]] = (),
+        beside: Sequence[Callable[[], Coroutine[Any, Any, None]]] = (),
         must_rest: Callable[[], bool] = lambda: False,
         free_space: Callable[[], None] = lambda: None,
         on_log_start: Callable[[PartitionLog], None] = lambda _: None,
         loader: PageLoader | None = None,
-        others: OtherReplicas | None = None,
+        others: AbsentReplicas | None = None,
         is_held: Callable[[PartitionLog], bool] = lambda _: False,
         fork_of: Callable[[PartitionLog], Offset | None] = lambda _: None,
     ) -> None:
@@ -137,7 +129,7 @@ class LogCleaner:
             tasks.create_task(self._retain_forever())
             tasks.create_task(self._clean_forever())
             for work in self._beside:
-                tasks.create_task(_awaited(work()))
+                tasks.create_task(work())
 
     async def _retain_forever(self) -> None:
         pause_s = self._settings.retention_check_s
@@ -517,10 +509,6 @@ async def in_pieces(work: Iterator[None], run_blocking: RunBlocking, clock: Cloc
         if await run_blocking(lambda: next(work, _END)) is _END:
             return
         await asyncio.sleep(clock.monotonic() - began_s)
-
-
-async def _awaited(work: Awaitable[None]) -> None:
-    await work
 
 
 def _is_tiered(partition_log: PartitionLog) -> bool:
