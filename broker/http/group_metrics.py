@@ -7,7 +7,6 @@ gets the previous values.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
-from typing import NamedTuple
 
 import structlog
 from prometheus_client.core import GaugeMetricFamily, Metric, Sample
@@ -20,6 +19,7 @@ from ottla.protocol.offsets import EARLIEST, LATEST, ListOffsetsRequest, OffsetQ
 from ottla.raft.metadata.image import MetadataImage
 
 from ..coordinator.group.coordinator import GroupProgress
+from ..metrics.kafka_names import GroupLagSample
 
 log = structlog.get_logger(__name__)
 
@@ -37,32 +37,6 @@ SendListOffsets = Callable[[BrokerId, ListOffsetsRequest], Awaitable[Sequence[Of
 """Sends a request to a broker and returns one result per query, or nothing if the broker does not respond."""
 RepartitionLags = Callable[[Mapping[TopicPartitionKey, range]], Awaitable[Mapping[TopicPartitionKey, int]]]
 """Given the unread offsets in repartition topics, returns the lag without the watermark records at their start."""
-
-
-class GroupLagSample(NamedTuple):
-    """The number of a group's members, its committed offsets, and the lag of each partition as far as it is known.
-
-    ``uncommitted`` has the partitions that are assigned to a member and have no commit.
-    """
-
-    members: int
-    committed: Mapping[TopicPartitionKey, Offset]
-    lag_of: Mapping[TopicPartitionKey, int]
-    uncommitted: frozenset[TopicPartitionKey] = frozenset()
-
-    @property
-    def lags(self) -> dict[str, int]:
-        """The lag by topic. Topics with a partition whose lag is not known are missing."""
-        unknown = {
-            topic_partition[0]
-            for topic_partition in (*self.committed, *self.uncommitted)
-            if topic_partition not in self.lag_of
-        }
-        sums: dict[str, int] = {}
-        for (topic, _), lag in self.lag_of.items():
-            if topic not in unknown:
-                sums[topic] = sums.get(topic, 0) + lag
-        return sums
 
 
 async def metrics_of_pieces(

@@ -8,9 +8,9 @@ from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from itertools import islice, repeat
 from operator import add, sub
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
-from ottla.log.model import BrokerId
+from ottla.log.model import BrokerId, Offset, TopicPartitionKey
 from ottla.raft.metadata.image import Broker, MetadataImage, Partition, Topic
 
 from .request_metrics import RequestMetrics
@@ -132,24 +132,30 @@ class LogOffsetGauges(NamedTuple):
     end: int
 
 
-class GroupOffsets(Protocol):
-    """A group's committed offsets and lag by topic and partition. Unknown lags are missing."""
+class GroupLagSample(NamedTuple):
+    """The number of a group's members, its committed offsets, and the lag of each partition as far as it is known.
+
+    ``uncommitted`` has the partitions that are assigned to a member and have no commit.
+    """
+
+    members: int
+    committed: Mapping[TopicPartitionKey, Offset]
+    lag_of: Mapping[TopicPartitionKey, int]
+    uncommitted: frozenset[TopicPartitionKey] = frozenset()
 
     @property
-    def members(self) -> int:
-        """The number of members."""
-
-    @property
-    def committed(self) -> Mapping[tuple[str, int], int]:
-        """The committed offsets."""
-
-    @property
-    def lag_of(self) -> Mapping[tuple[str, int], int]:
-        """The lag of each partition."""
-
-    @property
-    def lags(self) -> Mapping[str, int]:
-        """The lag of each topic whose partitions all have a known one."""
+    def lags(self) -> dict[str, int]:
+        """The lag by topic. Topics with a partition whose lag is not known are missing."""
+        unknown = {
+            topic_partition[0]
+            for topic_partition in (*self.committed, *self.uncommitted)
+            if topic_partition not in self.lag_of
+        }
+        sums: dict[str, int] = {}
+        for (topic, _), lag in self.lag_of.items():
+            if topic not in unknown:
+                sums[topic] = sums.get(topic, 0) + lag
+        return sums
 
 
 class PartitionGauges(NamedTuple):
@@ -279,7 +285,7 @@ def _add_partition(
     page.add_lines(f'topic="{topic.name}",partition="{number}"', values)  # a topic's name has no character to escape
 
 
-def add_groups(page: MetricsPage, groups: Mapping[str, GroupOffsets]) -> Steps:
+def add_groups(page: MetricsPage, groups: Mapping[str, GroupLagSample]) -> Steps:
     """Add groups with their offsets and lag. A topic with an unknown lag has no sum."""
     for group, found in groups.items():
         yield

@@ -54,14 +54,13 @@ from ..http.group_metrics import (
     GROUP_OFFSETS_MAX,
     GROUPS_MAX,
     OFFSETS_MAX,
-    GroupLagSample,
     GroupMetrics,
     metrics_of_pieces,
 )
 from ..http.kafka_metrics import KafkaMetrics
 from ..http.sdk_handlers import Dial, LocalNode, Principal, SdkHandlers
 from ..keys.key_indexes import KeyIndexes
-from ..metrics.kafka_names import QuorumGauges
+from ..metrics.kafka_names import GroupLagSample, QuorumGauges
 from ..metrics.logs import LogLevel
 from ..metrics.node_metrics import Metrics
 from ..metrics.topic_traffic import MetricsHistory, is_user_topic

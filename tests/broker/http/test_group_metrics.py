@@ -14,7 +14,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from ottla.broker.coordinator.group.coordinator import GroupProgress
 from ottla.broker.http import group_metrics
-from ottla.broker.http.group_metrics import GroupLagSample, GroupMetrics, metrics_of
+from ottla.broker.http.group_metrics import GroupMetrics, metrics_of
+from ottla.broker.metrics.kafka_names import GroupLagSample
 from ottla.broker.metrics.node_metrics import Metrics
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
