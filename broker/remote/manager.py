@@ -28,6 +28,7 @@ Invariants:
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
 
@@ -103,33 +104,21 @@ class _ExpiredParts(NamedTuple):
     due_s: float
 
 
+@dataclass(slots=True, eq=False)
 class _Leadership:
     """What the leader of a partition remembers in one epoch."""
 
-    __slots__ = (
-        "delayed_sweeps",
-        "expired",
-        "is_resumed",
-        "is_swept",
-        "jobs",
-        "retained_s",
-        "sweep_from",
-        "waiting_s",
-        "wanted_start",
-    )
-
-    def __init__(self, jobs: LeaderJobs) -> None:
-        self.jobs = jobs
-        # False while the store may have parts that the pointer lacks, as after an election or a failed upload. No
-        # upload starts until a sweep has looked for them.
-        self.is_swept = False
-        self.is_resumed = False  # the operator has chosen this log, so the next sweep gives up diverged parts
-        self.sweep_from = 0  # uploads that fail from now on have this number or a higher one
-        self.delayed_sweeps: list[_DelayedSweep] = []  # at most two, in the order of their times
-        self.expired: _ExpiredParts | None = None
-        self.retained_s = -float("inf")  # when retention was last checked
-        self.wanted_start = Offset(0)  # the log start offset that was last sent to the quorum
-        self.waiting_s: float | None = None  # since when records wait for their upload
+    jobs: LeaderJobs
+    # False while the store may have parts that the pointer lacks, as after an election or a failed upload. No upload
+    # starts until a sweep has looked for them.
+    is_swept: bool = False
+    is_resumed: bool = False  # the operator has chosen this log, so the next sweep gives up diverged parts
+    sweep_from: int = 0  # uploads that fail from now on have this number or a higher one
+    delayed_sweeps: list[_DelayedSweep] = field(default_factory=list)  # at most two, in the order of their times
+    expired: _ExpiredParts | None = None
+    retained_s: float = -float("inf")  # when retention was last checked
+    wanted_start: Offset = field(default=Offset(0))  # the log start offset that was last sent to the quorum
+    waiting_s: float | None = None  # since when records wait for their upload
 
     def is_sweep_due(self, now_s: float) -> bool:
         """Return whether the store must be searched for parts that the pointer does not have."""
