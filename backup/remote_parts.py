@@ -1,7 +1,6 @@
 """Reads the parts of one partition from outside the nodes: their listing, their footers and the footers' index."""
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import aclosing
 from functools import partial
 from typing import NamedTuple, TypeVar
 
@@ -13,12 +12,12 @@ from ottla.log.remote.part import (
     DamagedPart,
     Footer,
     PartName,
-    before_number,
     decode_footer,
     folder_of,
     footer_size,
 )
-from ottla.log.remote.store import ObjectMissing, RemoteStore, list_all
+from ottla.log.remote.reader import list_parts
+from ottla.log.remote.store import ObjectMissing, RemoteStore
 from ottla.log.remote_pointer import RemotePart, RemotePointer
 
 T = TypeVar("T")
@@ -65,22 +64,14 @@ class PartitionParts:
         first = self.pointer.kept_number
         for origin in self.pointer.origins:
             if first < origin.end_number:
-                await self._list(origin.folder, first, origin.end_number)
+                self.sizes |= await list_parts(self._store, origin.folder, first, origin.end_number)
                 first = origin.end_number
 
     async def list_all(self) -> None:
         """Add to ``sizes`` all parts of the partition, from the oldest one that the pointer keeps."""
         await self.list_restored()
         restored = self.pointer.origins[-1].end_number if self.pointer.origins else 0
-        await self._list(self.folder, max(restored, self.pointer.kept_number), None)
-
-    async def _list(self, folder: str, first: int, end: int | None) -> None:
-        async with aclosing(list_all(self._store, folder, before_number(folder, first))) as objects:
-            async for each in objects:
-                if (name := PartName.parse(each.name)) is not None:
-                    if end is not None and name.number >= end:
-                        return
-                    self.sizes[name] = each.size_bytes
+        self.sizes |= await list_parts(self._store, self.folder, max(restored, self.pointer.kept_number))
 
     async def walk(self, newest: RemotePart, start: Offset) -> AsyncGenerator[IndexedPart, None]:
         """Yield the parts from ``newest`` back to the one with ``start``. This reads about one footer in 32."""

@@ -20,7 +20,7 @@ Invariants:
 """
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -47,8 +47,8 @@ from ottla.log.remote.part import (
     before_number,
     folder_of,
 )
-from ottla.log.remote.reader import RemoteAccess, RemoteLog, read_footer, unindexed_parts
-from ottla.log.remote.store import ObjectMissing, StoreError, list_all
+from ottla.log.remote.reader import RemoteAccess, RemoteLog, list_parts, read_footer, unindexed_parts
+from ottla.log.remote.store import ObjectMissing, StoreError
 from ottla.log.remote_note import Reason
 from ottla.log.remote_pointer import RemotePart, RemotePointer
 from ottla.raft.metadata.commands import AppendedParts, PointerUpdate
@@ -190,7 +190,7 @@ class LeaderJobs:
         return built if is_current() else None
 
     async def _require_no_later_parts(self) -> None:
-        names = await self._list(self._folder, self.pointer.next_number)
+        names = await list_parts(self._context.store, self._folder, self.pointer.next_number)
         first = self.pointer.next_number  # an upload may have ended meanwhile
         self._known = {name for name in self._known if name.number >= first}
         if any(name.number >= first and name not in self._known for name in names):
@@ -272,7 +272,7 @@ class LeaderJobs:
         is_spared, expired = await self._context.deletions.spared(self._replica.topic_id, spares_taken=spares_taken), {}
         for folder in (*(origin.folder for origin in self.pointer.origins), self._folder):
             end = next((min(number, each.end_number) for each in self.pointer.origins if each.folder == folder), number)
-            names = [name.within(folder) for name in await self._list(folder, 0, end)]
+            names = [name.within(folder) for name in await list_parts(self._context.store, folder, 0, end)]
             if names := [name for name in names if not is_spared(name)]:
                 expired[folder] = names
         return expired
@@ -290,7 +290,7 @@ class LeaderJobs:
         With ``gives_up_foreign``, the operator has chosen this log over the store. Parts with other records then get a
         deletion note, instead of marking the partition as diverged.
         """
-        store, sizes = self._context.store, await self._list(self._folder, number)
+        store, sizes = self._context.store, await list_parts(self._context.store, self._folder, number)
         unknown = await self._unindexed(sizes)
         if unknown:
             is_noted = await self._context.deletions.spared(self._replica.topic_id)
@@ -397,17 +397,6 @@ class LeaderJobs:
         self.foreign = foreign
         await set_diverged(self._context.store, topic_folder_of(self._folder), is_diverged=True)
 
-    async def _list(self, folder: str, first: int, end: int | None = None) -> dict[PartName, int]:
-        """Return the sizes, by name and in order, of the parts numbered from ``first`` up to but excluding ``end``."""
-        sizes = {}
-        async with aclosing(list_all(self._context.store, folder, before_number(folder, first))) as objects:
-            async for stored in objects:
-                if (name := PartName.parse(stored.name)) is not None:
-                    if end is not None and name.number >= end:
-                        break
-                    sizes[name] = stored.size_bytes
-        return sizes
-
     # --- after a recovery of the quorum ------------------------------------------------------------------------------
 
     async def adopt(self) -> None:
@@ -418,9 +407,9 @@ class LeaderJobs:
         await self._context.store.verify()
         pointer, names, first = self.pointer, dict[PartName, int](), 0
         for origin in pointer.origins:
-            names |= await self._list(origin.folder, first, origin.end_number)
+            names |= await list_parts(self._context.store, origin.folder, first, origin.end_number)
             first = origin.end_number
-        names |= await self._list(self._folder, first)
+        names |= await list_parts(self._context.store, self._folder, first)
         adopted = None
         lowest = pointer.next_number - (0 if pointer.is_detached else 1)
         for name in sorted((each for each in names if each.number >= lowest), reverse=True):

@@ -202,15 +202,14 @@ class StoreClient:
     async def is_owner(self, own: str, folder: str) -> bool:
         """Return whether the topic with the folder ``own`` may delete in ``folder``. This verifies the store, too."""
         own, folder = topic_folder_of(own), topic_folder_of(folder)
-        owner = await read_owner(self, folder)
-        await self.verify()
-        if own == folder == owner.folder:
+        owner = await self.owner_of(folder)
+        if own == folder == owner:
             self.lost_folders.discard(own)
         elif own == folder and own not in self.lost_folders:
             self.lost_folders.add(own)
-            self.last_error = f"{own} was taken over by {owner.folder}, which was restored from it"
-            log.error("remote.taken_over", folder=own, owner=owner.folder)
-        return owner.folder == own
+            self.last_error = f"{own} was taken over by {owner}, which was restored from it"
+            log.error("remote.taken_over", folder=own, owner=owner)
+        return owner == own
 
     async def owner_of(self, folder: str) -> str:
         """Return the folder of the topic that may delete in a topic's folder. This verifies the store, too."""

@@ -10,7 +10,7 @@ before it, which a listing finds.
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from functools import partial
 from itertools import islice
 from operator import attrgetter
@@ -43,7 +43,7 @@ from .part import (
     precedes,
     substitute_footer,
 )
-from .store import StoredObject
+from .store import RemoteStore, StoredObject, list_all
 
 BLOCKS_AHEAD = 12
 """The blocks that are downloaded ahead of a sequential reader. At 50 ms a request, that allows about 200 MB/s."""
@@ -227,6 +227,18 @@ class RemoteLog:
     def _damaged(self, name: str, problem: str) -> RemotePartLost:
         self._access.on_damage(name, problem)
         return RemotePartLost(f"the object {name} in the remote store is damaged: {problem}")
+
+
+async def list_parts(store: RemoteStore, folder: str, first: int, end: int | None = None) -> dict[PartName, int]:
+    """Return the sizes, by name and in order, of the parts numbered from ``first`` up to but excluding ``end``."""
+    sizes = {}
+    async with aclosing(list_all(store, folder, before_number(folder, first))) as objects:
+        async for stored in objects:
+            if (name := PartName.parse(stored.name)) is not None:
+                if end is not None and name.number >= end:
+                    break
+                sizes[name] = stored.size_bytes
+    return sizes
 
 
 async def read_footer(read: Callable[[int, int], Awaitable[bytes]], size: int) -> Footer:
