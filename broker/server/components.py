@@ -158,7 +158,6 @@ class Components(QuorumComponents):
         security_log: SecurityLog,
     ) -> None:
         super().__init__(settings, environment, formed, local, secret, on_fatal, downgrade_guard)
-        self._has_secret = secret is not None
         self._security_log = security_log
         security_log.audit.with_data = settings.audit_data
         self.on_directory_failed: Callable[[], None] = lambda: None
@@ -217,7 +216,7 @@ class Components(QuorumComponents):
             self.manager, self.channel, environment.clock, self.wait_applied
         )
         self.api = self._make_api(metrics, describe)
-        self.internal = self._make_internal(local, secret, metrics)
+        self.internal = self._make_internal(metrics)
         own = LocalNode(self.node_id, formed.cluster_id, settings.advertised_address(port))
         transaction_s_max = settings.transaction_max_timeout_ms / 1000
         self.sdk_handlers = SdkHandlers(
@@ -433,10 +432,10 @@ class Components(QuorumComponents):
             others=self.manager.absent,
         )
 
-    def _make_internal(self, local: PeerIdentity, secret: bytes | None, metrics: Metrics) -> InternalStreams:
+    def _make_internal(self, metrics: Metrics) -> InternalStreams:
         return InternalStreams(
-            local=local,
-            secret=secret,
+            local=self._local,
+            secret=self._secret,
             rng=self._environment.rng,
             directories=self._known_directories,
             # a recovered quorum may not know nodes that joined shortly before
@@ -595,7 +594,7 @@ class Components(QuorumComponents):
         return SecurityApi(
             manager=self.manager,
             controller=controller,
-            has_secret=self._has_secret,
+            has_secret=self._secret is not None,
             trial=self._security_log.trial,
             certificates=self._environment.certificates,
             without_tls=self._nodes_without_tls,

@@ -106,6 +106,9 @@ class QuorumComponents(ABC):
         self._reporting: asyncio.Task[None] | None = None
         self._settings = settings
         self._environment = environment
+        self._local = local
+        self._secret = secret
+        self._on_fatal = on_fatal
         self.budgets = environment.budgets
         self._logged_leader: tuple[int, int] | None = None  # with its term
         self._failed_dials = 0  # since that leader was elected
@@ -126,10 +129,8 @@ class QuorumComponents(ABC):
             self.node_id,
             environment.clock,
             votes=takes_part(self._raft, environment.storage, is_founder=formed.is_founder),
-            make_voter=lambda applied: self._make_quorum(local, secret, on_fatal, applied),
-            make_observer=lambda applied, position, contacts: self._make_observer(
-                local, secret, on_fatal, applied, position, contacts or known
-            ),
+            make_voter=self._make_quorum,
+            make_observer=lambda applied, position, contacts: self._make_observer(applied, position, contacts or known),
             catch_up=self._apply_new_entry,
             went_back=has_gone_back(self._raft, environment.storage),
             changed=self._remember_voters,
@@ -215,22 +216,16 @@ class QuorumComponents(ABC):
         """Leave the quorum if it removed this node while it was away. Runs until cancelled."""
         await self.quorum.watch(self._find_voters)
 
-    def _make_quorum(
-        self,
-        local: PeerIdentity,
-        secret: bytes | None,
-        on_fatal: Callable[[BaseException], None],
-        applied: AppliedIndex,
-    ) -> MetadataQuorum:
+    def _make_quorum(self, applied: AppliedIndex) -> MetadataQuorum:
         settings, environment = self._settings, self._environment
         return MetadataQuorum(
-            local=local,
+            local=self._local,
             voters=self._founders,
             directory=self._raft,
             storage=environment.storage,
             clock=environment.clock,
             rng=environment.rng,
-            secret=secret,
+            secret=self._secret,
             apply=self._apply,
             state=StateHooks(self._capture, self._read_state),
             settings=QuorumSettings(
@@ -244,7 +239,7 @@ class QuorumComponents(ABC):
                 ),
             ),
             run_blocking=environment.run_for_raft,
-            on_fatal=on_fatal,
+            on_fatal=self._on_fatal,
             cluster_level=self.cluster_level,
             tls=environment.peer_tls,
             applied=applied,
@@ -252,30 +247,24 @@ class QuorumComponents(ABC):
         )
 
     def _make_observer(
-        self,
-        local: PeerIdentity,
-        secret: bytes | None,
-        on_fatal: Callable[[BaseException], None],
-        applied: AppliedIndex,
-        position: LogPosition | None,
-        contacts: VoterRecord | None,
+        self, applied: AppliedIndex, position: LogPosition | None, contacts: VoterRecord | None
     ) -> "MetadataObserver":
         from ottla.raft.membership.observer import MetadataObserver  # voters do not need it
 
         environment = self._environment
         return MetadataObserver(
-            local=local,
+            local=self._local,
             founders=self._founders,
             contacts=contacts,
             session=environment.session,
             clock=environment.clock,
             rng=environment.rng,
-            secret=secret,
+            secret=self._secret,
             apply=self._apply,
             state=StateHooks(self._capture, self._read_state),
             committed=self._heard_of_commits,
             run_blocking=environment.run_for_raft,
-            on_fatal=on_fatal,
+            on_fatal=self._on_fatal,
             position=position,
             applied=applied,
             find_voters=self._find_voters,
