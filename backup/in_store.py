@@ -21,6 +21,7 @@ from ottla.log.remote.access import StoreThreads
 from ottla.log.remote.directory_store import DirectoryStore
 from ottla.log.remote.store import (
     PAGE,
+    STORE_ID,
     ObjectExists,
     ObjectMissing,
     RemoteStore,
@@ -41,7 +42,6 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-STORE_ID = "store-id"
 PAUSE_S, REQUEST_S = 0.2, 120.0
 TIERING_S = 10.0
 """For how long a command waits for tiering to begin in a cluster that has just started."""

@@ -155,10 +155,8 @@ async def newest_backups(location: BackupLocation, count: int) -> list[Backup]:
     """Return the newest backups, the newest first. Damaged ones are left out."""
     found = []
     for name in reversed((await names_of(location))[-count:]):
-        try:
+        with suppress(BackupDamaged):
             found.append((await read_backup(location, name))[1])
-        except BackupDamaged:
-            continue
     return found
 
 

@@ -242,7 +242,7 @@ class LogCopier:
             for node in self._replicas(log):
                 try:
                     response, data = await self._nodes.ask(node, request, LogRead)
-                    batches = _checked(data)
+                    batches = checked_batches(data)
                 except CorruptBatch as error:
                     problem = f"n{node} has a damaged batch: {error}"
                     continue
@@ -280,7 +280,7 @@ class LogCopier:
         return f"{log.topic_id if topic is None else topic.name}-{log.partition}"
 
 
-def _checked(data: memoryview) -> list[RecordBatch]:
+def checked_batches(data: memoryview) -> list[RecordBatch]:
     """Return the batches in ``data``. Raises CorruptBatch."""
     batches = list(batches_in(data))
     for batch in batches:

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from typing import NamedTuple
 
+from ottla.backup.contents import QUEUES
 from ottla.backup.nodes import Nodes, bounded_gather
 from ottla.client.administration.group_requests import check_response, send_to_coordinator
 from ottla.client.client import Client
@@ -40,7 +41,6 @@ log = logging.getLogger("ottla.mirror")
 
 CONCURRENCY = 16
 QUEUES_AT_ONCE = 100
-QUEUE_STATES = "__share_group_state"
 _HAS_MEMBERS = frozenset({ErrorCode.UNKNOWN_MEMBER_ID.stable_code, ErrorCode.NON_EMPTY_GROUP.stable_code})
 
 
@@ -57,7 +57,7 @@ class Unwritten(NamedTuple):
 
 async def queue_states(nodes: Nodes) -> dict[str, list[GroupPosition]]:
     """Return the exact progress of all share groups of an Ottla cluster. Raises OttlaError."""
-    count = sum(len(topic.partitions) for topic in nodes.topics.values() if topic.name == QUEUE_STATES)
+    count = sum(len(topic.partitions) for topic in nodes.topics.values() if topic.name == QUEUES)
     responses = (await nodes.send_to_all(ReadQueuesRequest(), QueuesRead)).values() if count else ()
     if sorted(shard for response in responses for shard in response.shards) != list(range(count)):
         raise OttlaError("a share coordinator is moving or loading.", retriable=True)

@@ -13,10 +13,10 @@ from datetime import UTC, datetime
 from functools import partial
 from operator import itemgetter
 
-from ottla.backup.log_copier import READ_BYTES
+from ottla.backup.log_copier import READ_BYTES, checked_batches
 from ottla.backup.nodes import bounded_gather
 from ottla.client.errors import OttlaError, TopicExists, TopicNotFound, error_for
-from ottla.log.batch.records import RecordBatch, batches_in
+from ottla.log.batch.records import RecordBatch
 from ottla.log.errors import CorruptBatch
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.backups import DescribedLog, LogRead, ReadLogRequest
@@ -278,9 +278,7 @@ async def read_batches(
 
     while offset < offsets.stop:
         try:
-            batches = list(batches_in(await destination.retrying(read)))
-            for batch in batches:
-                batch.verify_crc()
+            batches = checked_batches(await destination.retrying(read))
         except CorruptBatch as error:
             raise OttlaError(f"a log of this cluster is damaged: {error}.", hint="See: ottla topic scrub") from error
         offset = batches[-1].next_offset if batches else offsets.stop
