@@ -1,7 +1,7 @@
 """Requests about transactions, of clients and of other brokers."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 
 from ottla.common.scheduling import in_turns, map_in_turns
 from ottla.log.model import BrokerId, Offset, ProducerEpoch, ProducerId
@@ -32,11 +32,10 @@ from ..coordinator.transaction.hanging import HangingTransactions
 from ..coordinator.transaction.markers import write_markers
 from ..coordinator.transaction.records import STATE_NAMES, TransactionMetadata
 from ..errors import ApiError
-from ..peers.controller_channel import ControllerChannel, ControllerUnavailable, LinkLost
+from ..peers.controller_channel import ControllerChannel, ControllerUnavailable
 from ..peers.coordinator_messages import (
     AddPartitionsRequest,
     AddPartitionsResponse,
-    CoordinatorRequest,
     CoordinatorResponse,
     FindTransactionsRequest,
     PartitionMarker,
@@ -44,6 +43,7 @@ from ..peers.coordinator_messages import (
     WriteMarkersRequest,
     WriteMarkersResponse,
 )
+from ..peers.node_streams import SendToBroker, send_or_refuse
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 
@@ -57,7 +57,7 @@ class TransactionsApi:
         manager: ReplicaManager,
         coordinator: TransactionCoordinator,
         groups: GroupCoordinator,
-        send: Callable[[BrokerId, CoordinatorRequest], Awaitable[CoordinatorResponse]],
+        send: SendToBroker,
         commit_timeout_s: float,
     ) -> None:
         self._manager = manager
@@ -123,10 +123,9 @@ class TransactionsApi:
     async def join(self, request: AddToTransactionRequest) -> TransactionResponse:
         """Send a request to the transaction coordinator, for a partition that this broker leads. Raises ApiError."""
         leader = await self._leader(request.transactional_id)
-        try:
-            response = await self._send(leader, AddPartitionsRequest(request))
-        except LinkLost as lost:
-            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(lost)) from lost
+        response = await send_or_refuse(
+            self._send, leader, AddPartitionsRequest(request), ErrorCode.COORDINATOR_NOT_AVAILABLE
+        )
         if not isinstance(response, AddPartitionsResponse):
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"the coordinator responded with {response}"[:300])
         return response.response

@@ -11,6 +11,7 @@ import msgspec
 from ottla.common.randomness import RandomSource
 from ottla.common.tasks import retrieve_exception
 from ottla.log.model import BrokerId
+from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.controller.controller import SubmitOutcome
 from ottla.raft.controller.interfaces import Submitted
 from ottla.raft.controller.log_elections import LogReport
@@ -23,6 +24,7 @@ from ottla.wire.frames import Payload
 from ottla.wire.stream import StreamEnded, WebSocketStream
 from ottla.wire.upgrade import open_stream
 
+from ..errors import ApiError
 from . import controller_channel as control
 from .controller_channel import LinkLost
 from .coordinator_messages import CoordinatorRequest, CoordinatorResponse
@@ -228,6 +230,17 @@ class ControlLink(RpcChannel[control.ControlRequest, control.ControlResponse]):
 # The client for requests between brokers about transactions and share state. Local requests need no stream.
 
 CoordinatorChannel = RpcChannel[CoordinatorRequest, CoordinatorResponse]
+SendToBroker = Callable[[BrokerId, CoordinatorRequest], Awaitable[CoordinatorResponse]]
+
+
+async def send_or_refuse(
+    send: SendToBroker, broker: BrokerId, request: CoordinatorRequest, error: ErrorCode
+) -> CoordinatorResponse:
+    """Return a broker's response. Raises an ApiError with ``error`` if the link to it is lost."""
+    try:
+        return await send(broker, request)
+    except LinkLost as lost:
+        raise ApiError(error, str(lost)) from lost
 
 
 class CoordinatorClient:

@@ -37,10 +37,7 @@ from ..coordinator.transaction.hanging import HangingTransactionMonitor
 from ..coordinator.transaction.markers import MarkerSender
 from ..coordinator.transaction.shard import TransactionLimits
 from ..errors import ApiError
-from ..peers.controller_channel import LinkLost
 from ..peers.coordinator_messages import (
-    CoordinatorRequest,
-    CoordinatorResponse,
     FindEndRequest,
     FindEndResponse,
     ReserveSlotRequest,
@@ -52,7 +49,7 @@ from ..peers.coordinator_messages import (
     UnloadPartitionRequest,
     UnloadPartitionResponse,
 )
-from ..peers.node_streams import CoordinatorClient
+from ..peers.node_streams import CoordinatorClient, SendToBroker, send_or_refuse
 from ..replication.replica_manager import ReplicaManager
 from ..settings import Settings
 from ..share.limits import ShareLimits, share_limits
@@ -224,7 +221,7 @@ class ShareComponents:
         settings: Settings,
         voters: int,
         rng: RandomSource,
-        send: Callable[[BrokerId, CoordinatorRequest], Awaitable[CoordinatorResponse]],
+        send: SendToBroker,
         dead_letter: Callable[[SharePartition, Offset], Awaitable[None]],
         catch_up: Callable[[], Awaitable[None]],
         hold: BackupHold,
@@ -293,11 +290,9 @@ class ShareComponents:
         leader, _ = self._manager.leader_of(key.topic_id, key.partition)
         if leader is None:
             raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, f"partition {key.partition} of {key.topic_id} has no leader")
-        try:
-            since_ms = start.timestamp_ms if isinstance(start, SinceTimestamp) else None
-            found = await self._send(leader, FindEndRequest(key.topic_id, key.partition, since_ms))
-        except LinkLost as lost:
-            raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, str(lost)) from lost
+        since_ms = start.timestamp_ms if isinstance(start, SinceTimestamp) else None
+        request = FindEndRequest(key.topic_id, key.partition, since_ms)
+        found = await send_or_refuse(self._send, leader, request, ErrorCode.LEADER_NOT_AVAILABLE)
         if not isinstance(found, FindEndResponse) or found.end is None:
             message = (
                 found.message if isinstance(found, FindEndResponse) else f"the leader responded with {found}"[:300]
@@ -310,10 +305,7 @@ class ShareComponents:
         leader = topic.partitions[partition_of(request.group, len(topic.partitions))].leader
         if leader is None:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"a partition of {STATE_TOPIC} has no leader")
-        try:
-            response = await self._send(leader, request)
-        except LinkLost as lost:
-            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(lost)) from lost
+        response = await send_or_refuse(self._send, leader, request, ErrorCode.COORDINATOR_NOT_AVAILABLE)
         if not isinstance(response, ReserveSlotResponse):
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"n{leader} responded with {response}"[:300])
         return response
@@ -328,10 +320,7 @@ class ShareComponents:
             return
         if leader is None:
             raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, "this node does not know the partition's leader yet")
-        try:
-            response = await self._send(leader, request)
-        except LinkLost as lost:
-            raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, str(lost)) from lost
+        response = await send_or_refuse(self._send, leader, request, ErrorCode.LEADER_NOT_AVAILABLE)
         if not isinstance(response, UnloadPartitionResponse) or response.error is not ErrorCode.NONE:
             raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, f"the partition's leader responded with {response}"[:300])
 

@@ -7,7 +7,7 @@ responses, and no coordinator knows it, it will never end.
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import structlog
@@ -20,17 +20,15 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.transactions import AbortHangingRequest, HangingTransaction
 
 from ...errors import ApiError
-from ...peers.controller_channel import LinkLost
 from ...peers.coordinator_messages import (
     FIND_MAX,
-    CoordinatorRequest,
-    CoordinatorResponse,
     FindTransactionsRequest,
     FindTransactionsResponse,
     KnownTransaction,
     OpenInPartition,
     PartitionMarker,
 )
+from ...peers.node_streams import SendToBroker, send_or_refuse
 from ...replication.replica import Replica
 from ...replication.replica_manager import ReplicaManager
 from .coordinator import TransactionCoordinator
@@ -78,7 +76,7 @@ class HangingTransactions:
         self,
         manager: ReplicaManager,
         coordinator: TransactionCoordinator,
-        send: Callable[[BrokerId, CoordinatorRequest], Awaitable[CoordinatorResponse]],
+        send: SendToBroker,
         append: AppendMarker,
         commit_timeout_s: float,
     ) -> None:
@@ -173,10 +171,7 @@ class HangingTransactions:
     async def _known_at(
         self, leader: BrokerId, request: FindTransactionsRequest
     ) -> tuple[KnownTransaction | None, ...]:
-        try:
-            response = await self._send(leader, request)
-        except LinkLost as lost:
-            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(lost)) from lost
+        response = await send_or_refuse(self._send, leader, request, ErrorCode.COORDINATOR_NOT_AVAILABLE)
         if not isinstance(response, FindTransactionsResponse) or len(response.transactions) != len(
             request.transactions
         ):
