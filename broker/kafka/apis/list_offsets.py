@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any
 
 from ottla.log.model import LeaderEpoch
 from ottla.protocol.error_codes import ErrorCode
@@ -60,7 +61,6 @@ async def list_offsets(
     queries = tuple(_query(view, topic.name, partition) for topic in request.topics for partition in topic.partitions)
     committed = field(request, "isolation_level", 0) == READ_COMMITTED
     response = await view.call(ListOffsetsRequest(queries, committed), ListOffsetsResponse)
-    results = iter(response.partitions)
     twice = repeated(
         (topic.name, partition.partition_index) for topic in request.topics for partition in topic.partitions
     )
@@ -73,15 +73,16 @@ async def list_offsets(
             return {**nothing, "error_code": ErrorCode.UNSUPPORTED_VERSION}
         return _offset(partition, result, header)
 
-    return {
-        "topics": [
-            {
-                "name": topic.name,
-                "partitions": [offset(topic.name, partition, next(results)) for partition in topic.partitions],
-            }
-            for topic in request.topics
-        ]
-    }
+    return {"topics": _by_topic(request.topics, response.partitions, offset)}
+
+
+def _by_topic(topics: Iterable[Any], results: Iterable[Any], convert: Callable[..., ResponseFields]) -> list[Any]:
+    """Return the topics of a response. ``convert`` gets the topic's name, a requested partition and its result."""
+    rest = iter(results)
+    return [
+        {"name": topic.name, "partitions": [convert(topic.name, each, next(rest)) for each in topic.partitions]}
+        for topic in topics
+    ]
 
 
 def _query(view: BrokerView, topic: str, partition: requests.ListOffsetsPartition) -> OffsetQuery:
@@ -175,16 +176,7 @@ async def delete_records(
         )
     timeout_ms = max(0, milliseconds(request.timeout))
     response = await view.call(DeleteRecordsRequest(timeout_ms, tuple(targets)), DeleteRecordsResponse)
-    results = iter(response.partitions)
-    return {
-        "topics": [
-            {
-                "name": topic.name,
-                "partitions": [_deleted(topic.name, partition, next(results)) for partition in topic.partitions],
-            }
-            for topic in request.topics
-        ]
-    }
+    return {"topics": _by_topic(request.topics, response.partitions, _deleted)}
 
 
 def _deleted(topic: str, partition: requests.DeleteRecordsPartition, result: DeleteRecordsResult) -> ResponseFields:
