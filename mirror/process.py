@@ -298,10 +298,8 @@ class MirrorProcess:
         is_recreated = any(self._topic_ids.get(name, each) != each for name, each in topic_ids.items())
         self._topic_ids |= topic_ids
         if is_recreated or self._is_due("rewrite", REWRITE_S):
-            self._groups, self._last_s["rewrite"] = (
-                GroupWriter(self._destination, self._settings.name),
-                self._clock.monotonic(),
-            )
+            self._groups = GroupWriter(self._destination, self._settings.name)
+            self._last_s["rewrite"] = self._clock.monotonic()
         copies = {copy.key: copy for copy in view.starts if not copy.is_removed}
         ends = {key: copy.end for key, copy in copies.items() if not copy.is_stopped}
         if (unwritten := await self._destination.retrying(partial(self._write_groups, cut, ends))) is None:

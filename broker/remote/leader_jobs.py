@@ -387,10 +387,8 @@ class LeaderJobs:
         if not self.has_swept:
             self.is_out_of_date = is_out_of_date(foreign, self.pointer, self.epoch)
         if not self.foreign:
-            first, stops = (
-                foreign[0].within(self._folder),
-                "uploads and deletions" if self.is_out_of_date else "deletions",
-            )
+            first = foreign[0].within(self._folder)
+            stops = "uploads and deletions" if self.is_out_of_date else "deletions"
             log.error(
                 "remote.diverged", partition=str(self._replica.name), parts=len(foreign), first=first, stops=stops
             )

@@ -118,10 +118,8 @@ class DirectoryStore:
     def _list(self, folder: str, after: str, limit: int) -> Sequence[StoredObject]:
         if not self._storage.exists(self._root):
             raise ObjectMissing(f"{self._root} does not exist")
-        found, names = (
-            list[StoredObject](),
-            list[str](),
-        )  # the second is a heap; the names within a folder sort after its own
+        found = list[StoredObject]()
+        names = list[str]()  # a heap; the names within a folder sort after its own
 
         def add(prefix: str) -> None:
             with suppress(FileNotFoundError, NotADirectoryError):

@@ -182,10 +182,8 @@ class RunSearch:
 
     def _block(self, number: int) -> bytes:
         if number != self._number:
-            position, size = (
-                number * _BLOCK_BYTES,
-                min(BLOCK_ENTRIES, self._count - number * BLOCK_ENTRIES) * ENTRY.size,
-            )
+            position = number * _BLOCK_BYTES
+            size = min(BLOCK_ENTRIES, self._count - number * BLOCK_ENTRIES) * ENTRY.size
             self._data = _checked(self._path, position, self._file.read(position, size + _CRC.size), size)
             self._number = number
         return self._data
