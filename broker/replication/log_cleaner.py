@@ -522,6 +522,3 @@ def _may_expire(partition_log: PartitionLog) -> bool:
     return not config.is_restoring and (
         limited or partition_log.remote is not None or first.next_offset <= partition_log.log_start_offset
     )
-
-
-__all__ = ["CleanerTotals", "LogCleaner", "LogCleanerSettings"]
