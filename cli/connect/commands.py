@@ -5,6 +5,7 @@ from typing import Annotated
 
 import typer
 
+from ..help import command_group
 from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, TlsCert, TlsKey, TlsNames, Watch, Yes, examples
 from ..output import Output
 
@@ -20,6 +21,7 @@ Group = Annotated[
     ),
 ]
 Name = Annotated[str, typer.Argument(metavar="NAME", help="The name of the connector.")]
+File = Annotated[str, typer.Argument(metavar="FILE", help="The TOML file with the connectors.")]
 DEFAULT_GROUP = "connect"
 
 
@@ -76,7 +78,7 @@ def _start(
 
 
 def _apply(
-    file: Annotated[str, typer.Argument(metavar="FILE", help="The TOML file with the connectors.")],
+    file: File,
     group: Group = DEFAULT_GROUP,
     servers: Servers = DEFAULT_SERVERS,
     dry_run: DryRun = False,
@@ -167,11 +169,9 @@ def _new(
 
 def connect_app() -> typer.Typer:
     """Build the command group `ottla connect`."""
-    app = typer.Typer(
-        help="Copy data between topics and other systems.",
-        epilog=examples("ottla connect try shop.toml", "ottla connect run shop.toml"),
-        no_args_is_help=True,
-        rich_markup_mode=None,
+    app = command_group(
+        "Copy data between topics and other systems.",
+        examples("ottla connect try shop.toml", "ottla connect run shop.toml"),
     )
     app.command(
         "run",
@@ -202,9 +202,6 @@ def connect_app() -> typer.Typer:
     )(_cutover)
     add_worker_commands(app)
     return app
-
-
-File = Annotated[str, typer.Argument(metavar="FILE", help="The TOML file with the connectors.")]
 
 
 def _run(

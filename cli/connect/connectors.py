@@ -4,8 +4,6 @@
 """
 
 import asyncio
-import sys
-import time
 from collections.abc import Iterator, Mapping
 from functools import partial
 from pathlib import Path
@@ -45,10 +43,11 @@ from ottla.connect.workers.properties import (
     checked,
     is_sink,
     properties_of,
+    type_of,
     use_of,
 )
 
-from ..cluster.status import CLEAR, REDRAW_S
+from ..cluster.status import updates
 from ..options import confirm
 from ..output import Output, show_document, show_rows, show_table
 from ..sdk import advised, run_async, with_client
@@ -125,7 +124,7 @@ def list_all(servers: str, group: str, output: Output) -> None:
 def _row(each: ConnectorOverview) -> dict[str, Any]:
     return {
         "connector": each.name,
-        "type": "sink" if is_sink(each.properties) else "source",
+        "type": type_of(each.properties),
         "use": use_of(each.properties),
         "state": str(each.state),
         "tasks": len(each.tasks),
@@ -136,23 +135,15 @@ def _row(each: ConnectorOverview) -> dict[str, Any]:
 def show(name: str, servers: str, group: str, output: Output, watch: bool) -> None:
     """Print a connector with a row for each task. With ``watch``, repeat this every second. Raises NotFound."""
 
-    async def fetch_overview(client: Client) -> tuple[Overview, int | None]:
+    async def fetch(client: Client) -> tuple[ConnectorOverview, int | None]:
         found = await overview(client, group_of(group))
-        known = found.connectors.get(name)
-        return found, await _lag(client, name) if known is not None and is_sink(known.properties) else None
-
-    while True:
-        found, lag = with_client(servers, fetch_overview)
-        if name not in found.connectors:
+        if (known := found.connectors.get(name)) is None:
             raise no_connector(name, group)
-        if watch and sys.stdout.isatty():
-            sys.stdout.write(CLEAR)
-        _print(found.connectors[name], lag, output)
-        report_retained(name, found.connectors[name].properties, servers, group_of(group).offsets)
-        if not watch:
-            return
-        sys.stdout.flush()
-        time.sleep(REDRAW_S)
+        return known, await _lag(client, name) if is_sink(known.properties) else None
+
+    for connector, lag in updates(lambda: with_client(servers, fetch), watch):
+        _print(connector, lag, output)
+        report_retained(name, connector.properties, servers, group_of(group).offsets)
 
 
 def no_connector(name: str, group: str) -> NotFound:

@@ -5,7 +5,7 @@ from pathlib import Path
 from shlex import quote
 from typing import Any
 
-from ottla.client import Client, ConfigError, NotAuthorized, TopicNotFound
+from ottla.client import Client, ConfigError, NotAuthorized
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, eprint, visible
 from ottla.connect.configuration import find_connector, installed_connectors, read_file, table_header
@@ -19,7 +19,7 @@ from ottla.connect.tasks.offset_store import (
     forget_positions,
     move_to_group,
     position_text,
-    read_positions,
+    positions_if_any,
     records_in_group,
 )
 from ottla.connect.tasks.other_groups import group_with_positions, has_left, positions_elsewhere
@@ -158,13 +158,7 @@ def _restart(name: str, servers: str, group: WorkerGroup) -> bool:
 
 
 def _stored(name: str, servers: str, group: str) -> list[tuple[Any, Any]]:
-    async def read(client: Client) -> list[tuple[Any, Any]]:
-        try:
-            return await read_positions(client, name, group_of(group).offsets)
-        except TopicNotFound:
-            return []
-
-    return with_client(servers, read)
+    return with_client(servers, lambda client: positions_if_any(client, name, group_of(group).offsets))
 
 
 def _found(name: str, servers: str, group: str) -> list[tuple[Any, Any]]:
