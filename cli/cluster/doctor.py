@@ -59,6 +59,20 @@ if TYPE_CHECKING:
     from ottla.protocol.security.requests import AclEntry
     from ottla.protocol.transactions import HangingTransaction, ListedTransaction
 
+ERROR, WARNING, ADVICE = "error", "warning", "advice"
+
+
+class DoctorFinding(NamedTuple):
+    """A problem of the cluster: ``what`` is wrong, and ``then`` the remedy.
+
+    An ``error`` affects clients now, a ``warning`` will after one more failure. ``advice`` suggests an improvement: a
+    healthy cluster may have some permanently.
+    """
+
+    severity: str
+    what: str
+    then: str
+
 
 # --- Certificates and secrets -----------------------------------------------------------------------------------------
 
@@ -67,15 +81,7 @@ SOON_DAYS = 21
 """Certificates of the cluster's own CA are renewed earlier, so one that ends so soon needs attention."""
 
 
-class CertificateProblem(NamedTuple):
-    """A problem with TLS: ``what`` is wrong, and ``then`` the remedy. ``is_error``: clients are affected now."""
-
-    is_error: bool
-    what: str
-    then: str
-
-
-def certificate_problems(cluster: "ClusterDescription", now_ms: int) -> Iterator[CertificateProblem]:
+def certificate_problems(cluster: "ClusterDescription", now_ms: int) -> Iterator[DoctorFinding]:
     """Yield the problems with certificates and secret files of all nodes that respond."""
     for node in cluster.nodes:
         tls = None if node.details is None else node.details.tls
@@ -84,23 +90,22 @@ def certificate_problems(cluster: "ClusterDescription", now_ms: int) -> Iterator
         name = f"n{node.endpoint.broker_id}"
         for file in tls.exposed_files if tls.needed else ():
             what = f"{name} will not start again, because other users of its machine can read {file}."
-            yield CertificateProblem(False, what, f"Hide the file: chmod o-r {quote(file)}")
+            yield DoctorFinding(WARNING, what, f"Hide the file: chmod o-r {quote(file)}")
         if tls.expires_ms is None:
             if tls.problem:
-                yield CertificateProblem(
-                    tls.needed, f"{name} does not accept TLS: {tls.problem}", "See docs/reference/security.md."
-                )
+                what = f"{name} does not accept TLS: {tls.problem}"
+                yield DoctorFinding(ERROR if tls.needed else WARNING, what, "See docs/reference/security.md.")
             continue
         days = (tls.expires_ms - now_ms) // DAY_MS
         then = "Replace the files of tls.cert: the node notices it."
         if tls.problem:
             then = f"Its newest certificate was refused: {tls.problem}"
         if days < 0:
-            yield CertificateProblem(True, f"The certificate of {name} has expired.", then)
+            yield DoctorFinding(ERROR, f"The certificate of {name} has expired.", then)
         elif days < SOON_DAYS:
-            yield CertificateProblem(False, f"The certificate of {name} expires in {days} days.", then)
+            yield DoctorFinding(WARNING, f"The certificate of {name} expires in {days} days.", then)
         elif tls.problem:
-            yield CertificateProblem(False, f"{name} still uses an old certificate.", then)
+            yield DoctorFinding(WARNING, f"{name} still uses an old certificate.", then)
 
 
 # --- Work queues ------------------------------------------------------------------------------------------------------
@@ -205,7 +210,6 @@ def _problems(queue: "QueueDescription", configs: Mapping[str, str], now_ms: int
 
 # --- Collecting and printing findings ---------------------------------------------------------------------------------
 
-ERROR, WARNING, ADVICE = "error", "warning", "advice"
 FREE_BYTES_LOW = 1 << 30
 FREE_BYTES_FULL = 1 << 20
 """With less free space than this above its reserve, a node refuses batches of the default maximum size."""
@@ -213,18 +217,6 @@ NAMES_MAX = 5
 REPLICAS_ADVISED = 3
 OVERDUE_S = 10
 """After its timeout, a transaction has this long to end."""
-
-
-class DoctorFinding(NamedTuple):
-    """A problem of the cluster: ``what`` is wrong, and ``then`` the remedy.
-
-    An ``error`` affects clients now, a ``warning`` will after one more failure. ``advice`` suggests an improvement: a
-    healthy cluster may have some permanently.
-    """
-
-    severity: str
-    what: str
-    then: str
 
 
 def show_doctor(servers: str, output: Output, *, strict: bool = False) -> int:
@@ -264,13 +256,11 @@ async def _examine_reachable(client: "Client", cluster: "ClusterDescription") ->
     known_id = None if mode in (None, "on") else cluster.cluster_id
     problems = await asyncio.gather(*(probe_kafka(endpoint, known_id, client.cluster.tls) for endpoint in tried))
     advertised = {int(endpoint.broker_id): problem for endpoint, problem in zip(tried, problems, strict=True)}
-    overdue = [*_overdue(transactions.transactions, client.cluster.clock.now_ms())]
-    found = certificate_problems(cluster, client.cluster.clock.now_ms())
-    certificates = [DoctorFinding(ERROR if is_error else WARNING, what, then) for is_error, what, then in found]
+    now_ms = client.cluster.clock.now_ms()
     findings = [
         *examine(cluster, topics, advertised),
-        *certificates,
-        *overdue,
+        *certificate_problems(cluster, now_ms),
+        *_overdue(transactions.transactions, now_ms),
         *_hanging(hanging.transactions),
         *await _applications(client, topics),
         *await _mirrors(client, topics),

@@ -189,7 +189,7 @@ def test_certificates_that_end_soon_are_named() -> None:
         assert known.details is not None
         with_tls = NodeDescription(known.endpoint, msgspec.structs.replace(known.details, tls=tls), None)
         cluster = three(with_tls)
-        return [(found.is_error, found.what) for found in certificate_problems(cluster, 100 * day_ms)]
+        return [(found.severity == ERROR, found.what) for found in certificate_problems(cluster, 100 * day_ms)]
 
     assert told(None) == told(TlsDescription(None)) == told(TlsDescription(121 * day_ms)) == []
     assert told(TlsDescription(121 * day_ms - 1)) == [(False, "The certificate of n1 expires in 20 days.")]
