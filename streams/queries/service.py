@@ -15,9 +15,10 @@ from msgspec.structs import astuple, replace
 from ottla.client import OttlaError, partition_for_key
 from ottla.client.spi.http import Peer, WorkerTls
 from ottla.client.spi.records import TopicPartitionKey
+from ottla.common.system import loopback_id
 
 from ..dsl.topology import Topology
-from ..registry.entries import RUNNING, STANDBY, WorkerEntry, is_loopback, this_network
+from ..registry.entries import RUNNING, STANDBY, WorkerEntry, is_loopback
 from ..registry.reader import WorkerRegistry
 from ..runtime.stateful_task import StatefulTask
 from ..state.codecs import MARK, ExactCodec, plain_key
@@ -275,7 +276,7 @@ class OtherWorkers:
         self._login = login
         self._registry = registry
         self._session = session
-        self._network = this_network()
+        self._network = loopback_id()
 
     async def query(self, store: str, subtopology: str, query: StoreQuery) -> list[QueryResult]:
         """Query the other workers. Those that do not respond are left out, because their tasks will move.

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 
 from ottla.client import Client, GroupConsumer, OttlaError, Producer, TopicExists
+from ottla.common.system import loopback_id
 from ottla.common.tasks import wait_at_most
 
 from ..dsl.topology import Topology
@@ -26,7 +27,6 @@ from .entries import (
     TaskEntry,
     WorkerEntry,
     reachable,
-    this_network,
 )
 from .topologies import program_of
 
@@ -136,7 +136,7 @@ class Description:
         self._worker = worker
         self._consumer = consumer
         self._address = None if address is None else reachable(address)
-        self._host, self._network = socket.gethostname(), this_network()
+        self._host, self._network = socket.gethostname(), loopback_id()
         self._program = program_of(graph)
 
     def entry(

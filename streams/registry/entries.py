@@ -5,7 +5,6 @@ import socket
 import msgspec
 
 from ottla.common.streams_topics import REGISTRY_SUFFIX, REPARTITION_SUFFIX
-from ottla.common.system import loopback_id
 
 SUFFIX = REGISTRY_SUFFIX
 STORE = b"store "
@@ -69,11 +68,6 @@ class WorkerEntry(msgspec.Struct, frozen=True):
     program: tuple[SubtopologyEntry, ...] = ()
     has_tls: bool = False  # its port accepts TLS
     format: int = 2  # of the records that it writes to repartition topics
-
-
-def this_network() -> str:
-    """Return an id of this process's loopback network. Containers on one machine have different ids."""
-    return loopback_id()
 
 
 def reachable(address: str) -> str:

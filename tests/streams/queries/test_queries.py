@@ -14,12 +14,13 @@ import pytest
 
 import ottla.client as ottla
 from ottla.client.testing import LocalCluster, cluster
+from ottla.common.system import loopback_id
 from ottla.streams import App, Count, Max
 from ottla.streams.queries.events import _Reader
 from ottla.streams.queries.service import OtherWorkers, QueryService, StoreQuery
 from ottla.streams.queries.texts import read_key, spans_between
 from ottla.streams.registry import announcer
-from ottla.streams.registry.entries import RUNNING, TaskEntry, WorkerEntry, this_network
+from ottla.streams.registry.entries import RUNNING, TaskEntry, WorkerEntry
 from ottla.streams.registry.reader import WorkerRegistry, read_registry
 from ottla.streams.state.store import Store, StoreSpec
 from tests.client.time_limit import limited
@@ -250,7 +251,7 @@ def test_the_newest_entry_of_a_task_counts() -> None:
 def test_a_worker_without_a_port_for_other_machines_is_named() -> None:
     registry = WorkerRegistry()
     tasks = (TaskEntry("in", 0, RUNNING, 0),)
-    for address, network in (("127.0.0.1:8088", "another"), (None, this_network())):
+    for address, network in (("127.0.0.1:8088", "another"), (None, loopback_id())):
         entry = WorkerEntry("app", "w", "m", "host-7", network, address, tasks)
         registry.entries[b"w"] = entry
         others = OtherWorkers(registry, None)  # type: ignore[arg-type]

@@ -15,13 +15,14 @@ import pytest
 
 import ottla.client as ottla
 from ottla.client.testing import LocalCluster, cluster
+from ottla.common.system import loopback_id
 from ottla.protocol.subscriptions import MemberSubscription
 from ottla.streams import App
 from ottla.streams.queries import service as answers_module
 from ottla.streams.queries.events import Events
 from ottla.streams.queries.routes import store_routes
 from ottla.streams.queries.service import OtherWorkers, QueryService, StoreEntry
-from ottla.streams.registry.entries import RUNNING, TaskEntry, WorkerEntry, this_network
+from ottla.streams.registry.entries import RUNNING, TaskEntry, WorkerEntry
 from ottla.streams.registry.reader import WorkerRegistry
 from ottla.streams.runtime import stateful_task
 from ottla.streams.runtime.assignor import TaskAssignor, WorkerSubscription
@@ -199,7 +200,7 @@ async def test_a_query_during_a_move_gets_a_result_or_a_standbys_with_its_age(mo
         async with http_port("127.0.0.1:0", None) as address:  # type: ignore[arg-type]
             registry = WorkerRegistry()
             tasks = (TaskEntry("in", 0, RUNNING, 0),)
-            registry.entries[b"w"] = WorkerEntry("moving", "w", "m", "host-7", this_network(), address, tasks)
+            registry.entries[b"w"] = WorkerEntry("moving", "w", "m", "host-7", loopback_id(), address, tasks)
             moving = Moving(registry, session, 1_000)
             with pytest.raises(ottla.OttlaError, match=r"host-7 .* does not respond") as refused:
                 await moving.responses.entry(moving.responses.spec_of("counts"), b"a")
