@@ -12,6 +12,7 @@ from types import EllipsisType, TracebackType
 from typing import Any, Generic, NamedTuple, Self, TypeVar, cast
 
 from ottla.common.durations import Duration, seconds_from_zero
+from ottla.common.tasks import wait_at_most
 
 from .cluster.metadata import Cluster
 from .cluster.tasks import despite_cancellation
@@ -282,10 +283,7 @@ class Producer(SendsColumns[K, V]):
 
     async def _flush_and_stop(self, timeout_s: float | None) -> None:
         try:
-            async with asyncio.timeout(timeout_s):
-                await self._drain()
-        except TimeoutError:
-            pass
+            await wait_at_most(timeout_s, self._drain())
         finally:
             self._stop()
             sender, self._sender = self._sender, None

@@ -12,6 +12,7 @@ from ottla.common.durations import Duration, seconds_of
 from ottla.common.randomness import new_id
 from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.message import pieces
 from ottla.protocol.security.hosts import host_error
 from ottla.protocol.security.requests import (
     ANY,
@@ -327,9 +328,8 @@ class SecurityAdmin:
         # A node of an earlier release would store any host except the empty one, which stays a RequestFailed.
         if host and (reason := host_error(host)) is not None:
             raise ConfigError(f"{reason}.")
-        for start in range(0, len(entries), AT_ONCE):
-            request = CreateAclsRequest(entries[start : start + AT_ONCE], new_id(self._cluster.rng))
-            await change(self._cluster, request, ConfigsAltered)
+        for some in pieces(entries, AT_ONCE):
+            await change(self._cluster, CreateAclsRequest(some, new_id(self._cluster.rng)), ConfigsAltered)
         return entries
 
     async def revoke(
@@ -352,8 +352,8 @@ class SecurityAdmin:
             entries = entries_for(who, operations, _texts(resources), _texts(groups), host, "deny" if deny else "allow")
             filters = [AclFilter(*msgspec.structs.astuple(entry)) for entry in entries]
         removed: list[AclEntry] = []
-        for start in range(0, len(filters), AT_ONCE):
-            request = DeleteAclsRequest(tuple(filters[start : start + AT_ONCE]), new_id(self._cluster.rng))
+        for some in pieces(filters, AT_ONCE):
+            request = DeleteAclsRequest(some, new_id(self._cluster.rng))
             removed += (await change(self._cluster, request, DeleteAclsResponse)).entries
         return tuple(removed)
 

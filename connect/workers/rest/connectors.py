@@ -1,6 +1,5 @@
 """The REST handlers for connectors and their tasks."""
 
-import asyncio
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any
@@ -8,6 +7,7 @@ from typing import Any
 from aiohttp import web
 
 from ottla.client.version import VERSION
+from ottla.common.tasks import wait_at_most
 
 from ...secrets import HIDDEN, shown_settings
 from ...tasks.supervisor import ConnectorStatus
@@ -134,11 +134,7 @@ class ConnectorHandlers:
         """Change connectors, and wait until this worker has replayed the change."""
         location = self._worker.location
         offset = await change(location.servers, location.group, decide)
-        try:
-            async with asyncio.timeout(LATE_S):
-                await self._worker.config_reader.reached(0, offset)
-        except TimeoutError:  # it is stored nevertheless
-            return
+        await wait_at_most(LATE_S, self._worker.config_reader.reached(0, offset))  # it is stored in any case
 
     async def _set(
         self,
