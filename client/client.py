@@ -353,8 +353,13 @@ class Client:
                 in_group[name] = awaited(name, in_group[name])
         topics = () if pattern is not None else chosen_topics(topic)
         subscribed = Subscribed(self.cluster, topics, pattern)
-        created = self._in_group(
-            subscribed, group, start, ConsumerOptions(**options), GroupOptions(**in_group), decoding
+        consumer_options, group_options = ConsumerOptions(**options), GroupOptions(**in_group)
+        with late_import:
+            from .group.joining import create_membership
+
+        join = partial(create_membership, group, subscribed, consumer_options, group_options)
+        created: GroupConsumer[Any, Any] = GroupConsumer(
+            self.cluster, subscribed, group, start, consumer_options, group_options, join, decoding
         )
         self._keep(created)
         return created
@@ -507,21 +512,6 @@ class Client:
         """Hold a reference to a consumer until it is closed, so that ``close`` can make it leave its group."""
         self._consumers = {open_one for open_one in self._consumers if not open_one.closed}
         self._consumers.add(consumer)
-
-    def _in_group(
-        self,
-        subscribed: Subscribed,
-        group: str,
-        start: Any,
-        options: ConsumerOptions,
-        group_options: GroupOptions,
-        decoding: Decoding,
-    ) -> GroupConsumer[Any, Any]:
-        with late_import:
-            from .group.joining import create_membership
-
-        join = partial(create_membership, group, subscribed, options, group_options)
-        return GroupConsumer(self.cluster, subscribed, group, start, options, group_options, join, decoding)
 
     def metrics(self) -> ClientMetrics:
         """Return the metrics of all open producers and consumers."""
