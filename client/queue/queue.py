@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Generic, Self
 
 from ottla.common.durations import Duration
 from ottla.common.tasks import TaskSet
@@ -52,7 +52,6 @@ RECALL_S = 1.0
 DRAIN_S = 10.0
 """How long a worker may pause taking jobs, to make room for a suspect: a job that may have killed another worker."""
 
-T = TypeVar("T")
 Handler = Callable[[Job[K, V]], Awaitable[object] | object]
 
 

@@ -128,7 +128,6 @@ class SinkGroupInputs:
         hand_records_on(self.consumer)
         readable = None if isinstance(sink, TypedSink) else Readable().bound(client.cluster, "value")
         self._reader = BatchReader(self.consumer, sink, readable)
-        self._client = client
         self._positions = positions
         self._progress = progress
         self._begun: set[TopicPartitionKey] = set()
