@@ -478,7 +478,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "The SDK recovers automatically. With other clients, create a new producer.",
     ),
     "POLICY-VIOLATION": (
-        "A compacted topic cannot be trimmed, or there would be too many partitions.",
+        "A rule or a setting forbids it. For example, a compacted topic cannot be trimmed.",
         "Read the message.",
     ),
     "REQUEST-TIMED-OUT": ("The request timed out, and may still be applied.", "`ottla doctor`, then try again."),

@@ -171,6 +171,9 @@ def acknowledge(share_partition: SharePartition, acknowledgements: Acknowledgeme
         or not 0 <= acknowledgements.last - acknowledgements.first < JOBS_MAX
     ):
         return ErrorCode.INVALID_RECORD_STATE
+    if acknowledgements.how is AcknowledgeType.RENEW and not share_partition.limits().renew_enabled:
+        # Kafka's clients, which send no acquisition number, expect Kafka's code. The SDK would take it for a lost lock.
+        return ErrorCode.INVALID_RECORD_STATE if acknowledgements.acquisition is None else ErrorCode.POLICY_VIOLATION
     now_s, now_ms = clock.monotonic(), clock.now_ms()
     share_partition.used_s = now_s
     in_flight.expire(now_s, now_ms)

@@ -314,6 +314,8 @@ class AcknowledgementSender:
 
 
 def _problem(error: ErrorCode, message: str, lock: Lock) -> OttlaError:
+    if error is ErrorCode.POLICY_VIOLATION and not message:
+        message = f"the lock {lock} was not renewed, because the group has share.renew.acknowledge.enable=false."
     return LockLost(lock) if error is ErrorCode.INVALID_RECORD_STATE else error_for(error, message)
 
 

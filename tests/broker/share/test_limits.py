@@ -1,6 +1,11 @@
+from types import SimpleNamespace
+
 from ottla.broker.coordinator.group.decision import GroupLimits, describe_configs, limits_with
 from ottla.broker.settings import Settings
 from ottla.broker.share.limits import ShareLimits, share_limits
+from ottla.broker.share.record_states import AcknowledgeType
+from ottla.broker.share.share_partition_manager import AcknowledgementBatch, acknowledge
+from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.group_configs import group_configs_at
 
 
@@ -59,3 +64,9 @@ def test_a_setting_of_the_node_counts_for_groups_that_have_no_value_of_their_own
 def test_configs_of_records_do_not_change_the_limits_of_members() -> None:
     limits = limits_with(GroupLimits(), {"share.retry.delay.ms": "1", "share.session.timeout.ms": "60000"})
     assert limits == GroupLimits(share_session_s=60)
+
+
+def test_a_forbidden_renewal_of_a_kafka_client_gets_the_code_of_kafka() -> None:
+    share_partition = SimpleNamespace(in_flight=object(), made_ms=1, limits=lambda: ShareLimits(renew_enabled=False))
+    renewal = AcknowledgementBatch(None, 0, 0, AcknowledgeType.RENEW, member="member")
+    assert acknowledge(share_partition, renewal, clock=None) is ErrorCode.INVALID_RECORD_STATE

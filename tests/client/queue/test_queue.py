@@ -9,6 +9,7 @@ import pytest
 
 import ottla.client as ottla
 from ottla.client import sync
+from tests import polling
 
 from .queues import SECONDS_MAX, client, dead_letters, put, servers
 
@@ -147,6 +148,22 @@ async def test_a_long_job_keeps_its_lock_and_a_dead_worker_loses_it(client, monk
         with pytest.raises(ottla.LockLost):
             await job.ack()
         await again.ack()
+
+
+async def test_a_group_can_forbid_the_renewal_of_locks(client):
+    await put(client, "unrenewed", b"job", **{"share.renew.acknowledge.enable": "false"})
+    async with client.queue("unrenewed", group="unrenewed") as queue:
+        job = await queue.take()
+
+        async def refusal():
+            try:
+                await job.renew()
+            except ottla.RequestFailed as error:
+                return error
+
+        refused = await polling.until(refusal)  # the leader may learn of the config late
+        assert "share.renew.acknowledge.enable" in str(refused)
+        await job.ack()  # the refusal has not ended the lock
 
 
 async def test_topics_that_come_first_are_worked_off_first(client):
