@@ -210,7 +210,8 @@ class Job(JobFields[K, V]):
     async def renew(self) -> None:
         """Restart the timeout of the job's lock.
 
-        The SDK does this by itself while a worker has the job. Raises LockLost.
+        The SDK does this by itself while a worker has the job. Raises LockLost, or an OttlaError if the group
+        forbids renewals.
         """
         await self._acknowledger.settle(self, RENEW, None, "")
 

@@ -313,9 +313,16 @@ class AcknowledgementSender:
         self._wake()
 
 
+RENEWAL_FORBIDDEN = ErrorCode.POLICY_VIOLATION.stable_code
+
+
 def _problem(error: ErrorCode, message: str, lock: Lock) -> OttlaError:
     if error is ErrorCode.POLICY_VIOLATION and not message:
-        message = f"the lock {lock} was not renewed, because the group has share.renew.acknowledge.enable=false."
+        return OttlaError(
+            f"the lock {lock} was not renewed, because the group has share.renew.acknowledge.enable=false.",
+            code=RENEWAL_FORBIDDEN,
+            hint="Jobs must end within their lock: see ottla queue set --lock. Other acknowledgements still apply.",
+        )
     return LockLost(lock) if error is ErrorCode.INVALID_RECORD_STATE else error_for(error, message)
 
 

@@ -30,7 +30,7 @@ from ..interrupts import hide_sdk_frames
 from ..records import K, V
 from ..serializers import UndecodableRecord
 from .job import AcquiredJob, Job, QueueTopic, check_postponing
-from .job_fetcher import OnAcknowledged
+from .job_fetcher import RENEWAL_FORBIDDEN, OnAcknowledged
 from .runner import GRACE_S, JobSource, Outcomes, Runner, grace_of, run_options
 from .shared_fetcher import QueueCallbacks, SharedFetcher, SharedFetchers
 from .sigterm import finishing_at_sigterm, let_others_finish
@@ -545,6 +545,8 @@ class Queue(Generic[K, V]):
             self._fetcher.job_fetcher.wake()
 
     def _renewed(self, job: Job[K, V], error: OttlaError | None) -> None:
+        if error is not None and error.code == RENEWAL_FORBIDDEN and self._fetcher is not None:
+            self._fetcher.warn_of_renewal(error)
         if not isinstance(error, LockLost):
             return
         if job in self._ready:

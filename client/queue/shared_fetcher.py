@@ -23,7 +23,7 @@ from ottla.protocol.jobs import GIVE_BACK, RENEW, SettleJobsRequest, StopWaiting
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError
 from .job import AcquiredJob, Job, Lock, QueueTopic
-from .job_fetcher import JobFetcher
+from .job_fetcher import RENEWAL_FORBIDDEN, JobFetcher
 from .leasing import LeaseAcknowledgement, LeaseManager
 from .membership import ShareMembership
 
@@ -59,6 +59,7 @@ class HeldLocks(NamedTuple):
     waits: list[tuple[BrokerId, int]]
     renewals: list[tuple[BrokerId, SettleJobsRequest]]
     membership: ShareMembership
+    on_forbidden: Callable[[OttlaError], None]
 
 
 class LockRenewalThread(threading.Thread):
@@ -132,9 +133,14 @@ class LockRenewalThread(threading.Thread):
 
 async def _renew(cluster: Cluster, held: HeldLocks) -> None:
     async with asyncio.timeout(REQUEST_S):
-        await LeaseManager(cluster).settle(
-            held.topic, held.group, [LeaseAcknowledgement(lock, RENEW) for lock in held.locks]
-        )
+        try:
+            await LeaseManager(cluster).settle(
+                held.topic, held.group, [LeaseAcknowledgement(lock, RENEW) for lock in held.locks]
+            )
+        except OttlaError as error:
+            if error.code != RENEWAL_FORBIDDEN:
+                raise
+            held.on_forbidden(error)
         for broker, wait_id in held.waits:
             with suppress(OttlaError):  # then the waiting request has failed, too
                 connection = await cluster.connection(broker, "fetch")
@@ -181,6 +187,7 @@ class SharedFetcher:
         self._group = group
         self._clock = cluster.clock
         self.lock_s = 30.0  # of the jobs that came last
+        self._has_warned = False
         self.membership = ShareMembership(
             cluster, group, [each.name for each in topics], f"worker-{new_id(cluster.rng)}"
         )
@@ -197,6 +204,12 @@ class SharedFetcher:
 
     def join(self, worker: QueueCallbacks) -> None:
         self._workers[worker] = None
+
+    def warn_of_renewal(self, refusal: OttlaError) -> None:
+        """Log that the group forbids renewals, but only once: each long job meets the same refusal."""
+        if not self._has_warned:
+            self._has_warned = True
+            log.warning("Jobs that outlast their lock are delivered again, or become dead letters: %s", refusal)
 
     async def leave(self, worker: QueueCallbacks, timeout_s: float | None = None) -> None:
         """Stop fetching for a worker. Waits for pending acknowledgements, for ``timeout_s`` or else CLOSE_S at most."""
@@ -226,7 +239,16 @@ class SharedFetcher:
                 self.job_fetcher.ack_sender[rank].pending_locks
             )
             waits, renewals = self.job_fetcher.waits(rank), self.job_fetcher.pending_renewals(rank)
-            yield HeldLocks(topic.name, self._group, list(locks), self.lock_s, waits, renewals, self.membership)
+            yield HeldLocks(
+                topic.name,
+                self._group,
+                list(locks),
+                self.lock_s,
+                waits,
+                renewals,
+                self.membership,
+                self.warn_of_renewal,
+            )
 
     def _wanted(self) -> int:
         return sum([max(0, worker.wanted()) for worker in self._workers])

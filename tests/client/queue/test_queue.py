@@ -150,19 +150,18 @@ async def test_a_long_job_keeps_its_lock_and_a_dead_worker_loses_it(client, monk
         await again.ack()
 
 
-async def test_a_group_can_forbid_the_renewal_of_locks(client):
+async def test_a_group_can_forbid_the_renewal_of_locks(client, caplog):
     await put(client, "unrenewed", b"job", **{"share.renew.acknowledge.enable": "false"})
     async with client.queue("unrenewed", group="unrenewed") as queue:
         job = await queue.take()
 
-        async def refusal():
-            try:
-                await job.renew()
-            except ottla.RequestFailed as error:
-                return error
+        def has_warned():
+            job.until_s = 0  # so that the automatic renewal is due
+            return "share.renew.acknowledge.enable" in caplog.text
 
-        refused = await polling.until(refusal)  # the leader may learn of the config late
-        assert "share.renew.acknowledge.enable" in str(refused)
+        await polling.until(has_warned)
+        with pytest.raises(ottla.OttlaError, match=r"share\.renew\.acknowledge\.enable"):
+            await job.renew()
         await job.ack()  # the refusal has not ended the lock
 
 
