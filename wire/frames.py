@@ -212,7 +212,7 @@ def frame_header(opcode: int, size: int, *, masked: bool = False) -> bytes:
 
 
 def small_frame(payload: bytes) -> bytes:
-    """Return a server's binary message of less than 64 KB as a frame."""
+    """Return a server's binary message of less than 64 KiB as a frame."""
     size = len(payload)
     if size <= CONTROL_BYTES_MAX:
         return _SHORT.pack(_WHOLE_BINARY, size) + payload
@@ -220,7 +220,7 @@ def small_frame(payload: bytes) -> bytes:
 
 
 def small_masked_frame(payload: bytes, key: bytes) -> bytes:
-    """Return a client's binary message of less than 64 KB as a frame."""
+    """Return a client's binary message of less than 64 KiB as a frame."""
     size, masked = len(payload), bytearray(payload)
     apply_mask(key, masked)
     if size <= CONTROL_BYTES_MAX:

@@ -22,7 +22,7 @@ from ..settings import Settings
 # Passes the bytes of a connection to aiohttp in small steps, and notices Kafka clients at the HTTP port.
 
 READ_BYTES = 16 << 10
-"""The size of one read. asyncio would read 256 KB at once, which a request that waits for memory would keep."""
+"""The size of one read. asyncio would read 256 KiB at once, which a request that waits for memory would keep."""
 
 
 class ProtocolDetector(asyncio.BufferedProtocol):

@@ -85,7 +85,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         """Send one record and return a future with the result of ``send``, including errors of invalid records.
 
         Failures are also logged and counted; see ``flush``. If the buffer is full, this waits as long as the brokers
-        acknowledge records. After 10 s without, it accepts up to 100,000 records or 256 MB, and then raises BufferFull.
+        acknowledge records. After 10 s without, it accepts up to 100,000 records or 256 MiB and then raises BufferFull.
 
         Example:
 

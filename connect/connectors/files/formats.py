@@ -143,7 +143,7 @@ class FileParser:
         """Yield a record for each element of an array. A position points after an element, so the array may grow."""
         size = size_of(self.file)
         if size > DOCUMENT_BYTES_MAX:
-            raise Unreadable(f"it is one JSON document of more than {DOCUMENT_BYTES_MAX >> 20} MB. Use JSON lines")
+            raise Unreadable(f"it is one JSON document of more than {DOCUMENT_BYTES_MAX >> 20} MiB. Use JSON lines")
         end = self.encoding.start
         data = os.pread(self.file.fileno(), size, end).decode(self.encoding.name).encode()
         try:

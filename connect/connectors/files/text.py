@@ -98,7 +98,7 @@ def chunks(
             yield begin, rest[:end]
             begin, rest = begin + end, rest[end:]
         elif len(rest) > LINE_BYTES_MAX:
-            raise TooLong(f"the line at byte {begin} is longer than {LINE_BYTES_MAX >> 20} MB")
+            raise TooLong(f"the line at byte {begin} is longer than {LINE_BYTES_MAX >> 20} MiB")
     if rest and is_complete():
         yield begin, rest
 

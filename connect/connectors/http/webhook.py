@@ -53,7 +53,7 @@ class _Request(NamedTuple):
 
 
 class HttpSource(Source):
-    """Listens for POST requests. The body of each one, at most 1 MB, becomes a record.
+    """Listens for POST requests. The body of each one, at most 1 MiB, becomes a record.
 
     The response is 204, and is sent once the record is stored. If it is 503 or missing, the client has to send it
     again.
