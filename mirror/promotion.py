@@ -221,7 +221,7 @@ async def begin(
 
 
 async def finish(destination: Destination, store: StateStore) -> Promoted | None:
-    """Execute the promotion in the state. Returns None if there is none. Raises OttlaError."""
+    """Carry out the promotion that the mirror's state records. Returns None if there is none. Raises OttlaError."""
     state = await store.refresh()
     if (promotion := state.promotion) is None:
         return None

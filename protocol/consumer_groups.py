@@ -21,8 +21,8 @@ class ConsumerGroupHeartbeatRequest(Message, tag="consumer_group_heartbeat"):
     """Heartbeat of a member, which also joins (epoch 0), acknowledges revocations, and leaves.
 
     To leave, ``member_epoch`` is -1, or -2 for a static member that will return. The member chooses its ``member_id``
-    (KIP-1082), or leaves it empty in the first heartbeat to get one. None means unchanged since the last heartbeat; a
-    joining member must fill in every field.
+    (KIP-1082), or leaves it empty in the first heartbeat to get one. None means unchanged since the last heartbeat.
+    A joining member must give ``subscribed_topic_names`` or ``subscribed_topic_regex``.
 
     ``topic_partitions`` are the partitions that the member owns now. A revoked partition is acknowledged once it is
     missing there. A joining member owns nothing: ``()``. ``subscribed_topic_regex`` adds topics whose whole names match

@@ -106,10 +106,13 @@ WAIT_S_MIN, WAIT_S_MAX, WAIT_SHARE = 1.0, 25.0, 5 / 6
 
 
 class ProduceWait:
-    """The wait of a connection's next Produce for its gate. ``on_end`` gets whether the request may be begun.
+    """Delays a connection's next Produce until its quota admits it, or until the wait times out.
 
-    The wait ends before the client's timeout, since a node does not notice that the client of an unread connection has
-    left, and would store the batches and their retry. If there is no room for ``size`` bytes, ``is_kept`` is false.
+    ``on_end`` is called with whether the quota admits the request. ``is_kept`` is false if ``size`` more bytes do not
+    fit into the memory for waiting requests.
+
+    The wait ends before the client's timeout. The node does not read the connection meanwhile, so it would not notice
+    that the client has left, and would store both the batches and their retry.
     """
 
     def __init__(

@@ -70,7 +70,7 @@ def parse_bound(name: str, given: Any, now_ms: int) -> int | str | Mapping[int, 
 
 
 async def _check_topic(cluster: Cluster, topic: str, topic_id: TopicId, ends: TableEnds) -> None:
-    """Raise TopicNotFound unless the end offsets of an earlier table are also valid in this topic."""
+    """Raise TopicNotFound unless a read of this topic can continue at ``ends``, where an earlier read ended."""
     if ends.topic_id in (None, topic_id):
         return
     origin = await origin_of(cluster, topic_id)

@@ -134,7 +134,10 @@ class IcebergWriter(TypedSink):
             await call(catalog.close)
 
     def _connected(self, *, create: bool = True) -> Catalog:
-        """Return the catalog, opened on first use. If ``open`` opened it, `ottla connect try` would create it."""
+        """Return the catalog, and open it on first use. With ``create``, a missing catalog is created.
+
+        This is not done in ``open``, because `ottla connect try` calls that and must not create a catalog.
+        """
         if self._catalog is None:
             settings = self._settings
             access = CatalogAccess(

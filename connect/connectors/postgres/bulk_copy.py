@@ -43,8 +43,8 @@ class CopyBatch(NamedTuple):
 class BulkCopy:
     """The sink's fast path, which writes rows with COPY.
 
-    COPY directly into the table is fastest, but fails if a row exists. After such a conflict, the next PAUSE batches
-    are upserted through a temporary table. After any other failure, they take the general path.
+    COPY directly into the table is fastest, but fails if a row exists. That batch and the next PAUSE - 1 are then
+    upserted through a temporary table. After any other failure, that batch and the next PAUSE take the general path.
     """
 
     def __init__(self, database: psycopg.AsyncConnection[Any]) -> None:

@@ -432,7 +432,11 @@ class ChangeStream:
             changes.states = {name: state for name, state in changes.states.items() if name not in oldest}
 
     async def _bind(self, relation: Relation) -> None:
-        """Look up what the changes of a relation need. Raises Blocked."""
+        """Load a relation's column types, and record its definition for decoding its changes. Raises Blocked.
+
+        An unknown relation may be a new partition, so its ancestors are looked up. A new column makes the source check
+        the catalog again.
+        """
         changes, ancestors = self._changes, []
         names, sent = changes.names_of(relation.number), {column.name for column in relation.columns}
         if not names and any(table.entry.kind == "p" for table in changes.tables.values()):
