@@ -91,6 +91,8 @@ _QUOTAS: Mapping[tuple[str, str], str] = {
     ("PUT", KEY_PATH): PRODUCE,
     ("DELETE", KEY_PATH): PRODUCE,
     ("GET", "/v1/topics/{topic}/records"): CONSUME,
+    ("GET", "/v1/topics/{topic}/records/{partition}/{offset}/value"): CONSUME,
+    ("GET", "/v1/topics/{topic}/search"): CONSUME,
     ("GET", KEY_PATH): CONSUME,
     ("GET", f"{KEY_PATH}/history"): CONSUME,
     ("POST", f"{_QUEUE}/groups/{{group}}/leases"): CONSUME,

@@ -247,6 +247,22 @@ def test_http_clients_learn_when_to_retry(servers: LocalCluster, limit: Limits) 
         assert json.loads(refused.value.read())["code"] == "OTTLA-QUOTA-EXCEEDED"
 
 
+@pytest.mark.parametrize("path", ["records/0/0/value", "search?find=needle"])
+def test_downloads_and_searches_are_counted(servers: LocalCluster, limit: Limits, path: str) -> None:
+    topic = path[:6]
+    with sync.connect(servers) as client, client.producer() as producer:
+        client.admin.create_topic(topic, partitions=1)
+        producer.send(topic, b"needle " * 100)
+    limit({"consume": LITTLE}, user="ANONYMOUS")
+    url = f"http://{servers.servers[0]}/v1/topics/{topic}/{path}"
+    with urllib.request.urlopen(url, timeout=30) as response:
+        assert b"needle" in response.read()
+    with pytest.raises(urllib.error.HTTPError) as refused:
+        urllib.request.urlopen(url, timeout=30)
+    refused.value.close()
+    assert refused.value.code == 429
+
+
 @pytest.mark.parametrize("body", [b'{"value": {"data": 1}}', None])
 def test_concurrent_http_requests_share_the_quota(servers: LocalCluster, limit: Limits, body: bytes | None) -> None:
     limit({"produce": LITTLE, "consume": LITTLE}, user="ANONYMOUS")
