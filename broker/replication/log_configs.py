@@ -37,7 +37,7 @@ _LOCAL_LIMITS = ("local.retention.ms", "local.retention.bytes")
 
 LOCAL_RETENTION_MS = TIERED_SEGMENT_MS = 24 * 3600 * 1000
 TIERED_SEGMENT_BYTES = 128 << 20
-"""Tiered logs roll at the latest at this size and this age, because only closed segments leave the disk."""
+"""The size and the age of segments are capped for tiered logs, because only closed segments leave the disk."""
 
 
 class EffectiveConfig(NamedTuple):

@@ -1,4 +1,4 @@
-"""Issues a certificate in a short-lived process, so that a running node never loads ``cryptography``.
+"""Issues a certificate in a short-lived process, so that a node need not load ``cryptography`` for it.
 
 The process is ``python -m ottla.broker.tls.issue``, with a CertificateRequest on standard input.
 """
