@@ -209,7 +209,7 @@ class RestorePointersRequest(Message, tag="restore_pointers"):
 
 
 class AdvancePointersRequest(RestorePointersRequest, tag="advance_pointers"):
-    """Restore pointers. A present pointer that ends earlier is replaced, and its log dropped. From feature level 4."""
+    """Like RestorePointersRequest, but replaces a pointer that ends earlier and drops its log. From feature level 4."""
 
 
 class PointersRestored(Message, tag="pointers_restored"):
@@ -264,7 +264,7 @@ class ListDeletionsRequest(Message, tag="list_deletions"):
 
 
 class PendingDeletion(msgspec.Struct, frozen=True):
-    """A deletion note, stored as the object ``name``, with the count and size of its remaining parts but no list."""
+    """A deletion note, stored as the object ``name``. The number and size of its remaining parts replace their list."""
 
     name: str
     note: DeletionNote

@@ -8,7 +8,7 @@ from .message import FetchOffset, Message, Name
 
 
 class ConnectAccessRequest(Message, tag="connect_access"):
-    """Ask which of Connect's topics the caller is to use for a connector. Unlike a refusal, this is not audited."""
+    """Ask which of Connect's topics the caller may use for a connector. Unlike trying them, it audits no refusal."""
 
     connector: Name
 

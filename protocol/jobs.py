@@ -133,7 +133,7 @@ class TakeResult(Message):
 class TakeJobsResponse(Message, tag="take_jobs"):
     """Response to TakeJobsRequest. The jobs are locked for ``lock_ms`` from now on.
 
-    ``is_throttled`` means that further jobs wait only for the rate of their group.
+    ``is_throttled`` means that the group's delivery rate limit or the client's quota holds back further jobs.
     """
 
     partitions: tuple[TakeResult, ...]

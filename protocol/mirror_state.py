@@ -17,7 +17,7 @@ NO_EPOCH = -1
 
 
 class Notice(msgspec.Struct, frozen=True, order=True):
-    """Something of the source that the mirror does not copy, and the remedy.
+    """A warning that the mirror does not copy something in the source cluster, with the remedy.
 
     With ``blocks``, a planned promotion of ``topics`` is refused, or of any topic if that is empty.
     """
@@ -103,7 +103,7 @@ class Cut(msgspec.Struct, frozen=True):
 
 
 class Check(msgspec.Struct, frozen=True):
-    """The mirror's last look at the source, which a planned promotion has requested under ``request_id``.
+    """The result of checking whether the source is still in use. A planned promotion requests it as ``request_id``.
 
     ``written`` has the topics that still got records. ``active`` has the groups in use, with the topics that they read.
     """
@@ -114,7 +114,7 @@ class Check(msgspec.Struct, frozen=True):
 
 
 class Promotion(msgspec.Struct, frozen=True):
-    """A promotion in progress. No cut is stored until it ends. ``stamp`` is in the names of the topics it creates."""
+    """A running promotion; no cut is stored meanwhile. ``stamp`` is its time, in the names of the topics it creates."""
 
     topics: tuple[str, ...]
     is_forced: bool
@@ -144,7 +144,7 @@ class Rewind(msgspec.Struct, frozen=True):
 
 
 class KafkaReturn(msgspec.Struct, frozen=True):
-    """The return of promoted topics to Apache Kafka. A repeated attempt is the same idempotent producer.
+    """The progress of copying a promoted topic back to Apache Kafka. Each attempt uses the same producer id and epoch.
 
     ``ends`` has the offsets in Kafka from which the records of each partition are appended.
     """

@@ -529,7 +529,7 @@ class LongPoll:
         self._session.on_dirty = _nothing  # it stays in use until its results are taken
 
     def apply_quota(self, admit: Callable[[int], bool] | None) -> None:
-        """Ask a quota for the bytes of a fetch that is done. If it refuses them, the results have no records."""
+        """Pass the size of a finished fetch to ``admit``, the quota's check. If that refuses, drop the records."""
         if admit is None:
             return
         size = 0

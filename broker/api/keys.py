@@ -65,7 +65,7 @@ class ReadBarrier:
         self._is_running = False
 
     async def wait(self) -> None:
-        """Wait for a call of ``catch_up`` that begins after now. Raises ApiError if the quorum does not respond."""
+        """Wait for a call of ``catch_up`` that begins after this call. Raises ApiError if the quorum is unavailable."""
         self._waiting.append(passed := asyncio.get_running_loop().create_future())
         if not self._is_running:
             self._is_running = True
@@ -151,7 +151,7 @@ class KeysApi:
         return KeyFinder(served.index, key, self._is_decided, self._turns, until_s)
 
     def _check(self, served: _Served) -> None:
-        """Raise ApiError if the partition's leader has changed, or if it has a key of another partition."""
+        """Raise ApiError if the partition's leader has changed, or if its log has a key that hashes to another one."""
         replica = served.replica
         if replica.leader is not served.leader or not self._manager.is_current(replica, served.leader.leader_epoch):
             raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has a new leader")

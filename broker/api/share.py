@@ -215,9 +215,9 @@ class QueueDefaults:
         self._controller = controller
 
     async def prepare(self, request: OpenQueueRequest, is_for_kafka: bool) -> bool:
-        """Set the configs of a group that does not exist yet. Those that an operator has set stay. Raises ApiError.
+        """Set the queue defaults of a new group, keeping configs that an operator has set. Raises ApiError.
 
-        Returns whether the group has a config for its dead letters.
+        Kafka clients get them only with a config in NOT_IN_KAFKA. Returns whether dead letters are configured.
         """
         group = request.group_id
         known = self._manager.image.group_configs.get(group, {})

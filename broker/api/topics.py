@@ -152,7 +152,7 @@ class TopicsApi:
 
 
 class ReplicaLimit:
-    """Admits the commands that add partitions, and counts those that are not decided yet."""
+    """Keeps new partitions within this node's limit of open files, counting those that the quorum has yet to create."""
 
     def __init__(
         self, local: BrokerId, machine: MetadataStateMachine, controller: ControllerClient, files: FileBudget

@@ -109,7 +109,7 @@ async def may_send(size: int) -> bool:
 async def within_quota(
     api: Api, caller: Caller, request: web.Request, reply: Callable[[], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
-    """Handle a request within the caller's quota. After a refusal, the client's retry has its place in the queue."""
+    """Handle a request within the caller's byte quota. If refused, it keeps its place in the queue for a retry."""
     resource = request.match_info.route.resource
     name = None if resource is None else _QUOTAS.get((request.method, resource.canonical))
     if name is None or caller.is_node or not api.meter.is_set:

@@ -1,8 +1,8 @@
 """Applies quotas to Kafka clients.
 
 As in Kafka, the response is sent at once and contains the throttle time. The connection is then muted for that time,
-since most clients only log it. That slows clients down, but does not limit many of them. So bytes also pass a gate
-(security/quota_gates.py): a Produce waits for it in its connection, and a fetch that it refuses gets no records.
+since most clients only log it. That does not limit a client with many connections. So bytes are also reserved first, by
+a ``QuotaGate`` (security/quota_gates.py): a Produce over the quota waits, and such a fetch gets no records.
 """
 
 import asyncio
@@ -57,7 +57,7 @@ def charge(view: BrokerView, caller: KafkaClient, name: str, amount: float) -> i
 
 
 def gate_of(view: BrokerView, caller: KafkaClient, name: str) -> QuotaGate:
-    """Return the connection's gate for a quota of bytes. Call this only while a quota is set."""
+    """Return the connection's QuotaGate for the produce or consume quota. Call this only while a quota is set."""
     user, gate = caller.principal.removeprefix("User:"), caller.gates.get(name)
     if gate is None or gate.user != user or gate.client != caller.client_id:
         if gate is not None:
@@ -67,7 +67,7 @@ def gate_of(view: BrokerView, caller: KafkaClient, name: str) -> QuotaGate:
 
 
 def close_gates(view: BrokerView, caller: KafkaClient) -> None:
-    """Close the gates of a closed connection. A producer that connects again finds its place in the queue."""
+    """Release a closed connection's reserved quota. A producer keeps its place in the quota's queue for a reconnect."""
     while caller.gates:
         name, gate = caller.gates.popitem()
         if name == PRODUCE:

@@ -133,7 +133,7 @@ class IndexContext:
             self.tasks.begin(remove(), "remove-key-runs")
 
     async def run_steps(self, steps: Iterator[object]) -> None:
-        """Run blocking work in several calls of the executor, which the logs need too."""
+        """Run blocking ``steps`` in several executor calls, so that the disk work of logs can run in between."""
         while await self.run_blocking(lambda: len(list(islice(steps, PIECES_PER_CALL)))):
             pass
 
@@ -276,7 +276,7 @@ class KeyIndex:
 
     @property
     def is_behind(self) -> bool:
-        """Whether the log has changed since ``reach``."""
+        """Whether the log has records that are not indexed, or was truncated or moved since the index last checked."""
         return not self._covers(None) or self._seen != self._log_state()
 
     async def reach(self, end: int | None, until_s: float) -> None:

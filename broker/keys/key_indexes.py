@@ -63,7 +63,7 @@ class KeyIndexes:
         self._is_following = False
 
     async def _advance(self, index: KeyIndex, *, maintains: bool) -> bool:
-        """Give an index its turn. Returns whether it needs another one at once."""
+        """Index a replica's new records for up to FOLLOW_S. Returns whether to call this again without a pause."""
         replica = index.replica
         if self._indexes.get(replica) is not index:
             return False

@@ -1,7 +1,7 @@
-"""Applies quotas to one stream of the SDK.
+"""Applies quotas to one stream of the SDK. Byte rates are enforced by a ``QuotaGate``: see security/quota_gates.py.
 
-The stream is still read while its requests wait, so that heartbeats and pings pass. No request waits for longer than
-its client does. After that time, a read gets an empty response, and a write a retriable error.
+The stream is still read while its requests wait, so that heartbeats and pings pass. A wait ends before the client's
+timeout. Then a fetch or a request for jobs gets an empty response, and a write or a key lookup a retriable error.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ Begin = Callable[[Any], Awaitable[ApiResponse]]
 
 
 def over_quota(user: str, name: str) -> ErrorResponse:
-    """Return the response to a request that has waited in vain. Every release of the SDK retries after this error."""
+    """Return the error for a request whose wait for a quota has timed out. Every release of the SDK retries it."""
     return ErrorResponse(ErrorCode.REQUEST_TIMED_OUT, f"{user} is over the quota {name}; nothing was done")
 
 
@@ -78,18 +78,18 @@ class ClientQuota:
         return self._api.meter.use(name, self._user, "", amount, self._api.now_s())
 
     def gate(self, kind: type) -> QuotaGate:
-        """Return the gate for the requests of this type."""
+        """Return the QuotaGate for this type of request: of the produce quota for appends, else the consume quota."""
         if kind not in self._gates:
             self._gates[kind] = self._api.gates.open(PRODUCE if kind is AppendIfRequest else CONSUME, self._user)
         return self._gates[kind]
 
     def refuse_produces(self) -> None:
-        """End the wait of all Produce requests."""
+        """Refuse all Produce requests that wait for the quota, with a retriable error."""
         if self._produces is not None:
             self._produces.refuse_all()
 
     def close(self) -> None:
-        """Leave all queues, because the stream has ended."""
+        """Refuse the waiting Produce requests and refund unused quota, because the stream has ended."""
         self.refuse_produces()
         for gate in (*self._gates.values(), *([self._produces.gate] if self._produces else ())):
             gate.close()
@@ -114,9 +114,9 @@ class ClientQuota:
         return response, parts
 
     async def _fetch(self, request: FetchRequest, begin: Begin, wait_s: float) -> ApiResponse:
-        """Handle a fetch after the gate's current wait, with a smaller size limit.
+        """Handle a fetch, with ``max_bytes`` lowered to what the consume quota is likely to admit.
 
-        The fetch then pays for its bytes.
+        If an earlier fetch was over the quota, it first waits up to ``wait_s``. Its bytes are charged after the read.
         """
         gate = self.gate(FetchRequest)
         if gate.is_waiting:
@@ -125,7 +125,7 @@ class ClientQuota:
         return await begin(replace(request, max_bytes=gate.fetch_bytes_max(request.max_bytes)))
 
     async def _take(self, request: TakeJobsRequest, begin: Begin, wait_s: float) -> ApiResponse:
-        """Handle a request for jobs. Acquired jobs must be sent, so some bytes are paid first and the rest later."""
+        """Handle a request for jobs. Acquired jobs must be sent, so it reserves quota first and is charged later."""
         gate = self.gate(TakeJobsRequest)
         if not request.count or (size := gate.advance_bytes()) is None:
             return await begin(request)
@@ -219,7 +219,7 @@ class WaitingProduces:
         return is_kept
 
     def refuse_all(self) -> None:
-        """Refuse the requests. The gate keeps its place for their retry."""
+        """Refuse all waiting requests. The stream keeps its place in the quota's queue, for their retry."""
         while self._waiting:
             self._pop().refuse(over_quota(self.gate.user, PRODUCE))
 

@@ -417,7 +417,7 @@ class DelayedDeletions:
         return ""
 
     async def resume(self, topic_id: TopicId) -> None:
-        """Remove the notes that a copy of this cluster wrote for parts that the topic uses, and its diverged mark."""
+        """Clear a topic's diverged mark, and remove the deletion notes that name parts which the topic still uses."""
         own = self._folder(topic_id)
         for stored in await read_notes(self._store, own):
             user = self._manager.image.topics.get((await self._judge(stored)).user)

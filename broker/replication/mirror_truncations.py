@@ -72,7 +72,7 @@ class MirrorTruncations:
         self._rounds_begun = self._round_written = 0  # of the checkpoints
 
     def is_due(self, replica: Replica) -> bool:
-        """Return whether the replica must take no role before ``begin`` has done its work."""
+        """Return whether the replica has an unapplied or unfinished truncation, and so may neither lead nor follow."""
         return replica in self._working or bool(self._unapplied(replica))
 
     def begin(self, replica: Replica) -> None:
@@ -106,7 +106,7 @@ class MirrorTruncations:
             self._manager.apply_role(replica)
 
     async def _try(self, replica: Replica) -> bool:
-        """Return False if the work must be repeated, as on a full disk."""
+        """Call ``_apply`` once. Returns False if it must be retried, as on a full disk."""
         try:
             async with self._slots:
                 await self._manager.with_directory(replica.name, partial(self._apply, replica))
@@ -119,7 +119,7 @@ class MirrorTruncations:
         return True
 
     async def _apply(self, replica: Replica) -> None:
-        """Take all steps. Meanwhile, the log's directory is neither moved nor set aside. Raises LogError, OSError."""
+        """Truncate, sync, checkpoint and mark the log, whose directory must stay in place. Raises LogError, OSError."""
         own, run_blocking = replica.log, self._manager.run_blocking
         if self._exists(replica):
             replica.truncated_epoch = await run_blocking(own.marked_truncation)

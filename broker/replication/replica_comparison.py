@@ -81,7 +81,7 @@ class View(NamedTuple):
 def views_of(
     before: Facts, after: Facts, start: Offset, end: Offset, retained_from: Offset | None
 ) -> dict[BrokerId, View]:
-    """Return the views of replicas from their facts before and after their digests of the offsets ``start`` to ``end``.
+    """Return each replica's ``View`` of the offsets ``start`` to ``end``, from its reports before and after hashing.
 
     A replica whose log starts above ``retained_from`` lacks records that retention keeps. Ranges that any replica has
     deleted meanwhile are left out.

@@ -39,7 +39,7 @@ class TokenBucket:
         return max(0, int(self._tokens))
 
     def take(self, size: int) -> None:
-        """Count ``size`` bytes as sent. Without a limit they do not count, or a later limit would wait for them."""
+        """Count ``size`` bytes as sent. Without a rate limit they are ignored, so that a later limit has no debt."""
         if self._rate() is not None:
             self._tokens -= size
 

@@ -31,8 +31,8 @@ NO_ROLES: frozenset[str] = frozenset()
 class Authentication(NamedTuple):
     """A successful login.
 
-    It ends if the user changes, since ``version`` changes then, unless the old password is kept. With a token, it also
-    ends when the token is removed or expires.
+    A change of the user gives it a new ``version``, which ends the login, unless the change keeps the old password
+    valid. A login with a token also ends when the token is removed or expires.
     """
 
     user: str

@@ -60,7 +60,7 @@ class _FairQueue:
         self._timer: asyncio.TimerHandle | None = None
 
     def put(self, gate: "QuotaGate") -> None:
-        """Add a gate to the queue, or update the amount that it wants. It never loses its place by that."""
+        """Add a gate to the queue, or update the bytes that it waits for. An update never moves it back."""
         if gate.place is None:
             gate.start = self._ahead.pop(gate, self._virtual)
         place = gate.start + gate.wanted, next(self._numbers), gate
@@ -77,7 +77,7 @@ class _FairQueue:
         self._serve()
 
     def wait_s(self, gate: "QuotaGate") -> float:
-        """Estimate when a gate is paid, assuming that those before it want as much."""
+        """Estimate the seconds until a gate gets its bytes, assuming that each gate before it wants as many."""
         assert gate.place is not None
         first_s = self.allowance.wait_s(self.places[0][2].wanted, self.limit, self._now_s())
         return first_s + bisect_left(self.places, gate.place) * gate.wanted / self.limit
@@ -201,11 +201,11 @@ class QuotaGate:
 
     @property
     def pause_s(self) -> float:
-        """For how long the client should send nothing: until the gate's turn, or until the last payment is repaid."""
+        """The throttle time: the estimated wait in the queue, or else the bucket's debt after the last reservation."""
         return self._debt_s if self.queue is None else self.queue.wait_s(self)
 
     def take_pause_s(self) -> float:
-        """Return ``pause_s``, and clear the last payment's part of it, so that a payment causes only one pause."""
+        """Return ``pause_s``, and forget the last reservation's debt, so that it throttles the client only once."""
         pause_s, self._debt_s = self.pause_s, 0.0
         return pause_s
 
@@ -213,7 +213,7 @@ class QuotaGate:
         return self._gates.meter.account(self.name, self.user, self.client, self._gates.now_s())
 
     def reserve(self, size: int) -> bool:
-        """Return whether the credit covers ``size`` bytes. If not, the gate waits until it does."""
+        """Take enough from the allowance for a credit of ``size`` bytes. If it is short, queue and return False."""
         account = self._account()
         if account is None or self.credit >= size:
             self._leave_queue()
@@ -235,7 +235,7 @@ class QuotaGate:
         return is_reserved
 
     def spend(self, size: int) -> None:
-        """Count bytes that have passed. The gate waits for what its credit does not cover."""
+        """Subtract transferred bytes from the credit. The rest is taken from the allowance, or queues the gate."""
         self.credit -= size
         if self.credit < 0:
             self.reserve(0)

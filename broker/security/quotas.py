@@ -31,7 +31,7 @@ class Allowance:
         self.seen_s = now_s
 
     def balance(self, limit: float, now_s: float) -> float:
-        """Return what can be taken without a debt, which is negative during one."""
+        """Refill the bucket up to ``now_s``, and return its tokens. The result is negative while it is overdrawn."""
         added, self.seen_s = (now_s - self.seen_s) * limit, now_s
         self._left = min(self._left + added, limit * BURST_S)
         self._usable = min(self._usable + added, limit * BURST_S)
@@ -45,7 +45,7 @@ class Allowance:
         return max(0.0, (amount - usable) / limit - DEBT_S)
 
     def pay(self, amount: float, limit: float, now_s: float) -> float:
-        """Take an amount that need not wait. Returns the debt in seconds, which is at most DEBT_S."""
+        """Take an amount for which ``wait_s`` is 0. Returns the debt in seconds of the quota, at most DEBT_S."""
         usable = self.balance(limit, now_s) - amount
         self._left -= amount
         self._usable = max(usable, -limit * DEBT_S)
@@ -54,7 +54,7 @@ class Allowance:
     def use(self, amount: float, limit: float, now_s: float) -> float:
         """Take an amount that is used already, and return after how many seconds the allowance is no longer overdrawn.
 
-        Such amounts do not add up to more than DEBT_S and the largest of them. A negative amount is a refund.
+        This raises the debt to at most DEBT_S seconds of the quota plus ``amount``. A negative amount is a refund.
         """
         self.pay(amount, limit, now_s)
         if amount > 0:

@@ -380,7 +380,7 @@ class QuorumComponents(ABC):
     async def _apply_new_entry(self) -> None:
         """Have the quorum commit an entry, and wait until this node has applied it, without a time limit.
 
-        Raft's files then no longer show that they were an old copy. So another file records it until the registration.
+        This erases the evidence that Raft's files were an old copy, so a marker file keeps it until the registration.
         """
         while True:
             with contextlib.suppress(ControllerUnavailable, OSError):

@@ -38,7 +38,7 @@ CREATE_HINT = "Create one: (umask 077; head -c 18 /dev/urandom | base64 > admin.
 
 
 class SecuredStart:
-    """The steps of a node's start that concern a secured cluster's founding. Call its methods in their order."""
+    """The startup steps for founding a cluster in security mode ``on``. Call the methods in the order of the class."""
 
     def __init__(
         self, settings: Settings, directory: LockedDirectory, secret: bytes | None, mode: RememberedMode
@@ -153,7 +153,7 @@ def is_as_founded(security: Security) -> bool:
 
 
 def unprotected_listeners(settings: Settings, security: Security) -> tuple[str, ...]:
-    """Return the addresses at which other machines can do everything, unless the operator has said that they may."""
+    """Return the non-loopback listeners, to warn of them. Empty in mode ``on``, or with the setting ``insecure``."""
     if security.is_on or settings.insecure:
         return ()
     return tuple(str(Address(*address)) for address in settings.listening.values() if not is_loopback(address[0]))

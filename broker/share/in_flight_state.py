@@ -226,7 +226,7 @@ class InFlightRecords:
         return offset < self.start or self._finished.state_of(offset) is not None
 
     def scan_again(self) -> None:
-        """Forget the keys and the jobs without a state, and apply the group's current setting for the order."""
+        """Restart the scan at the start offset with the group's current ordering setting. Stored job states stay."""
         for run in list(self._runs):
             for offset in range(run.first, run.last + 1):
                 self._job(Offset(offset))

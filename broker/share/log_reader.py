@@ -88,8 +88,8 @@ class SlicedBatches(NamedTuple):
 class ShareLogReader:
     """Reads the records of one share partition from the leader's log.
 
-    Call its methods as attempts of the replica's loader, except for ``end_of_batch`` and ``sample_timestamp_ms``.
-    ``delays`` counts the records with a delivery time that all readers of a broker scan.
+    Call its methods through the replica's ``loader``, except for ``end_of_batch`` and ``sample_timestamp_ms``.
+    ``delays`` limits the delayed records and ordering keys that all readers scan in one turn of the event loop.
     """
 
     def __init__(self, replica: Replica, delays: TurnLimit) -> None:

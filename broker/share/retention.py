@@ -20,7 +20,7 @@ TRIM_S = 10.0
 
 
 class ConsumedRetention:
-    """Deletes finished jobs in the partitions that this node leads. Nothing goes while a group's state is unknown."""
+    """Trims finished jobs from the partitions that this node leads, unless a group's start offset there is unknown."""
 
     def __init__(self, manager: ReplicaManager, queues: SharePartitionManager) -> None:
         self._manager = manager

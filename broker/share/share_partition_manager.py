@@ -572,7 +572,7 @@ class SharePartitionManager:
             share_partition.configs_changed()
 
     async def drain(self) -> None:
-        """Acquire no more jobs, and wait until those acquired are committed. A handover could leave them locked."""
+        """Stop acquiring jobs, and wait until acquisitions are committed. A leader change could leave them locked."""
         for share_partition in (loaded := self.all()):
             share_partition.is_draining = True
         await committed(loaded)

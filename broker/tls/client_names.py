@@ -128,7 +128,7 @@ NO_CLIENT_AUTH = ClientCertificates()
 
 
 def client_certificates(auth: str | None, rules: str) -> ClientCertificates:
-    """Return the configured demands.
+    """Return whether the Kafka and HTTP ports ask for client certificates, and the rules that map these to users.
 
     By default only Kafka clients are asked for a certificate, since browsers would prompt their users.
 

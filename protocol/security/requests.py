@@ -46,8 +46,8 @@ class UserChange(Message):
     A node cannot tell the length of a password from its credentials. It refuses a short one only if the sender declares
     ``password_length``, up to ``DECLARED_LENGTH_MAX``.
 
-    With ``old_password`` "keep", the present password stays valid, and the credentials must have its salts. "drop" ends
-    that. Such a change is alone in its request. Earlier releases ignore the field, so read the salts first.
+    With ``old_password`` "keep", the present password stays valid until "drop", and the credentials must use its salts.
+    Such a change is alone in its request. Earlier releases ignore the field: check ``ListUsersResponse.salts`` first.
     """
 
     name: UserName
@@ -106,8 +106,8 @@ class UserDescription(msgspec.Struct, array_like=True, frozen=True):
 class ListUsersResponse(Message, tag="list_users"):
     """The users, sorted by name.
 
-    ``salts`` has the mechanisms, salts and iterations of the user ``salts_of``, which every login shows. It is None
-    if the cluster cannot keep an old password.
+    ``salts`` has the SCRAM mechanisms, salts and iterations of the user ``salts_of``. They are no secret: SCRAM sends
+    them before a login. It is None if the cluster cannot keep an old password.
     """
 
     mode: Mode

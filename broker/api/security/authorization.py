@@ -91,8 +91,8 @@ class RequestAuthorizer:
     def handles(self, request: Request) -> bool:
         """Return whether the request must go through ``begin``, as all must in mode ``on``.
 
-        In mode ``trial``, schema requests must, since only the registry shows what would be refused. So must a
-        connector's question which topics its user will be allowed.
+        In mode ``trial``, two kinds must. For a schema request, only the registry knows what would be refused. And
+        ConnectAccessRequest is answered here, from the ACLs.
         """
         mode = self.caller.mode
         return mode == "on" or (mode == "trial" and isinstance(request, SchemasRequest | ConnectAccessRequest))

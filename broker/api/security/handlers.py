@@ -134,9 +134,9 @@ def stored_entry(entry: WireAclEntry) -> AclEntry:
 
 
 def new_entry(entry: WireAclEntry, level: int) -> AclEntry:
-    """Return an entry that may be added at this feature level. Raises ApiError.
+    """Validate a new ACL entry's host for this feature level, and return the entry in stored form. Raises ApiError.
 
-    The quorum does not check hosts, since it must replay the entries of earlier releases as those decided them.
+    The quorum cannot check this: earlier releases accepted any host, and replaying their commands must still succeed.
     """
     if (reason := host_error(entry.host)) is not None:
         raise ApiError(ErrorCode.INVALID_REQUEST, reason)

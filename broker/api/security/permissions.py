@@ -151,7 +151,7 @@ def _without_owner(request: Any, image: MetadataImage) -> Iterable[str]:
 
 
 def _dead_letter_topic(request: Any, image: MetadataImage) -> Iterable[str]:
-    """Return the dead-letter topic that a change of a group names. Nodes write it on behalf of whoever chose it."""
+    """Return the dead-letter topic that a group's config change sets. Nodes will write to it on the client's behalf."""
     named = (change.value.strip() for change in request.changes if change.key == TOPIC_CONFIG and change.op != "delete")
     return () if request.group is None else tuple(filter(None, named))
 
@@ -169,7 +169,7 @@ def _of_topic(request: Any, image: MetadataImage) -> Iterable[str]:
 
 
 def _if_keys(request: Any, image: MetadataImage) -> Iterable[str | None]:
-    """Return the topic if a lookup has a key. One without reveals no record, and precedes conditional appends."""
+    """Return the topic to authorize if any lookup has a key. A lookup without one only checks that the index works."""
     has_keys = any(lookup.key is not None for lookup in request.lookups)
     return _topics_by_id("topic_id")(request, image) if has_keys else ()
 

@@ -3,15 +3,15 @@
 A subject has the permissions of a topic: ``orders-value`` and ``orders-key`` those of ``orders``, and any other subject
 those of a topic of its own name, so that a team's prefix covers it. ``__schemas`` stands for the whole registry.
 
-That decides about requests that name a subject. But consumers request a schema by its id, and then for
-the versions that it refers to. Such a request is allowed if the client may use one of the schema's *owners*: a subject
+These rules apply to requests that name a subject. But consumers request a schema by its id, and then the
+versions that it refers to. Such a request is allowed if the client may use one of the schema's *owners*: a subject
 that has the schema, or whose schema refers to it, even indirectly. A hidden id looks like one that does not exist.
 
 | owner | who may use it |
 |---|---|
 | ``TOPIC-value``, ``TOPIC-key``, ``TOPIC-RECORD`` of an existing topic | whoever may describe it, or ``dlq.TOPIC`` |
 | any other subject | whoever may describe a topic of that name |
-| any other subject to which no schema refers | whoever may read some topic; in a team's prefix, one of the team |
+| any other subject to which no schema refers | whoever may read a topic, within the subject's team prefix if any |
 | all | whoever may describe ``__schemas`` |
 
 The third row is for subjects that are named after records: nothing shows in which topics they are used. A new schema
@@ -101,7 +101,7 @@ def is_version_read(request: SchemasRequest) -> bool:
 
 
 def _within_context(request: SchemasRequest) -> SchemasRequest:
-    """Return a request for a schema id that searches only its own context, whose owners were checked."""
+    """Restrict a request for a schema id to one context, because only the owners in that context were authorized."""
     context = context_of(in_context(split_path(request.path)[0], request.query.get("subject", "")))
     query = {name: value for name, value in request.query.items() if name != "topic"}
     return replace(request, query=query | {"subject": in_context(context, "")})

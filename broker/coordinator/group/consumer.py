@@ -309,7 +309,7 @@ def _change_identity(
 ) -> bool:
     """Return whether a member with a pattern may see other topics with its new identity.
 
-    If so, its current partitions are revoked at once, since the next target may take a while.
+    If so, its partitions are revoked at once, since the next target may take a while, unless ``before`` is unknown.
     """
     if topics.visibility(before) == topics.visibility(now):
         return False

@@ -110,7 +110,7 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
             )
 
     async def first_target(self, group_id: str, member_epoch: int) -> bool:
-        """If the group has one member, wait briefly for its target. Returns whether it is above ``member_epoch``."""
+        """If the group has one member, wait briefly for its target. Returns whether its epoch is above the member's."""
         task, group = self._assigning.get(group_id), self.state.groups.get(group_id)
         if not isinstance(group, ConsumerGroupState | ShareGroupState) or len(group.members) != 1:
             return False

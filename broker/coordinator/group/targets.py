@@ -104,7 +104,7 @@ class TargetInput(NamedTuple):
 
 
 class ComputedTarget(NamedTuple):
-    """The members' targets that differ from those of the input. ``needs_epoch``: it belongs to a new group epoch."""
+    """A new target, as the members' assignments that have changed. With ``needs_epoch``, the group epoch must rise."""
 
     input: TargetInput
     needs_epoch: bool
@@ -139,7 +139,7 @@ def retarget(decision: TargetDecision, topics: TopicLookup, *, changed: bool, la
 
 
 def _is_large(group: AssignedGroup[Any], topics: TopicLookup) -> bool:
-    """Return whether the target takes long to compute. This takes at most INLINE_SIZE_MAX steps."""
+    """Return whether the target is too large to compute on the event loop. Counting stops above INLINE_SIZE_MAX."""
     size = MEMBER_SIZE * len(group.members)
     for subscription in group.subscribers.resolved(topics):
         for name in chain(subscription.named, subscription.matched):
@@ -152,8 +152,8 @@ def _is_large(group: AssignedGroup[Any], topics: TopicLookup) -> bool:
 def write_target(decision: TargetDecision, computed: ComputedTarget) -> bool:
     """Add the records of a computed target. Returns whether it is the target of the group's present epoch.
 
-    It is dropped if another target was written since its input was taken, or if a static member was replaced. If the
-    group has a newer epoch by now, the target is written only if the input's own target was behind its epoch.
+    It is dropped if another target was written since its input was taken. In the input's group epoch, it is also
+    dropped if a static member was replaced; in a later one, if the input's epoch already had a target.
     """
     group, given = decision.group, computed.input
     is_newest = group.epoch == given.epoch

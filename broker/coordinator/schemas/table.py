@@ -64,7 +64,7 @@ class SchemaCompressor:
 
 
 def _dictionary(texts: list[bytes]) -> zstd.ZstdDict:
-    """Return a zstd dictionary for these texts. A trained one has entropy tables too, which save most of the time."""
+    """Return a zstd dictionary for these texts. A trained one is faster to use than raw text: it has entropy tables."""
     try:
         return zstd.train_dict(texts, DICTIONARY_BYTES)
     except zstd.ZstdError:  # they have too little in common

@@ -283,7 +283,7 @@ class SharePartitionState:
         )
 
     def portable(self) -> bytes:
-        """Return the value of a snapshot without the epochs and times of this cluster: equal for equal progress."""
+        """Encode the state as a snapshot without this cluster's epochs and times, so equal progress has equal bytes."""
         return _encode_value(ShareSnapshot(0, 0, NO_LEADER, self.start, 0, 0, tuple(self.jobs), self.finished))
 
     def summary(self) -> StateResult:

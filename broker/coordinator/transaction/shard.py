@@ -67,9 +67,9 @@ class ProducerIdentity(NamedTuple):
 class Transition(NamedTuple):
     """The next state of a transactional id, or None if nothing must be written, and the identity for the response.
 
-    An unchanged state is written again if the response depends on it alone and a producer's epoch would not show that
-    it is outdated. A deposed coordinator cannot commit that record, so it cannot mistake the end of the previous
-    transaction for that of the current one.
+    Adding partitions that are in the transaction, or repeating an end that raises no epoch, writes the unchanged state
+    again. A deposed coordinator cannot commit that record. Otherwise it could confirm a request about the current
+    transaction from its outdated state of the previous one.
 
     If ``identity`` is None, the request must be decided again once the transaction has ended.
     """

@@ -102,7 +102,7 @@ def _share(
 def _shares(
     total: int, weights: Mapping[str, int], before: Mapping[TaskId, Sequence[str]], taken: Mapping[str, int]
 ) -> dict[str, int]:
-    """Return the share of ``total`` tasks for each name in ``weights``. Remainders go to those that had more."""
+    """Divide ``total`` tasks by ``weights``. Shares are rounded up first for those who had the most beyond theirs."""
     whole = sum(weights.values())
     shares = {name: total * weight // whole for name, weight in weights.items()}
     had = dict(taken)
