@@ -1,12 +1,12 @@
 """Follows the source's ACLs, quotas, users and tokens, and the configs of its groups.
 
-The mirror removes and changes only what it has created here, or has found equal to the source. The state lists these
-entries before they are created. After a failback, they include those that the source had got from this cluster, so
-that a user who was removed during the failover does not return. Everything else belongs to this cluster, and is only
-reported if it differs.
+The mirror removes and changes only what it has created here, or has found equal to the source. Its stored state lists
+these entries before they are created. After a failback, they include those that the source had copied from this
+cluster, so that a user who was removed during the failover does not return. Everything else belongs to this cluster,
+and is only reported if it differs.
 
-Once some topics are promoted, the source may lock out the clients that have moved. So from then on, a change that takes
-something away is only reported, unless it is an ACL of other topics.
+Once some topics are promoted, the source may lock out the clients that have moved. So from then on, the mirror only
+reports removed users, changed quotas, and ACL changes that take a permission away, except ACLs of unpromoted topics.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
@@ -61,7 +61,7 @@ class AccessFollower:
                 await self._stored.update(added)
 
     async def follow(self, here: MetadataImage, there: MetadataImage | None, groups: Collection[str]) -> None:
-        """Copy what has changed. ``there`` is the source's metadata, or None for Kafka. Retry after an OttlaError."""
+        """Copy the source's changes. ``there`` is its metadata, or None for Kafka. Call again after an OttlaError."""
         self._found, self._promoted = [], {name for name in self._stored.state.promoted if name in here.topics}
         parts: dict[str, Callable[[], Awaitable[None]]] = {
             "acls": lambda: self._follow_acls(here.security, there),
@@ -124,7 +124,7 @@ class AccessFollower:
         return found
 
     def _concerns_moved(self, entry: AclEntry) -> bool:
-        """Return whether an entry may apply to clients that have moved here."""
+        """Return whether an ACL covers a promoted topic. Once one is promoted, all non-topic ACLs count too."""
         promoted = self._promoted
         if entry.resource_type != "topic" or (entry.name, entry.pattern_type) == ("*", "literal"):
             return bool(promoted)
@@ -133,7 +133,7 @@ class AccessFollower:
         return entry.name in promoted
 
     async def _create_acls(self, entries: Iterable[AclEntry], at_once: int = AT_ONCE) -> list[tuple[AclEntry, str]]:
-        """Create entries, and return those that this cluster refuses, with the reason."""
+        """Create ACLs, and return those that this cluster refuses, each with the reason."""
         refused = []
         for some in pieces(sorted(entries), at_once):
             try:

@@ -26,7 +26,7 @@ def empty_batches(start: int, end: int) -> Iterator[Buffer]:
 
 
 def mirrored(batch: RecordBatch, *, keeps_records: bool) -> Buffer:
-    """Return a batch as a mirrored log stores it. Raises CorruptBatch."""
+    """Return a batch without its producer id, and emptied unless ``keeps_records``. Raises CorruptBatch."""
     if batch.producer_id is not None or not keeps_records:  # it gets a new CRC, which would hide damage
         batch.verify_crc()
     return restored(batch, is_committed=keeps_records)
@@ -51,7 +51,7 @@ def fetched_batches(data: Buffer, aborted: Iterable[tuple[int, int]]) -> Iterato
 
 
 class Chunks:
-    """Collects the next batches of a log, in lists that each fit into a request."""
+    """Collects the batches to append to a log, in ``lists`` that each fit into one append request."""
 
     def __init__(self, end: int) -> None:
         self.lists: list[list[Buffer]] = []
@@ -59,7 +59,7 @@ class Chunks:
         self._size = 0  # of the last list
 
     def add(self, data: Buffer, base_offset: int, next_offset: int) -> None:
-        """Add a batch, after empty ones for the offsets before it."""
+        """Add a batch. A gap between the previous batch and ``base_offset`` is first filled with empty batches."""
         self.fill_to(base_offset)
         self._add(data)
         self.end = next_offset

@@ -23,7 +23,7 @@ INHERITED = (
     "message.timestamp.after.max.ms",
     "compression.type",
 )
-"""These decide what a topic accepts and keeps. So a copy also sets an inherited value, if the default here differs."""
+"""Configs that decide what a topic accepts and keeps. The source's default is copied if the default here differs."""
 _NEVER_COPIED = frozenset({MIRROR_WRITER, RESTORE_BACKUP, *OF_OLD_NODES})
 _TIERING = ("remote.", "local.retention.")
 

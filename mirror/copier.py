@@ -1,11 +1,11 @@
 """Copies the records: one fetch session for each broker of the source, whose batches go to the leaders here.
 
-A partition's only position is the end of its log here. Each append names the end that it expects, so a crash, a lost
-response or a second process repeats nothing. A partition is in one of three states:
+A partition's only position is the end of its log here. Each append names the end offset that it expects, so a crash,
+a lost response or a second process duplicates nothing. A partition is in one of three states:
 
     waiting   it is new, has failed, or has another leader in the source; ``Copier.run`` gives it to a fetcher
-    fetched   it belongs to one fetcher, which alone changes it, and lets it go only between two rounds
-    stopped   its log here differs from that of the source, until `ottla mirror resync`
+    fetched   it is in the session of one fetcher, which alone appends to it, and gives it back after a failure
+    stopped   it has diverged from the source, or may have missed tombstones; it waits for `ottla mirror resync`
 
 Invariant: the source's leader epoch of a batch is in the stored state before the batch is appended. So every fetch can
 name the epoch at its position, and the source reports if it has lost these records (KIP-595).
@@ -58,7 +58,7 @@ class Stopped(Exception):
 
 
 class PartitionCopy:
-    """The copy of one partition."""
+    """The state of one mirrored partition: its offsets in both clusters, the source's epochs, and its last failure."""
 
     def __init__(self, key: Key, target: TopicIdPartition, source_id: str, status: PartitionStatus) -> None:
         self.key = key
@@ -148,7 +148,7 @@ class PartitionCopy:
             raise Stopped("it was behind for longer than delete.retention.ms, so it may have missed tombstones")
 
     def divergence(self, epoch: int, source_end: int) -> Stopped:
-        """Return the error for a diverged source, whose log ends ``epoch`` at ``source_end``."""
+        """Return the error for a fetch response with a diverging epoch: ``epoch`` ends at ``source_end`` there."""
         common = min(source_end, next((first for later, first in self.epochs if later > epoch), self.end), self.end)
         return Stopped(
             f"the source has lost its records from offset {common} on, and this may be their only copy", common
@@ -156,7 +156,7 @@ class PartitionCopy:
 
 
 class Copier:
-    """Copies the partitions in ``copies``. ``store_status`` stores their status, and raises OttlaError."""
+    """Copies the partitions in ``copies``. ``store_status`` saves their status durably, or raises OttlaError."""
 
     def __init__(
         self,
@@ -181,7 +181,7 @@ class Copier:
 
     @property
     def fetch_bytes(self) -> int:
-        """The size of one fetch. All fetchers together stay within a bound."""
+        """The ``max_bytes`` of a fetch: one broker's share of ALL_FETCH_BYTES, within its bounds and the rate limit."""
         share = max(FETCH_BYTES_MIN, ALL_FETCH_BYTES // max(1, len(self.source.kafka.brokers)))
         return min(FETCH_BYTES, share, self._bytes_per_s or share)
 
@@ -455,7 +455,7 @@ class _Fetcher:
         self._owned[key] = self._owned.pop(key)  # a full fetch serves the partitions in its order
 
     async def _find_starts(self, copies: list[PartitionCopy]) -> None:
-        """Continue at the source's log start offset, if that is above the position."""
+        """Handle OFFSET_OUT_OF_RANGE: skip to the source's log start offset if that is higher, or else retry later."""
         starts = await self._copier.source.offsets((copy.key for copy in copies), "start")
         for copy in (copy for copy in copies if copy in self._topics):
             if (start := starts.get(copy.key, 0)) <= copy.position:

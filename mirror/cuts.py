@@ -1,13 +1,13 @@
-"""Takes cuts: consistent points in the source's history, on which groups, trims and forced promotions are based.
+"""Takes cuts: consistent points in the source's history, used for group offsets, trims and forced promotions.
 
-A cut reads the source in this order: the log start offsets, the progress of the groups, and the high watermarks. It is
-stored once the copy has reached those. Only then are the groups written and the logs trimmed here. So:
+A cut reads the source in this order: the log start offsets, the groups' offsets, and the high watermarks. It is stored
+once the copy has reached the high watermarks. Only then are the offsets committed and the logs trimmed here. So:
 
-* No group is ahead of its data, or of the records that it has produced.
-* No log here begins after the position of a group that was not behind the start in the source.
+* No group's offset here is beyond the copied records, and the output that the group had written by then is copied too.
+* A trim here deletes no record that a group has yet to read, unless the source had deleted it unread too.
 
-An Ottla source commits no transaction meanwhile. Records below the high watermarks whose transactions are still open
-are the cut's holes. Kafka cannot pause its commits, so its cut may contain a part of a transaction that commits later.
+An Ottla source pauses its transaction commits during these reads. Batches below the high watermarks whose transactions
+are still open are the cut's *holes*. Kafka cannot pause, so its cut may have part of a transaction that commits later.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ class IncompleteCut(OttlaError):
 
 
 class SourceView(NamedTuple):
-    """What was read for a cut. ``ends`` lacks the partitions that are left out."""
+    """The source's offsets and groups, as read for a cut. ``ends`` lacks the partitions that the cut leaves out."""
 
     time_ms: int
     is_exact: bool
@@ -118,7 +118,7 @@ class CutTaker:
     def _add_queues(
         self, groups: dict[str, SourceGroup], queues: Mapping[str, list[GroupPosition]]
     ) -> dict[str, list[GroupPosition]]:
-        """Add the share groups of an Ottla source, and return the progress of all of them."""
+        """Add an Ottla source's share groups to ``groups``, and return the progress of each share group in there."""
         selected = sorted(queues.keys() - self._settings.excluded_groups(queues))
         for group in selected:
             groups.setdefault(group, SourceGroup(group, SHARE, has_members=False))
@@ -229,7 +229,7 @@ def _unread(found: Mapping[str, list[GroupPosition] | OttlaError]) -> list[Notic
 def cut_of(
     view: SourceView, reached: Mapping[PartitionCopy, int], previous: Cut | None, unwritten: Iterable[str]
 ) -> Cut:
-    """Return the cut for a view. ``unwritten`` has the groups of ``previous.rewound`` that were not written yet."""
+    """Build a view's cut. ``unwritten`` has the groups of ``previous.rewound`` whose offsets are not committed yet."""
     topics: dict[str, list[PartitionCut | None]] = {}
     for copy, start in view.starts.items():
         holes = () if copy.pending is None else copy.pending.holes
@@ -250,7 +250,7 @@ def cut_of(
 
 
 def deleted_progress(view: SourceView, previous: Cut | None) -> dict[tuple[str, bool], list[GroupPosition]]:
-    """Return the progress in copied partitions that the source has deleted, by group and whether it is a queue."""
+    """Return the offsets of ``previous`` that the source has since deleted, by group id and whether it is a queue."""
     copied, deleted = {copy.key for copy in view.ends if not copy.is_removed}, {}
     for is_share, groups in () if previous is None else ((False, previous.groups), (True, previous.queues)):
         for group in groups.keys() & view.progress.keys():
@@ -261,6 +261,6 @@ def deleted_progress(view: SourceView, previous: Cut | None) -> dict[tuple[str, 
 
 
 def _has_moved_back(before: Collection[GroupPosition], now: Iterable[GroupPosition]) -> bool:
-    """Return whether one of a group's offsets is lower than before, or is new. Either replaces the offset here."""
+    """Return whether one of a group's offsets has fallen or is new. Its offsets then replace even higher ones here."""
     offsets = {(each.topic, each.partition): each.offset for each in before}
     return any(each.offset < offsets.get((each.topic, each.partition), each.offset + 1) for each in now)

@@ -50,7 +50,7 @@ COMMAND_PARTITIONS = 15_000
 
 
 class LogAppend(NamedTuple):
-    """Batches for a log that must end at ``offset``; see ``MirroredAppend``."""
+    """Batches to append to a log if it ends at ``offset``, and its new log start offset. See ``MirroredAppend``."""
 
     target: TopicIdPartition
     offset: int | None = None
@@ -84,7 +84,7 @@ def partitions_of(topic: TopicMetadata) -> list[TopicIdPartition]:
 
 
 async def origins_of(client: Client, topic_ids: Iterable[TopicId]) -> dict[TopicId, TopicOrigin | None]:
-    """Return the origins of topics. Raises OttlaError."""
+    """Return for each topic the topic that it was copied from (its ``TopicOrigin``), or None. Raises OttlaError."""
     found: dict[TopicId, TopicOrigin | None] = {}
     for some in pieces(topic_ids, PIECE):
         found.update(
@@ -131,7 +131,7 @@ class Destination:
     # --- logs --------------------------------------------------------------------------------------------------------
 
     async def append(self, writer: str, appends: Iterable[LogAppend]) -> dict[TopicIdPartition, MirroredLog]:
-        """Send appends to different logs once, and return their results. Raises nothing."""
+        """Send at most one append for each log, without retries. Failures are in the results, and are not raised."""
         by_leader: defaultdict[BrokerId | None, list[LogAppend]] = defaultdict(list)
         for each in appends:
             by_leader[self.nodes.leader(each.target)].append(each)
@@ -169,7 +169,7 @@ class Destination:
         return response.logs
 
     async def logs(self, writer: str, targets: Iterable[TopicIdPartition]) -> dict[TopicIdPartition, MirroredLog]:
-        """Return the extent of mirrored logs, once they are fully committed and their leaders know this writer."""
+        """Return the start and end offsets of logs, once they are fully committed and their leaders know ``writer``."""
         missing, found = list(targets), dict[TopicIdPartition, MirroredLog]()
 
         async def attempt() -> None:
@@ -200,7 +200,7 @@ class Destination:
         return OttlaError(problem, code=log.error.stable_code, retriable=is_retriable)
 
     async def truncate(self, writer: str, truncations: Iterable[Truncation]) -> dict[TopicIdPartition, MirroredLog]:
-        """Truncate logs, and return their extent once their leaders have done so."""
+        """Truncate logs, and return their start and end offsets once their leaders have done so."""
         wanted = {TopicIdPartition(each.topic_id, each.partition): each for each in truncations}
         for some in pieces(wanted.values(), PARTITIONS_AT_ONCE):
             request = TruncateMirroredRequest(writer, some, self.nodes.new_id())
@@ -280,7 +280,7 @@ class StateStore:
     async def update(self, change: Callable[[MirrorState], MirrorState]) -> MirrorState:
         """Store ``change(state)``, and return it.
 
-        The function may be called again, also with its own result. An error that it raises ends the update at once.
+        A retry calls ``change`` again, perhaps with a state that it has already changed. Its errors are not retried.
         """
 
         async def attempt() -> MirrorState | OttlaError:

@@ -1,6 +1,7 @@
-"""Writes the progress of the source's groups here, and keeps local groups from being ahead of their data.
+"""Commits the offsets of the source's groups in this cluster, and lowers offsets that are beyond the end of a log.
 
-Copying lowers a group's offsets only if they fell in the source. So consumers that have come here early repeat nothing.
+A promotion keeps a group's higher offsets here, unless its offsets in the source have fallen or are new. So does a
+write for a group whose last write has failed or is not remembered. Any other write replaces the offsets that changed.
 """
 
 import logging
@@ -94,7 +95,7 @@ async def local_progress(destination: Destination) -> list[tuple[ListedGroup, li
 
 
 def within(progress: Iterable[GroupPosition], ends: Mapping[Key, int]) -> list[GroupPosition]:
-    """Return the progress in the partitions of ``ends``, none of it beyond these offsets."""
+    """Return the positions in the partitions of ``ends``, each lowered to its partition's end if it is beyond that."""
     return [
         each if each.offset <= end else GroupPosition(each.topic, each.partition, end)
         for each in progress
@@ -145,8 +146,8 @@ class GroupWriter:
     async def follow(self, cut: Cut, ends: Mapping[Key, int], rewound: Collection[str]) -> Unwritten:
         """Commit the offsets of a cut that have changed since the last call.
 
-        Only the partitions in ``ends`` are written, and at most up to these offsets. The ``rewound`` groups may move
-        back.
+        Only the partitions in ``ends`` are written, and at most up to these offsets. The offsets of the ``rewound``
+        groups replace even higher ones here.
         """
         wanted = self._wanted(cut, ends)
         written = {group: progress for group, progress in self._written.items() if group[0] not in rewound}
@@ -162,7 +163,7 @@ class GroupWriter:
         return unwritten
 
     async def delete(self, deleted: Mapping[tuple[str, bool], list[GroupPosition]]) -> None:
-        """Delete progress that the source has deleted, unless the group has other offsets here, or has members."""
+        """Delete offsets that the source has deleted, unless the group has since moved them here, or has members."""
         queues = await queue_states(self._destination.nodes) if any(is_share for _, is_share in deleted) else {}
 
         async def delete(group: str, is_share: bool) -> None:

@@ -49,7 +49,7 @@ class SourceUnavailable(OttlaError):
 
 
 class SourceLoginFailed(OttlaError):
-    """The other cluster refuses the login. The remedies of AuthenticationFailed are about this cluster."""
+    """The source refuses the login. It is no AuthenticationFailed, whose hints concern the login to this cluster."""
 
     code = AuthenticationFailed.code
 
@@ -58,7 +58,7 @@ class SourceLoginFailed(OttlaError):
 
 
 class NotSupported(OttlaError):
-    """The other cluster does not know a request."""
+    """The other cluster does not support a request's API, or its version."""
 
     code = "OTTLA-UNSUPPORTED-VERSION"
 
@@ -73,7 +73,7 @@ def refusal(error: Any, what: str, message: str | None = None, hint: str = "") -
 
 @cache
 def _element_types(schema: Any) -> dict[str, Any]:
-    """Return each field of a schema with the schema of its elements, or None if it is no array of structs."""
+    """Map each field of a kio message class to the class of its structs, or to None if it has no structs."""
 
     def inner(annotation: Any) -> Any:
         if is_dataclass(annotation):

@@ -33,7 +33,7 @@ _BELOW_LEVEL = frozenset({"OTTLA-UNSUPPORTED-VERSION", "OTTLA-INVALID-REQUEST"})
 
 
 class NotHeld(OttlaError):
-    """A transaction may have been committed while the cut was taken."""
+    """The source did not reliably pause its transaction commits, so the cut may have part of a transaction."""
 
     retriable = True
 
@@ -49,7 +49,7 @@ class OttlaSource:
         self._failures = 0  # of holds, in a row
 
     async def check_level(self) -> None:
-        """Find out whether the source has origins, and can give the states of its queues."""
+        """Set ``knows_mirrors``: whether the source is at feature level 5, and so reports origins and queue states."""
         try:
             await origins_of(self.client, map(TopicId, [*self.nodes.topics][:1]))
             self.knows_mirrors = True
@@ -68,7 +68,7 @@ class OttlaSource:
         return {each: (origin, bool(writer_of(topics[each]))) for each, origin in found.items() if origin is not None}
 
     async def mirrors_of(self, cluster_id: str) -> list[MirrorState]:
-        """Return the states of the source's own mirrors that have copied a cluster."""
+        """Return the states of the mirrors in the source that copy, or have copied, the cluster ``cluster_id``."""
         names = [mirror_in(t.configs) for t in self.nodes.topics.values() if is_state_topic(t.name, t.configs)]
         states = [(await read_state(self.client, name)).state for name in names]
         return [state for state in states if state.source_id == cluster_id]
@@ -108,7 +108,7 @@ class OttlaSource:
 async def ottla_source(source: SourceCluster, settings: MirrorSettings, like: Cluster) -> OttlaSource | None:
     """Connect to the source's HTTP ports, or return None if it is no Ottla cluster. Raises OttlaError.
 
-    The client has the clock and the random numbers of ``like``, but nothing of that cluster's login.
+    The new client shares the clock and the random source of ``like``, but logs in with the mirror's settings.
     """
     addresses = parse_servers(settings.http) if settings.http else await _http_addresses(source)
     if not addresses:

@@ -1,7 +1,7 @@
 """`ottla mirror run`: the process of a mirror.
 
 The copier runs all the time. Beside it, one loop takes a cut every few seconds, follows the source's topics and
-settings, and executes what commands have asked for in the stored state. Decision 38 has the design.
+settings, and executes the requests that `ottla mirror` commands leave in the stored state. Decision 38 has the design.
 """
 
 import asyncio
@@ -63,7 +63,7 @@ async def run(client: Client, settings: MirrorSettings) -> None:
 
 
 async def _connect(source: SourceCluster, settings: MirrorSettings, destination: Destination) -> OttlaSource | None:
-    """Connect to the source; None means Kafka. Only an existing mirror retries: a new one's address may be mistyped."""
+    """Connect, and return None for Kafka. A new mirror does not wait for the source, whose address may be mistyped."""
     logged = ""
     while True:
         try:
@@ -108,7 +108,7 @@ class MirrorProcess:
         self._last_s = dict.fromkeys(("settings", "forks", "rewrite"), -math.inf)
 
     async def run(self) -> None:
-        """Take the mirror over, and run it."""
+        """Become the mirror's owner, which ends any earlier process, and then copy and take cuts until cancelled."""
         await self._take_over()
         copying = asyncio.create_task(self._copier.run(), name="mirror-copier")
         cutting = asyncio.create_task(self._cycle(), name="mirror-cuts")
@@ -167,7 +167,7 @@ class MirrorProcess:
         return state
 
     async def _watch(self, until_s: float) -> None:
-        """Wait until the next cut is due, or a command has asked for something."""
+        """Wait until the next cut is due, or a command has requested a resync or the check before a promotion."""
         while (left_s := until_s - self._clock.monotonic()) > 0:
             state = await self._refresh()
             if state.promotion is None and (state.resync_wanted or _is_check_due(state)):
@@ -208,7 +208,7 @@ class MirrorProcess:
             await self._check(request_id, view, began_s)
 
     async def _follow_settings(self) -> None:
-        """Follow the configs of topics, and everything that is not a topic."""
+        """Copy the source's topic configs, schemas, ACLs, quotas, users and group configs."""
         began_s, topics = self._clock.monotonic(), self._topics
         _, here = await self._destination.nodes.read_metadata()
         entries = {each.name: each.value for each in await self._destination.client.admin.broker_config(None)}
@@ -229,7 +229,7 @@ class MirrorProcess:
         self._last_s["settings"] = began_s
 
     def _followed_groups(self, groups: set[str]) -> set[str]:
-        """Return the groups whose configs follow the source: after a partial promotion, those of mirrored topics."""
+        """Return the groups whose configs are copied. After a partial promotion, only readers of mirrored topics."""
         state = self._stored.state
         if not state.promoted.isdisjoint(self._destination.topics):
             groups &= set(() if state.cut is None else (*state.cut.groups, *state.cut.queues))

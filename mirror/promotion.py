@@ -3,12 +3,12 @@
 A planned promotion first has the mirror's process check that the source is quiet and completely copied. A forced one
 needs neither the source nor the process, and goes back to the last cut. Then both take these steps:
 
-1. Store the promotion in the state. No later cut can be stored after that.
-2. Fence the process, and any other attempt at this promotion, by giving the topics a writer of this attempt.
-3. If it is forced: save what is beyond the cut, note that in the state, and truncate.
-4. Write the groups, and let the registry give out ids again if no mirrored topic is left.
+1. Record the promotion in the mirror's stored state. No further cut can be stored until step 6.
+2. Fence the process, and any other attempt at this promotion, by giving the topics a new writer id.
+3. If it is forced: save the records beyond the cut in other topics, record that they are saved, and truncate.
+4. Commit the groups' offsets. If no mirrored topic is left, let the schema registry assign ids again.
 5. Remove the writer and store the fork offsets, in one command for many topics. Producers succeed from then on.
-6. Remove the promotion from the state.
+6. Record in the stored state that the topics are promoted, and that no promotion is in progress.
 
 Each step can be repeated, so the same command finishes one that was interrupted.
 """
@@ -55,7 +55,7 @@ class NotReady(OttlaError):
 
 
 class Promoted(NamedTuple):
-    """The result of a promotion. ``uncut`` has the partitions that are not at the cut of a forced one."""
+    """The result of a promotion. ``uncut`` names the partitions that a forced one could not bring to the last cut."""
 
     topics: tuple[str, ...]
     state: MirrorState  # before it
@@ -148,7 +148,7 @@ async def check(destination: Destination, store: StateStore, pattern: str | None
 
 
 async def resync(destination: Destination, store: StateStore, topics: tuple[str, ...]) -> list[str]:
-    """Have the mirror's process rewind these topics. Returns the new topics with removed records. Raises OttlaError."""
+    """Have the mirror's process rewind topics. Returns the topics that save removed records. Raises OttlaError."""
     before = await store.update(lambda state: replace(state, resync_wanted=(*state.resync_wanted, *topics)))
 
     def is_done(state: MirrorState) -> bool:
@@ -166,7 +166,7 @@ async def resync(destination: Destination, store: StateStore, topics: tuple[str,
 
 
 def _obstacles(state: MirrorState, topics: Collection[str], pattern: str | None, *, is_last: bool) -> list[str]:
-    """Return why these topics cannot be promoted after the state's check. ``is_last``: no mirrored topic is left."""
+    """Return the reasons against a planned promotion of ``topics``. ``is_last``: no other mirrored topic remains."""
     assert state.check is not None
     assert state.cut is not None
     found, chosen = [], set(topics)

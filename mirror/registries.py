@@ -26,7 +26,7 @@ TIMEOUT_S = 30.0
 class RegistryContent(NamedTuple):
     """A registry's content: documents of all versions, and settings by subject or context.
 
-    The empty subject stands for all. ``modes`` is None if the registry refuses to show them.
+    The subject "" stands for the whole registry. ``modes`` is None if the registry refuses to show them.
     """
 
     versions: list[dict[str, Any]]
@@ -115,7 +115,7 @@ class _Other:
         return [(each, each["version"] not in existing) for each in versions if each is not None]
 
     async def _all(self, coroutines: Iterable[Any]) -> list[Any]:
-        """Await a few at a time: the wait for a connection counts against the timeout of a request."""
+        """Await the requests AT_ONCE at a time, since waiting for a connection counts against a request's timeout."""
         return [result for some in pieces(coroutines, AT_ONCE) for result in await asyncio.gather(*some)]
 
 
@@ -126,7 +126,7 @@ SubjectVersion = tuple[str, int]
 
 
 class Differences(NamedTuple):
-    """What this registry lacks of another one: versions in the order of their import, and soft deletions.
+    """The differences from another registry: ``missing`` versions in import order, ``outdated`` ones to soft-delete.
 
     ``own`` has the versions here that the other one lacks, or has with another id.
     """

@@ -34,7 +34,7 @@ REMOVED, KEPT = "removed", "kept"
 SAVED_CONFIGS = {"cleanup.policy": "delete", "retention.ms": -1, "retention.bytes": -1}
 CONCURRENCY = 4
 TRUNCATIONS_MAX = 5
-"""If a transaction is still open after so many truncations to its beginning, the partition is copied again."""
+"""How often a log is truncated to the start of its first open transaction. If one remains, the log is emptied."""
 Keeps = Callable[[RecordBatch], bool]
 
 
@@ -44,12 +44,12 @@ def stamp_of(time_ms: int) -> str:
 
 
 def is_saved(topic: str) -> bool:
-    """Return whether a removal has created a topic. Such a topic belongs to its cluster, and is not copied."""
+    """Return whether a name is that of a topic with saved records, ``removed.*`` or ``kept.*``. No mirror copies it."""
     return re.match(rf"({REMOVED}|{KEPT})\.\d{{8}}-\d{{6}}-\d{{3}}\.", topic) is not None
 
 
 def saved_name(kind: str, stamp: str, topic: str) -> str:
-    """Return the name of a topic with saved records. It has a prefix, so that no group reads it by a pattern."""
+    """Return the name of a topic with saved records. Its prefix keeps it out of subscriptions such as ``orders.*``."""
     name = f"{kind}.{stamp}.{topic}"
     if len(name) <= MAX_TOPIC_NAME:
         return name
@@ -57,7 +57,7 @@ def saved_name(kind: str, stamp: str, topic: str) -> str:
 
 
 class Removal:
-    """One removal from topics whose writer is ``writer``. Methods raise OttlaError."""
+    """Saves and truncates log ends for the promotion or rewind that ``stamp`` identifies. Methods raise OttlaError."""
 
     def __init__(self, destination: Destination, writer: str, stamp: str) -> None:
         self._destination = destination
@@ -75,7 +75,7 @@ class Removal:
     async def save_beyond(
         self, topic: TopicMetadata, cuts: Mapping[int, PartitionCut], logs: Mapping[TopicIdPartition, MirroredLog]
     ) -> None:
-        """Save what ``cut_back`` removes from a topic, and what it must append again."""
+        """Save the records that ``cut_back`` will remove, and separately those that it truncates and appends again."""
 
         async def save(number: int, cut: PartitionCut) -> None:
             holes, log = set(cut.holes), logs[TopicIdPartition(id_of(topic), number)]
@@ -95,7 +95,7 @@ class Removal:
     async def cut_back(
         self, cuts: Mapping[str, Mapping[int, PartitionCut]], logs: Mapping[TopicIdPartition, MirroredLog]
     ) -> None:
-        """Truncate partitions to their cuts. The batches at holes lose their records."""
+        """Truncate partitions to their cuts, and empty the batches of transactions that were open at the cut."""
         destination = self._destination
         targets = {
             TopicIdPartition(id_of(destination.topics[name]), number): (name, cut)
@@ -128,7 +128,7 @@ class Removal:
         await self._flush(self._writer, target, end, chunks)
 
     async def delete_kept(self, names: Iterable[str]) -> None:
-        """Delete the topics from which ``cut_back`` has appended."""
+        """Delete the ``kept.*`` topics of these topics, whose records ``cut_back`` has appended again."""
         for name in names:
             if (kept := saved_name(KEPT, self._stamp, name)) in self._destination.topics:
                 with suppress(TopicNotFound):
@@ -172,7 +172,7 @@ class Removal:
         return common
 
     async def replaced_offsets(self, name: str, common: Mapping[int, int]) -> tuple[tuple[int, int], ...]:
-        """Return ``TopicOrigin.replaced`` after a rewind. It is read from the saved topic, so a retry gets the same."""
+        """Return each partition's range of removed offsets. It is read from the saved topic, so retries agree."""
         if (saved := self._destination.topics.get(saved_name(REMOVED, self._stamp, name))) is None:
             return ()
         logs = await self._destination.nodes.describe_logs(targets := partitions_of(saved))

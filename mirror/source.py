@@ -70,7 +70,7 @@ class ResourceConfigs(NamedTuple):
 
 
 class SourceCluster:
-    """The other cluster. All methods raise OttlaError, which is retriable if that cluster is only unavailable."""
+    """The source, read by Kafka's protocol. Methods raise OttlaError, which is retriable if it is only unavailable."""
 
     def __init__(self, settings: MirrorSettings, rng: RandomSource) -> None:
         self.kafka = BrokerConnections(settings, rng)
@@ -301,7 +301,7 @@ def _offset_query(topic: SourceTopic, number: int, which: str) -> dict[str, int]
 
 
 def _lasting(error: Any, what: str) -> OttlaError | None:
-    """Return the exception for an error code that is not retriable, or None for no error. Raises a retriable one."""
+    """Return the exception for a non-retriable error code, or None without an error. A retriable error is raised."""
     if error and error.retriable:
         raise refusal(error, what)
     return refusal(error, what) if error else None

@@ -33,7 +33,7 @@ class OwnedState:
         return self._store.state
 
     async def take_over(self, change: Callable[[MirrorState], MirrorState]) -> MirrorState:
-        """Become the owner, with a first change. Raises OttlaError."""
+        """Store this process as the mirror's owner, and apply ``change`` in the same write. Raises OttlaError."""
         now_ms = self._destination.clock.now_ms()
         return await self._store.update(
             lambda state: change(replace(state, owner=self.owner, seen_ms=now_ms, whole_ms=state.whole_ms or now_ms))

@@ -82,7 +82,7 @@ class _Pair(NamedTuple):
         )
 
     def is_failback(self, cluster_id: str, topic_id: str) -> bool:
-        """Return whether the source's topic was copied from the local one, and later than any copy the other way."""
+        """Return whether the source's topic is a copy of the local one, made after any copy in the other direction."""
         if self.their is None or (self.their.cluster_id, self.their.topic_id) != (cluster_id, topic_id):
             return False
         return self.own is None or not self.is_copy or self.own.generation < self.their.generation
@@ -90,7 +90,7 @@ class _Pair(NamedTuple):
 
 @dataclass
 class _Decisions:
-    """The topics of one round by what happens to them."""
+    """The decisions of one round: the topics to copy, to rewind first, to leave as promoted, and to refuse as loops."""
 
     copied: dict[str, TopicOrigin]
     rewinds: dict[str, dict[int, Divergence]] = field(default_factory=dict)  # before they are copied
@@ -130,7 +130,7 @@ class TopicFollower:
         return theirs, ours, state.resync_wanted, state.promotion, state.promoted
 
     async def follow(self, *, with_configs: bool) -> bool:
-        """Read the topics of both clusters, and act on what has changed. Returns whether the copier got partitions."""
+        """Create, grow and rewind topics to follow the source. Returns whether the copier got new partitions."""
         await self._source.refresh()
         await self._destination.refresh()
         if (shape := self._shape()) == self._seen and not with_configs:
@@ -229,7 +229,7 @@ class TopicFollower:
             self._name(name, "is not copied, because a topic of that name has other records here", remedy)
 
     async def _decide_failback(self, pair: _Pair, local: TopicMetadata, found: _Decisions) -> None:
-        """Make an old primary's topic a copy, unless the promotion in the source may have been only a drill."""
+        """Rewind a former primary's topic to mirror it, unless the source's promotion may have been only a drill."""
         name, state = local.name, self._stored.state
         if found.readers is None:
             found.readers = {}
@@ -387,7 +387,7 @@ class TopicFollower:
     async def _copy(
         self, selected: Mapping[str, SourceTopic], names: Iterable[str], wanted: Mapping[str, TopicOrigin]
     ) -> None:
-        """Give the copier exactly the partitions of these topics."""
+        """Store the origins of newly mirrored topics, and make the copier copy the topics ``names`` and no others."""
         here, writer = self._destination.topics, self._settings.name
         origins = {name: wanted[name] for name in names if writer_of(here[name]) == writer}
         ids = {name: id_of(here[name]) for name in origins}

@@ -1,11 +1,11 @@
 """`ottla mirror return`: sends the records since a promotion back to Apache Kafka, and moves the groups there.
 
-Kafka accepts no given offsets. So the records after the fork get the next offsets there, without the gaps that
-transactions and compaction have left here. The groups' offsets are translated.
+Kafka assigns offsets itself. So the records after the fork offset, where the promotion ended the copy, get the next
+offsets there, without the gaps that transactions and compaction have left here. The groups' offsets are translated.
 
 The topics here become read-only first, which also stops their compaction. So every attempt finds the same records,
-and skips as many as Kafka has got since the first. All attempts are one idempotent producer, whose sequence numbers
-count these records: Kafka refuses a batch that an earlier attempt has delivered late.
+and skips as many as Kafka has appended since the first attempt. All attempts are one idempotent producer, whose
+sequence numbers count these records. So a delayed batch of an earlier attempt cannot cause duplicates.
 """
 
 from bisect import bisect_left
@@ -58,7 +58,7 @@ class Plan(NamedTuple):
 
 
 class Returned(NamedTuple):
-    """What was sent. ``deleted`` names the offsets since the fork that retention or a trim had deleted here."""
+    """The numbers of records and groups sent. ``deleted`` names the offset ranges that were deleted here unsent."""
 
     records: int
     groups: int
@@ -75,7 +75,7 @@ class WayBack:
         self._writer = f"{store.state.name}/returned"
 
     async def plan(self, pattern: str | None, *, appends: bool) -> Plan:
-        """Choose the topics, or raise NotReady. With ``appends``, Kafka may have records beyond the fork offsets."""
+        """Choose the topics to send back. Raises NotReady, also if Kafka has newer records and ``appends`` is false."""
         state, here = await self._store.refresh(), self._destination.topics
         await self._kafka.refresh()
         if self._kafka.cluster_id != state.source_id:

@@ -88,7 +88,7 @@ class FieldType(msgspec.Struct, frozen=True, omit_defaults=True, cache_hash=True
 
     @property
     def has_default_precision(self) -> bool:
-        """Whether this is a frame's decimal whose precision says nothing about its values. Polars declares 38."""
+        """Whether ``ottla.types`` declares this decimal with 38 digits, as Polars does whatever the values are."""
         return (
             self.kind == "decimal" and self.takes_text and not self.is_open and self.digits + self.scale == DIGITS_MAX
         )

@@ -119,7 +119,7 @@ class FormatDecoder:
         return found, declared
 
     def framed(self, data: bytes) -> tuple[Any, FieldType]:
-        """Decode what begins with the id of a schema. Returns it with its declared type. Raises ValueError."""
+        """Decode data in the schema registry's wire format. Returns it with its declared type. Raises ValueError."""
         prefix = data[:PREFIX_SIZE]
         form = self._formats.get(prefix)
         schema = None if form else self._schema_of(data)

@@ -93,7 +93,7 @@ async def find_ranges(
     since: int | str | Mapping[int, int] | None,
     until: int | str | Mapping[int, int] | None,
 ) -> TopicRanges:
-    """Look up the committed offsets between two results of ``parse_bound``. Raises OttlaError."""
+    """Return each partition's range from ``since`` to ``until``, within the last stable offset. Raises OttlaError."""
     timeout_s = _OPTIONS.request_timeout_s
     with advising_grants(to_consume([topic])):
         metadata = await cluster.current_topic(topic, timeout_s=timeout_s)

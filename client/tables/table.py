@@ -191,7 +191,7 @@ class Table:
         return self._report.rows_of(chunk, converter)
 
     def log_warnings(self) -> None:
-        """Log what a read has skipped or could not fit."""
+        """Warn about the records that a read has skipped, and about values that did not fit their columns."""
         self._report.log_warnings(has_rest=self._selected is None or "_rest" in self._selected)
 
     async def _scan(self, ranges: TopicRanges) -> AsyncGenerator[Chunk, None]:
@@ -232,7 +232,7 @@ class Table:
         return inference.layout(has_seen_all=has_seen_all or is_small)
 
     async def _declare(self, ranges: TopicRanges, inference: LayoutInference) -> None:
-        """Give a topic without values the columns of its schema, or else those of its captured tables."""
+        """For a topic without values, take the columns from its registered schema, or else from ``connect-tables``."""
         try:
             inference.declare(schema_format((await self._registry.newest(f"{self.topic}-value"))[1]).declared)
         except (SchemaNotFound, NotAuthorized):
@@ -285,7 +285,7 @@ class Table:
         return list({it.origin: it for it in newest.values() if it.topic_id and it.topic_id in ids}.values())
 
     async def _descriptions(self) -> AsyncGenerator[Sequence[bytes | None], None]:
-        """Iterate over the values in ``connect-tables``, or over those that a node shows to this user."""
+        """Iterate over the values in ``connect-tables``. A user who may not read it gets those that a node shows."""
         access = await connect_access(self._cluster)
         if access is not None and not access.reads_tables:
             async for page in descriptions_through_node(self._cluster):

@@ -53,7 +53,7 @@ from .state import REFILL, ColumnState, TablePosition
 REST = "_rest"
 APPEND = 'Set mode = "append".'
 MISTAKEN_KEY_RECORDS = 10
-"""If a first batch has this many records and none has a key, the settings are at fault rather than the records."""
+"""If a table's first batch has at least this many records, and all lack a key field, the settings are at fault."""
 _ConvertedRun = tuple[TableLayout | None, RecordRun, ConvertedBatch | None]
 """``(layout, run, rows)``. Layout and rows are None for an unconverted run. Later runs may change the layout."""
 
@@ -98,7 +98,7 @@ class TopicRows:
                 self.bad.setdefault((self.partitions[index], self.offsets[index]), reason)
 
     def note(self, records: Columns, converted: ConvertedBatch) -> Columns:
-        """Note the offsets of converted records and the reasons of bad ones. Returns the records that became rows."""
+        """Record the offsets of converted records, and why the others failed. Returns the records that became rows."""
         failed = {error.offset: f"the value makes no row: {error.__cause__}" for error in converted.errors}
         self.bad |= {(records.partition, offset): reason for offset, reason in failed.items()}
         if failed:
@@ -237,7 +237,7 @@ class _UpsertConversion:
                 self._result.bad |= {(part.partition, offset): str(error) for offset in part.offsets}
 
     def _current_runs(self, partitions: Sequence[Columns]) -> list[RecordRun]:
-        """Note the generations that these records begin, and return the runs that no later generation supersedes."""
+        """Record the table generations (see ``table_headers``) that begin, and return the runs not superseded."""
         result, runs = self._result, [run for records in partitions for run in self._runs(records)]
         if any(map(_is_transformed, runs)):
             result.state = replace(result.state, is_transformed=True)
@@ -318,7 +318,7 @@ class _UpsertConversion:
         )
 
     def _check_given_key(self, name: str, reason: str) -> None:
-        """Raises ConfigError if a mistake in the settings would make dead letters of a whole topic."""
+        """Raise ConfigError if no record of the first batch has the key field ``name``, which the settings name."""
         result = self._result
         refused = list(result.bad.values()).count(reason)
         if refused == len(result.rows) >= MISTAKEN_KEY_RECORDS:
@@ -423,7 +423,7 @@ def _row_schema(state: ColumnState) -> pa.Schema:
 
 
 def _is_transformed(run: RecordRun) -> bool:
-    """Whether rows declare only some of their columns. The transforms of release 0.2.0 did not mark that."""
+    """Whether ``ottla.table`` has only some of the columns, as after a transform. Release 0.2.0 did not flag that."""
     table, value = run.shape.table, next(filter(None, run.records.values), None)
     if table is None or value is None or not table.columns:
         return False

@@ -24,7 +24,7 @@ from .state import CATALOG, DEFINITION, POSITION, SEQUENCE, Sequences, TablePosi
 
 
 def commit(files: DataFiles, position: TablePosition, *, merges_manifests: bool, keeps_rows: bool = False) -> Table:
-    """Commit, and return the table after that. ``keeps_rows`` marks a compaction, which incremental readers skip."""
+    """Commit ``files``, and return the new table. ``keeps_rows`` marks a compaction, which incremental readers skip."""
     files.finish()
     table, schema = files.table, files.metadata.schema()
     changes = files.added, files.removed
@@ -36,7 +36,7 @@ def commit(files: DataFiles, position: TablePosition, *, merges_manifests: bool,
 
 
 def commit_position(table: Table, position: TablePosition) -> None:
-    """Commit a snapshot that changes only the position, and no rows."""
+    """Commit a snapshot that changes only the sink's stored position (its topic id and offsets), and no rows."""
     snapshot = _next_snapshot(table, table.schema(), (), (), position, merges=False, keeps_rows=False)
     _commit_snapshot(table, snapshot, table.schema(), table.properties.get(DEFINITION, "{}"), (), ())
 
@@ -60,7 +60,7 @@ def publish(copy: TableCopy, position: TablePosition) -> Table:
 def send(
     table: Table, updates: Sequence[update.TableUpdate], requirements: Sequence[update.TableRequirement] = ()
 ) -> Table:
-    """Commit updates to a published table. Returns the updated table, or its ``TableCopy`` while one is being built."""
+    """Send updates to the catalog, once. Returns the updated table, or its ``TableCopy`` while one is being built."""
     try:
         table._do_commit((*updates,), (update.AssertTableUUID(uuid=table.metadata.table_uuid), *requirements))
     except (ValueError, BadRequestError) as error:

@@ -1,4 +1,4 @@
-"""Keeps a new copy of a captured table in a branch, until one commit makes that branch the main one.
+"""Keeps the rows of a table that its source copies again in a branch, until one commit makes it the main one.
 
 While a copy is built, the sink works on a ``TableCopy``: a view of the table whose current snapshot, schema and
 definition are those of the branch. Readers keep the old rows with the old schema. The branch begins at the main

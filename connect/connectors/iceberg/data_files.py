@@ -121,7 +121,7 @@ class DataFiles:
         return 2 * (len(self.deletes.of(entry)) + changed_rows) >= file.record_count
 
     def delete(self, entry: ManifestEntry, positions: pa.Array) -> None:
-        """Delete the rows at these positions in a file that stays. Call it once for a file."""
+        """Write position deletes for these rows of a data file, at ``finish``. Call it at most once for each file."""
         replaced = [*filter(only_target, self.deletes.files_for(entry))]
         self.removed += replaced
         self._deleted.append((entry.data_file, pa.chunked_array([*self.deletes.of(entry, replaced).chunks, positions])))

@@ -3,8 +3,8 @@
 A branch keeps its newest ``min-snapshots-to-keep`` snapshots, and those younger than ``max-snapshot-age-ms``. A branch
 or tag ends after ``max-ref-age-ms``. Each value comes from the reference, or else from the table's properties.
 
-Without a stated age, snapshots are kept for a day, and their number is limited too. A copy-on-write table with
-scattered updates is replaced at each commit. If it states no retention at all, its history is also limited by size.
+Without a stated age, snapshots are kept for a day, and their number is limited too. Scattered updates rewrite all
+files of a copy-on-write table at each commit. So if such a table states no retention, its history is limited by size.
 """
 
 from collections.abc import Iterator

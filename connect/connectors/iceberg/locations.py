@@ -1,4 +1,4 @@
-"""Keeps each directory to one table, and each table to one catalog.
+"""Prevents two tables from sharing a directory, and two catalogs from writing to the same table.
 
 Iceberg's metadata has absolute paths. So the copy of a lake, or of its catalog, names the files of the original, under
 the same UUID. A sink that wrote there would fork the table's history, and delete the original's files as unused.
@@ -71,7 +71,7 @@ def _is_of(table: Table, file: MetadataFile) -> bool:
 
 
 def check_catalog(table: Table, moved_from: str) -> None:
-    """Raise ConfigError if the table's files are those of another catalog."""
+    """Raise ConfigError if the sink last wrote the table through another catalog than this one or ``moved_from``."""
     here, name, location = address_of(table.catalog), name_of(table), table.location()
     there = table.properties.get(CATALOG) or _released_owner(table) or here
     if there not in (here, moved_from):
@@ -136,7 +136,7 @@ def newest_metadata(catalog: Catalog, name: str, error: Exception) -> MetadataFi
 
 
 def registration_advice(name: str, newest: MetadataFile) -> str:
-    """Return how to continue with a table whose catalog was restored."""
+    """Return the hint on how to register a table's newest metadata file in a catalog that was restored."""
     return (
         "If the catalog was restored, register the newest metadata, which loses nothing. With pyiceberg: "
         f"catalog.drop_table({name!r}); catalog.register_table({name!r}, {newest.location!r})."

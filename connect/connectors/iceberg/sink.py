@@ -11,7 +11,7 @@ Invariants:
 * While a new copy is built, "the table" is its branch (see ``copies``).
 * If these offsets move back, as after a rollback, the task restarts from them before it writes again.
 * A topic with bad records is not written until the task has stored their dead letters. Other topics of the batch are,
-  and their offsets make the second call skip them.
+  and their stored offsets make the repeated ``write`` skip them.
 """
 
 import asyncio
@@ -80,7 +80,7 @@ IDLE_MARGIN_S = 5.0
 REWRITTEN_BYTES_MAX, REWRITTEN_FILES_MAX = 32 << 20, 32
 """The largest table that is rewritten to give a column a wider type."""
 PAUSED = "ottla.paused"
-"""While this table property is true, the sink leaves the table to other programs."""
+"""While this table property is true, the sink commits nothing to the table, so that other programs can change it."""
 _CONFLICTS = (
     exceptions.CommitFailedException,
     exceptions.CommitStateUnknownException,
@@ -183,7 +183,7 @@ class IcebergWriter(TypedSink):
         return table
 
     def _missing_metadata(self, topic: str, error: Exception) -> str:
-        """Return the message for a catalog that names a missing file. Dropping the table is the last resort."""
+        """Return the error message, with its remedy, for a table whose current metadata file is missing."""
         name, newest = self._name(topic), locations.newest_metadata(self._connected(), self._name(topic), error)
         remedy = (
             "Restore its files. If they are lost, remove it from the catalog with pyiceberg's drop_table; the sink "
@@ -356,7 +356,7 @@ class IcebergWriter(TypedSink):
                 await self._define(stored, table)
 
     async def follow_definition(self, table: CapturedTable, written_ms: int) -> None:
-        """Add and drop columns, as the table's next record would."""
+        """Add and drop the columns of an idle table to match its source's definition, as its next record would."""
         async with self._committing:
             stored = await call(self._load, table.topic)
             if _is_paused(stored):

@@ -1,10 +1,10 @@
 """What the sink stores in a table, in the commits that write its rows.
 
-The position belongs to the rows, so it is in each snapshot's summary, and a rollback takes it back. A table property
+The position (the topic's offsets) is in each snapshot's summary, so a rollback reverts it with the rows. A property
 has a copy, for the case that another program has rewritten the table and expired all snapshots of the sink. The copy
 counts only if the sequence numbers show that the table still has the sink's last commit.
 
-The definition belongs to the schema, which a rollback does not change. It is only a property.
+The definition of the columns is only in a table property, since it belongs to the schema, which a rollback keeps.
 """
 
 import msgspec

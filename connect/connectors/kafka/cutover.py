@@ -1,7 +1,7 @@
-"""Plans a cutover: the offsets at which the groups of a Kafka cluster resume in its copy, and all that stays behind.
+"""Plans a cutover: the offsets at which the groups of a Kafka cluster resume in its copy, and what is not moved.
 
 All clients are stopped meanwhile, so each partition is read once, whatever the number of groups, and one consumer
-reads many partitions. A partition's result counts only if the source has not advanced in it during the reading.
+reads many partitions. A partition's result counts only if the connector has copied nothing of it during the reading.
 ``comparison`` has the rule of the translation. Nothing is changed in either cluster.
 """
 
@@ -39,7 +39,7 @@ from .topics import (
 
 TRIES = 5
 COMPARED, COMPARED_MIN = 200_000, 100
-"""The number of offsets before the ends that are compared, in all partitions together, and at least in each."""
+"""The last offsets to compare: COMPARED in all partitions together, but at least COMPARED_MIN in each."""
 OFFSETS_AT_ONCE, COPIES_AT_ONCE = 1_000_000, 16
 """Limits of the memory: the offsets of the partitions that are read together, and the consumers of their copies."""
 COORDINATOR_PAUSE_S, COORDINATOR_TRIES = 0.2, 150
@@ -320,7 +320,7 @@ class _Planner:
     # --- partitions --------------------------------------------------------------------------------------------------
 
     async def _check_partitions(self, window: int) -> None:
-        """Check the pending partitions. Those in which the source advances meanwhile stay pending."""
+        """Compare the pending partitions and translate their offsets. Those copied further meanwhile stay pending."""
         positions = await self._positions()
         logs = await self._logs(positions)
         begins = {

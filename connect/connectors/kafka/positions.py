@@ -46,7 +46,7 @@ def is_recreated(position: Mapping[str, Any], topic: KafkaTopic) -> bool:
 
 
 def advanced(position: dict[str, Any], reached: Mapping[int, tuple[int, Any]]) -> dict[str, Any]:
-    """Return a topic's position after partitions were read. Each has its next offset, and its last message or None."""
+    """Return a topic's position after a read. ``reached`` has each partition's next offset and last message, if any."""
     position = position | {LAST: dict(position.get(LAST, {}))}
     for number, (end, message) in reached.items():
         last = _last_record(position, number) if message is None else (message.offset(), _checksum(message))

@@ -47,7 +47,7 @@ log = logging.getLogger("ottla.connect")
 
 RECORDS_AT_ONCE, WAIT_S = 10_000, 0.05
 BUFFER_BYTES = 16 << 20
-"""The size of librdkafka's queue. A list of records has only what was in that queue."""
+"""The size of librdkafka's prefetch queue. It also bounds the bytes of the records that the source yields at once."""
 REACH_S = 10.0
 PING_S, RESPONSE_S = 2.0, 5.0
 """The interval at which an idle source pings the cluster, and the time after which the cluster counts as unresponsive.
@@ -260,7 +260,7 @@ class _Reading:
         yield Waiting("the metadata of a topic that has changed")
 
     async def _lagging_topics(self) -> set[str]:
-        """Return the topics that lack records which Kafka had PING_S ago.
+        """Return the topics whose copies have not reached the last stable offsets, which are fetched every PING_S.
 
         End-of-partition events do not suffice: with steady traffic, there is never one from all partitions at once.
         """
@@ -403,7 +403,7 @@ class _Reading:
             log.warning("%s", gap)
 
     async def _valid_position(self, name: str, topic: KafkaTopic) -> dict[str, Any]:
-        """Return a new object with the position of a topic, without the offsets if it or its copy was recreated."""
+        """Return a topic's position as a new dict, without offsets if it was recreated in Kafka or deleted here."""
         position = self._positions.get(name, {})
         if is_recreated(position, topic):
             log.warning(

@@ -85,7 +85,7 @@ async def results_of(futures: dict[Any, Any]) -> dict[Any, Any]:
 
 
 async def configs_of(kafka: admin.AdminClient, names: Iterable[str]) -> dict[str, dict[str, str]]:
-    """Return the own settings of those topics that exist, and the values of ``INHERITED`` and of the timestamp type."""
+    """Return the config overrides of each topic that exists, and its effective INHERITED configs and timestamp type."""
     if not (request := [exports.ConfigResource(exports.ConfigResource.Type.TOPIC, name) for name in names]):
         return {}
     own, configs = exports.ConfigSource.DYNAMIC_TOPIC_CONFIG.value, {}

@@ -46,7 +46,7 @@ FORM = "text"
 functions to JSON nor write it as CSV.
 """
 GROWTH_ROUNDS_MAX = 3
-"""A wider type may refuse what the narrower one took: 1.0 fits an integer, but no decimal."""
+"""How often the layout may grow for one batch. Once is not enough: 1.0 fits an integer column, but no decimal one."""
 OTHER_FOLDER = "Restore the setting, or give the sink another folder or table."
 _PLAIN = {"text": types.STRING, "bytes": types.BINARY, "int": types.INT64}
 

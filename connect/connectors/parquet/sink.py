@@ -128,7 +128,7 @@ class ParquetSink(TypedSink):
     # --- the chain of a partition -------------------------------------------------------------------------------------
 
     def _origins(self, batch: Batch) -> dict[TopicPartitionKey, CoveredRange]:
-        """Return for each partition of a batch the partition that its records were read from, as a range with end 0."""
+        """Map each partition of a batch to the one that it was read from, before transforms. ``end`` is left at 0."""
         read = {(each.topic, each.partition): (each.topic, each.partition) for each in batch.columns}
         if batch.read is not None:
             read = {(each.topic, each.partition or 0): each.coordinates[:2] for each in batch}
@@ -199,7 +199,7 @@ class ParquetSink(TypedSink):
         return found.end
 
     async def _check_inherited(self, name: str, found: CoveredRange, topic_id: str, first: int) -> None:
-        """Raise ConfigError for a file with another topic id, unless a restored or promoted topic continues it."""
+        """Raise ConfigError for a file of another topic id, unless this topic is a restored or promoted successor."""
         origin = await final_origin(self._client.cluster, found.topic, topic_id)
         # Files never change, so the last one of an idle partition may have the id of the origin's own origin. It is
         # passed only if none of the records to write would count as written.

@@ -175,7 +175,7 @@ def joined(position: Mapping[str, Any], stored: Iterable[Mapping[str, Any]]) -> 
 
 
 def complete_copies(position: Mapping[str, Any]) -> Iterator[tuple[str, str, int, str]]:
-    """Yield the schema, name, generation and topic id of the tables whose generation began with a copy that is done."""
+    """Yield schema, name, generation and topic id of each table whose generation began with a now finished snapshot."""
     for part in position.parts if isinstance(position, SplitPosition) else (position,):
         for name, state in part.get("tables", {}).items():
             if state.get("is_copy") and not state.get("copies"):

@@ -347,7 +347,7 @@ class PostgresSource(Source):
     async def _prepare_topics(
         self, context: SourceContext, catalog_snapshot: CatalogSnapshot, system: str, start: Checkpoint | None
     ) -> None:
-        """Claim the topics before the slot is created, so that a refused source retains no WAL."""
+        """Create and claim the tables' topics before the slot is created, so that a refused source retains no WAL."""
         states = {} if start is None else start.tables
         self._system, self._resumed = system, set(states)
         check_exclusions(states, catalog_snapshot)
@@ -360,7 +360,7 @@ class PostgresSource(Source):
             await self.capture_topics.declare(tables, self._resumed, may_share=self.share_topics)
 
     async def _report_copies(self, position: Mapping[str, Any]) -> None:
-        """Tell sinks which copies are complete at a stored position."""
+        """Tell sinks which table snapshots are complete at a stored position, so that they can publish the rows."""
         if self.capture_topics is not None:
             for copy in complete_copies(position):
                 await self.capture_topics.report_copy(*copy)
@@ -536,7 +536,7 @@ class PostgresSource(Source):
 
 
 def _names_slot(position: Any, system: str, slot: str) -> bool:
-    """Return whether a position may be in this slot. One of an earlier release names neither slot nor server."""
+    """Return whether a position may belong to this slot and server. One of an earlier release names neither."""
     if not isinstance(position, dict) or "lsn" not in position:
         return False
     origin = origin_of(position, slot)

@@ -253,7 +253,7 @@ class ChangeStream:
             self._reading = None
 
     def _take(self, count: int, checkpoint: Checkpoint) -> Items:
-        """Return the first records as one item, which is stored as a whole together with its position."""
+        """Remove the first ``count`` produced entries, and return them as one item that ends at ``checkpoint``."""
         entries, self._changes.produced = self._changes.produced[:count], self._changes.produced[count:]
         produced: list[Item] = []
         for entry in entries:

@@ -2,7 +2,7 @@
 
 Changes are applied together, and halved if the database refuses them. A change that conflicts with another row stays
 pending: the source had no conflict, so a record that resolves it is still to come. Rows that exchange unique values
-block each other. They are vacated and written again within one savepoint, so readers never miss them.
+block each other. Their unique values are freed and written again in one savepoint, so readers never miss the rows.
 """
 
 from collections.abc import Sequence

@@ -43,7 +43,7 @@ _NO_NUMBER = re.compile(rb'"(?!(?:-?[0-9]+(?:\.[0-9]+)?)?")')
 
 
 class Keying(NamedTuple):
-    """How records identify their rows: by the columns ``names``. ``order`` is that of the record's key, if known."""
+    """The columns that identify a row (``names``), and their ``order`` in a record's key, which is empty if unknown."""
 
     names: tuple[str, ...]
     order: tuple[str, ...]

@@ -215,7 +215,7 @@ def _inferred_definition(
 
 
 def null_columns(database: Database, runs: Sequence[RecordRun], known: Collection[str]) -> dict[str, str | None]:
-    """Return the first row's fields in order, with the types that later rows show for those that are not ``known``."""
+    """Return the first row's fields in order. Those not ``known`` get their type from later rows; the rest get None."""
     rows = ((run, row_at(run.records, n)) for run in runs for n, value in enumerate(run.records.values) if value)
     first = next(rows, None)
     types: dict[str, str | None] = dict.fromkeys(first[1] if first and not first[0].shape.types else ())

@@ -1,7 +1,7 @@
-"""Keeps the records of a new copy in ``ottla_connect_staged`` until the copy is complete.
+"""While a source copies all rows of a table again, keeps these records in ``ottla_connect_staged`` until it is done.
 
 From a copy's first record on, each batch for its table is stored there as it is, in the transaction that stores the
-batch's offsets. One transaction later applies all these batches in their order, and deletes them. So readers see the
+batch's offsets. Later, one transaction applies all these batches in their order, and deletes them. So readers see the
 old rows and then the new ones, and the table is never replaced: it keeps its grants, indexes, views and constraints.
 """
 

@@ -103,7 +103,7 @@ class Facts:
 
 
 def advance_generations(facts: Facts, runs: Sequence[RecordRun]) -> list[RecordRun]:
-    """Put each source table's highest generation into ``facts``. Returns a run of each new one that replaces rows."""
+    """Record each source table's highest generation. Returns one run for each new generation that empties the table."""
     replacing: dict[tuple[str, ...], RecordRun] = {}
     headed = [(run.shape.table, run) for run in runs if run.shape.table is not None]
     for header, run in sorted(headed, key=lambda each: (each[0].generation, each[1].records.timestamps_ms[0])):

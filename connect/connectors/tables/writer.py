@@ -207,7 +207,7 @@ class DatabaseWriter:
         return TableName(name.schema, folded(name.table)) if self._ignores_case else name
 
     def is_replaced(self, facts: Facts, topic: str, table: DestinationTable | None) -> bool:
-        """Whether the table to which records of a topic were written has been dropped since."""
+        """Whether the table to which a topic was written has since been dropped, and perhaps created again."""
         about = topic, *self.positions.owner
         known = facts.get(Fact.TABLE_ID, *about)
         is_restored = table is not None and facts.get(Fact.OFFSETS_ID, *about) != self.offsets_id
@@ -232,7 +232,7 @@ class DatabaseWriter:
         return offsets
 
     async def _resume(self, name: TableName, topic: str, topic_id: str) -> None:
-        """Rewind a topic if its table was dropped, and note a staged copy."""
+        """Reset a topic's offsets to 0 if its table was dropped, and remember whether the table has staged batches."""
         await self.database.lock(name, is_exclusive=True)
         facts = await self.facts(name)
         if self.is_replaced(facts, topic, await self.describe(name)):
@@ -785,7 +785,7 @@ class _TableWrite:
                 change.reason, self.left[identity] = reason, change
 
     async def _explain(self, failed: ChangeError, changes: TableChanges) -> None:
-        """Remove the cause of a rejected write, or raise an error that blames either the record or the destination."""
+        """Drop a NOT NULL that has refused a row, or raise an error that blames the record or the destination."""
         change, error = changes.by_row[failed.identity], failed.error
         if change.is_typed and error.null_in in self._schema.table.columns:
             return await self._schema.allow_null(error.null_in)
