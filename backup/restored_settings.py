@@ -155,7 +155,7 @@ ResponseT = TypeVar("ResponseT", bound=Response)
 async def groups_without_progress(
     client: Client, nodes: Nodes, image: MetadataImage, groups: Collection[str], prefix: str
 ) -> set[str]:
-    """Return the ``groups`` whose settings may be restored: those that do not exist here. Print the others."""
+    """Return the ``groups`` that do not exist here, to restore their settings. Print those that exist and differ."""
     if not groups:
         return set()
     _, present = await nodes.read_metadata()

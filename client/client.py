@@ -217,7 +217,7 @@ class Client:
         that is open for longer than ``timeout_s``. The other arguments are those of ``producer``; ``acks`` is always
         "all". Raises ConfigError.
 
-        With a ``consumer`` in a group, its positions are committed together with the records, and only so from then on.
+        A group ``consumer`` commits its positions together with the records, and from then on only in transactions.
         After an abort it returns the same records again.
 
         Example:

@@ -36,7 +36,7 @@ def _restored(kind: type[OttlaError], arguments: tuple[object, ...]) -> OttlaErr
 
 
 def _picklable(value: object) -> object:
-    """Return an attribute as it is, unless it is another library's exception that would fail to unpickle."""
+    """Return ``value``, or a RuntimeError with its type and text if it is an exception that pickling would break."""
     if isinstance(value, BaseException):
         import pickle
 

@@ -331,7 +331,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
             self.state.replay(record, now_ms)
 
     def _accumulate(self, records: list[EncodedRecord], now_ms: int) -> bool:
-        """Add records to the current batch or to a new one. Returns False if the log may refuse them."""
+        """Add records to the current or a new batch. False: append them alone, as they are large or may be refused."""
         leader, partition_log = self.replica.leader, self.replica.log
         if not self._has_appended or leader is None or not leader.enough_replicas() or partition_log.refuses_producers:
             return False

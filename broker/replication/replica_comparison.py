@@ -342,7 +342,7 @@ class ReplicaComparison:
         return found
 
     async def _tell(self, scrub: _Scrub, nodes: Collection[BrokerId], step: ScrubStep, problem: str = "") -> bool:
-        """Send a verdict. Returns whether all replicas have executed it."""
+        """Send a verdict to ``nodes``. Returns whether all of them have executed it."""
         request = replace(scrub.request, step=step, problem=problem)
         results = await asyncio.gather(*(self._execute(node, request) for node in nodes))
         return not any(isinstance(each, str) for each in results)

@@ -108,7 +108,7 @@ class HttpAuthenticator:
         return {}
 
     async def mode(self) -> str:
-        """Return the cluster's mode. Raises AuthenticationFailed, and ConnectFailed if no node responds."""
+        """Return the cluster's security mode. Raises AuthenticationFailed, and ConnectFailed if no node responds."""
         return (await self._session(await self.headers(), {})).mode
 
     async def request(

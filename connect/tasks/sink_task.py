@@ -273,7 +273,7 @@ class SinkTask(BaseTask):
                 dead += error.bad
 
     async def _write_part(self, part: Batch) -> bool:
-        """Transform and write records. Returns False if none is left. Raises Bad with the record as it was read."""
+        """Transform and write records. Returns False if the transform drops all. Raises Bad with the source record."""
         if self._is_stopping:  # the rest of a failed batch is redelivered at the next start
             raise ConnectionError("the sink ends")
         transformed, origins = (part, None) if self._transform is UNCHANGED else self._transformed(part)

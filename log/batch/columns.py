@@ -215,7 +215,7 @@ class _Layout(NamedTuple):
 
 
 def _layout_at(data: bytes, position: int, offset_bytes: int) -> _Layout | None:
-    """Return the layout of the record at ``position``, or None unless it has no headers and a 1-byte timestamp delta.
+    """Return the layout of the record at ``position``, assuming a 1-byte timestamp delta and no headers, or None.
 
     This is a guess: records that do not fit it are decoded one by one.
     """

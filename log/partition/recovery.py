@@ -308,7 +308,7 @@ class _Recovery:
                     break  # a torn tail may follow
 
     def _scan_from(self, segment: Segment, offset: Offset, *, verify: bool) -> tuple[int, CorruptBatch] | None:
-        """Read epochs and producer state from the batches from ``offset`` on."""
+        """Replay epochs and producer state from ``offset`` on. Returns a corrupt batch's position and error, if any."""
         position = segment.position_of(offset)
         expected = None
         try:

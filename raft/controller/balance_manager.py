@@ -70,7 +70,7 @@ Propose = Callable[[Body], Awaitable[CommandResult | None]]
 
 
 class BalanceManager:
-    """The controller's driver of automatic moves. ``on_change`` gets each command that has taken effect."""
+    """The controller's driver of automatic moves. ``on_change`` gets each accepted move and each node's retirement."""
 
     def __init__(
         self,

@@ -64,7 +64,7 @@ class RegisterBroker(msgspec.Struct, frozen=True, forbid_unknown_fields=True, ta
     It gets a broker epoch and is fenced. This is idempotent by incarnation id.
 
     ``unclean`` means that the broker itself knows its last stop was unclean. ``quarantined`` means that its recovery
-    quarantined data that was valid before, so it does not count as last known leader either.
+    quarantined data that was valid before, so the broker no longer counts as any partition's last known leader.
     """
 
     broker_id: _BrokerId

@@ -26,7 +26,7 @@ class FixedKind(NamedTuple):
 
     @property
     def meaning(self) -> str:
-        """A description of the kind. A release that changes it needs a new store."""
+        """The windows as text, recorded for their store. An application that changes them needs a new store."""
         return f"windows of {self.size_ms} ms every {self.every_ms} ms"
 
     def starts_of(self, time_ms: int) -> Sequence[int]:

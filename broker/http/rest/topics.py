@@ -56,7 +56,7 @@ _FIELDS: dict[str, Callable[[RestContext, SamplePair, Topic], Any]] = {
 
 
 class DryRun(msgspec.Struct, forbid_unknown_fields=True):
-    """The query of a change. With ``dry_run``, the change is only validated."""
+    """The URL parameters of a request that changes something. With ``dry_run``, the change is only validated."""
 
     dry_run: bool = False
 

@@ -1,4 +1,4 @@
-"""The types that a term such as ``day(at)`` implies for fields with ISO 8601 text, in a new table."""
+"""Infers date or timestamp types for a new table's ISO 8601 text fields that it is partitioned by, as ``day(at)``."""
 
 from collections.abc import Iterator, Sequence
 

@@ -273,7 +273,7 @@ class ChangeDecoder:
         self._fast.clear()
 
     def announce(self, writer: TableWriter, lsn: int, transaction: int | None, time_us: int) -> None:
-        """Produce the record that begins the generation of a writer."""
+        """Produce the truncate record that begins a new generation: later rows replace all earlier ones."""
         self.produced += writer.records(RowChange("t", None, None, lsn, transaction, time_us))
 
     def copy_again(self, name: str, reason: str) -> None:

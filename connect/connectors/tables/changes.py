@@ -186,7 +186,7 @@ class Decoder:
         return self._layouts[fields]
 
     def _lacking_columns(self, present: dict[str, str]) -> tuple[str, ...]:
-        """Return the columns whose values the source has left out of a row with the ``present`` ones."""
+        """Return the columns whose values the source has omitted from a row. ``present`` has the row's columns."""
         absent = self._absent_columns(present)
         lacks = tuple(name for name, declared in absent.items() if declared not in NEVER_OMITTED)
         if absent and not self._shape.is_obsolete and (self.is_transformed or not lacks):
