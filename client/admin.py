@@ -244,7 +244,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
     async def alter_broker_config(
         self, broker: BrokerId | None, config: Mapping[str, object], *, validate_only: bool = False
     ) -> None:
-        """Change configs of a broker. None changes the default for all brokers that do not set their own value.
+        """Change configs of a broker. If ``broker`` is None, change the default for brokers without their own value.
 
         Raises ConfigError, RequestFailed.
         """
@@ -286,7 +286,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
     async def delete_records(
         self, topic: str, offsets: Mapping[int, int | None], *, validate_only: bool = False
     ) -> dict[int, int]:
-        """Delete all records below these offsets. None means up to the current high watermark.
+        """Delete the records below ``offsets``, given by partition. An offset of None means the current high watermark.
 
         The records are unreadable at once; their disk space is freed later. Returns the first available offset of each
         partition. ``validate_only`` only checks the deletion.
@@ -368,7 +368,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
 
         None cancels a move. Returns a result for each replica in order; **a refused one has an ``error``**. The node
         then copies in the background, and ``log_directories`` shows its progress. ``validate_only`` only checks the
-        moves. Raises ConfigError, ConnectionLost, and RequestFailed, also if the cluster is at level 1.
+        moves. Raises ConfigError, ConnectionLost, and RequestFailed, also if the cluster is at feature level 1.
         """
         check_integer("node", node)
         return await move_to_directories(self._cluster, BrokerId(node), moves, validate_only=validate_only)
@@ -415,8 +415,8 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
     async def finalize_upgrade(self, *, without: Iterable[int] = ()) -> dict[int, str]:
         """Raise the cluster's feature level by one. **No node can go back to the old release afterwards.**
 
-        ``without`` are nodes that never come back; the cluster forgets them. Each other node first saves a copy of the
-        metadata. Returns the paths of these files by node. Raises RequestFailed if a node is old or silent.
+        ``without`` are nodes that never come back; the cluster forgets them. Every other node first saves a copy of the
+        metadata. Returns the files' paths by node. Raises RequestFailed if a node is not upgraded or does not respond.
         """
         gone = {BrokerId(node) for node in without}
         found = (await self.describe_cluster()).nodes
@@ -426,7 +426,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
     async def retire_node(self, node: int) -> None:
         """Remove a stopped node without replicas from the cluster. Its data directory cannot join again.
 
-        Raises RequestFailed, also if the cluster is at level 1.
+        Raises RequestFailed, also if the cluster is at feature level 1.
         """
         await change(self._cluster, RetireNodeRequest(BrokerId(node), self._change_id()), ConfigsAltered)
 
@@ -435,7 +435,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
         return await list_transactions(self._cluster)
 
     async def abort_transaction(self, transactional_id: str, *, validate_only: bool = False) -> None:
-        """Abort a producer's open transaction, and fence the producer. ``validate_only`` only checks that.
+        """Abort a producer's open transaction, and fence the producer. ``validate_only`` only runs the checks.
 
         Raises OttlaError if the id has no open transaction, or one whose end is already decided.
         """
@@ -485,7 +485,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
         connector: str | None = None,
         limit: int | None = None,
     ) -> list[DeadLetterDescription]:
-        """Return the dead letters that were not retried: of a queue, a Streams ``application`` or a ``connector``.
+        """Return the dead letters of a queue, a Streams ``application`` or a ``connector``, except retried ones.
 
         Each has the ``topic``, ``partition``, ``offset``, ``key`` and ``value`` of what failed, the ``reason`` and the
         ``attempts``. ``record`` is the record in the dead-letter topic. At most ``limit`` are read. Raises
@@ -496,7 +496,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
         return await list_dead_letters(self._cluster, topic, group, application, connector, limit=limit)
 
     async def retry_dead_letters(self, topic: str, group: str) -> RetriedJobs:
-        """Deliver the dead jobs of a queue to its group again, with all their attempts.
+        """Deliver the dead jobs of a queue to its group again, each with the full number of attempts.
 
         The result counts the jobs that were ``retried``, that were ``not_dead`` any more, and that retention had
         ``deleted``. ``failed`` counts the others by error. Raises as ``list_dead_letters`` does.
@@ -574,7 +574,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
     async def _change(self, request: Request, *, done_already: ErrorCode | None = None) -> None:
         """Send a change to the quorum.
 
-        If an attempt got no response, ``done_already`` from a later one means that the first was applied.
+        If an attempt got no response, the error code ``done_already`` from a retry means that the change was applied.
         """
         response, unsure = await self._cluster.ask_any(request, timeout_s=TIMEOUT_S, attempt_s=CHANGE_TIMEOUT_S)
         if isinstance(response, TopicChanged):

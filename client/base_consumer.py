@@ -140,7 +140,7 @@ class BaseConsumer(ABC, Generic[K, V]):
     async def _ready(self) -> None:
         """Prepare for a read.
 
-        The records of the previous one are finished, or rewound if their loop was interrupted.
+        The previous read's records are marked as finished, or are read again if the loop over them was interrupted.
         """
         if self._guard.needs_check:
             await self.start()

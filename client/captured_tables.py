@@ -48,7 +48,7 @@ class CapturedTable(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def origin(self) -> tuple[str, str, str]:
-        """The source, the schema and the table."""
+        """The names of the source connector, the database schema and the table."""
         return self.header.source, self.header.schema, self.header.table
 
     @property

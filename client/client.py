@@ -377,8 +377,8 @@ class Client:
 
         Of several topics, workers get jobs of a later one only while those before it have none.
 
-        In a topic that is new for it, the group begins at ``start``: "earliest", "latest", or a timedelta for the
-        records of this last time. Without it, the group's config decides, or "earliest" if that is not set. ``key`` and
+        In a topic that it has not read, the group begins at ``start``: "earliest", "latest", or a timedelta for the
+        records up to that age. Without it, the group's config decides, or "earliest" if that is not set. ``key`` and
         ``value`` are types or codecs (see ``serializers``). A job that they cannot decode goes to the dead letters.
         Raises ConfigError.
 

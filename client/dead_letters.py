@@ -1,7 +1,7 @@
 """Reads the dead letters of queues, Streams applications and connectors, and retries those of queues.
 
 A dead letter is a record in a dead-letter topic, whose headers say where it came from and why it failed. A retry
-deletes none. It commits offsets of a *retry group* in that topic instead, and the dead letters from there on *wait*.
+deletes none. It commits offsets of a *retry group* in that topic instead, and later dead letters count as not retried.
 A queue needs that too: below its start offset, a share partition cannot tell a job that is done from a dead one.
 
 An application's dead letters are retried by its own steps, and a connector's by the rules of ``connect.dead_letters``.
@@ -173,7 +173,7 @@ class NoDeadLetterTopic(ConfigError):
 class QueueDeadJobs:
     """The dead jobs of one topic for one group. The methods raise OttlaError.
 
-    With ``warn``, a user needs no permission for the retry group, and is told that jobs may then be retried twice.
+    With ``warn``, a missing permission on the retry group is no error: ``warn`` reports that jobs may be retried twice.
     """
 
     def __init__(self, cluster: Cluster, topic: str, group: str, warn: Warn | None = None) -> None:
@@ -187,7 +187,7 @@ class QueueDeadJobs:
         return {entry.name: entry.value for entry in await describe_configs(self._cluster, group=self._group)}
 
     async def require_permissions(self, *, retries: bool) -> None:
-        """Raise NotAuthorized, with all that is missing, if the user may not list the dead jobs, or retry them."""
+        """Raise NotAuthorized if the user may not list the dead jobs or, with ``retries``, may not retry them."""
         try:
             stored_in = configured_topic(await self._configs(), self._topic)
         except NotAuthorized:  # the advice then assumes the default
@@ -276,7 +276,7 @@ class QueueDeadJobs:
 
 
 def newest_of_each_job(letters: Iterable[DeadLetterDescription]) -> list[DeadLetterDescription]:
-    """Return one dead letter for each job, the oldest first."""
+    """Return the dead letter of each job's latest delivery, sorted by timestamp."""
     # After a failover, both leaders may have written the dead letter, and only the first may have known its reason.
     ordered = sorted(letters, key=lambda each: (each.acquisition, each.reason != REASON_LOST))
     newest = {(each.partition, each.offset): each for each in ordered}

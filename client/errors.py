@@ -67,7 +67,7 @@ class Fenced(OttlaError):
 
 
 class Conflict(OttlaError):
-    """The condition of a send did not hold, so nothing was stored. Read the key again, and decide anew.
+    """The ``after`` condition of a send did not hold, so nothing was stored. Read the key again before you retry.
 
     ``offset`` is that of the key's newest record, or None if it has none.
     """
@@ -107,7 +107,7 @@ class TransactionAborted(OttlaError):
 class CommitUnknown(OttlaError):
     """No coordinator responded to the commit in time. The transaction is either committed or aborted as a whole.
 
-    The next transaction with this id first finds out, and aborts it if it is still open.
+    The next transaction with this id first determines the outcome, and aborts this one if it is still open.
     """
 
     code = "OTTLA-COMMIT-UNKNOWN"

@@ -18,7 +18,7 @@ WARNING_SHARE = 0.9
 
 
 async def expiry_reason(cluster: Cluster, topic: str, oldest_ms: int | None) -> str | None:
-    """Return a warning if ``topic`` already deletes records of this timestamp, or None."""
+    """Return a warning if the timestamp ``oldest_ms`` is already past the topic's ``retention.ms``, or None."""
     if oldest_ms is None or (age_ms := cluster.clock.now_ms() - oldest_ms) < RECENT_MS:
         return None
     with suppress(OttlaError):  # the records are stored, whatever becomes of the warning

@@ -36,12 +36,12 @@ class Need(NamedTuple):
 
 
 def to_produce(topic: str) -> list[Need]:
-    """Return the permissions of a producer. Its first record may create the topic."""
+    """Return the permissions that a producer needs. Its first record may create the topic."""
     return [Need("write", "topic", topic), Need("create", "topic", topic, is_optional=True)]
 
 
 def to_consume(topics: Iterable[str], group: str | None = None) -> list[Need]:
-    """Return the permissions of a consumer, or of a queue's worker."""
+    """Return the permissions that a consumer or a queue's worker needs."""
     return [*(Need("read", "topic", topic) for topic in topics), *([Need("read", "group", group)] if group else [])]
 
 
@@ -93,7 +93,7 @@ def grant_commands(who: str, needs: Iterable[Need]) -> list[str]:
 
 
 def _arguments(needs: Iterable[Need]) -> Iterator[list[str]]:
-    """Yield the arguments of each command. Consume and produce come first, being shorter."""
+    """Yield the arguments of each ``ottla acl grant``, with the shorthands ``consume`` and ``produce`` if they fit."""
     lacking: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
     for need in needs:
         lacking[need.resource_type, need.granted_as or need.name].add(need.operation)

@@ -319,8 +319,8 @@ class GroupConsumer(BaseConsumer[K, V]):
     def lag(self) -> dict[TopicPartition, int | None]:
         """Return, by partition, the number of records between the position and the last known end of the log.
 
-        The end is None until the first response. For partitions that are not being fetched, because they are paused or
-        their buffer is full, it is a few seconds old at most.
+        The lag is None until the first response. For partitions that are not being fetched, because they are paused or
+        their buffer is full, the end offset is a few seconds old at most.
         """
         return self._lag()
 
@@ -396,7 +396,7 @@ def topic_id_of(consumer: GroupConsumer[Any, Any], topic: str, partition: int) -
 async def fetch_commits(
     consumer: GroupConsumer[Any, Any], keys: Iterable[tuple[str, int]]
 ) -> dict[tuple[str, int], tuple[int, str]]:
-    """Return the committed offset and metadata of assigned partitions, without commits for a deleted topic."""
+    """Return the committed offset and metadata of assigned partitions, ignoring commits with an old topic id."""
     found = await consumer._assigned.commits.fetch(map(pair, keys))
     return {
         key: (commit.offset, commit.metadata)

@@ -23,7 +23,7 @@ Around = Callable[[T], AbstractContextManager[Any] | AbstractAsyncContextManager
 
 
 def check_handler(handler: object) -> None:
-    """Refuse what cannot handle a job or record. Raises ConfigError."""
+    """Raise ConfigError if the handler is not callable, or is a generator function."""
     if not callable(handler):
         raise ConfigError(f"the handler is {handler!r:.100}.", hint="Give a function that takes one job or record.")
     if _is_generator(handler):
@@ -125,7 +125,7 @@ class HandlerThreads:
         self._count = self._busy = 0
 
     def call(self, function: Callable[[T], object], item: T) -> "asyncio.Future[Outcome]":
-        """Begin a call. The future has its result and its exception."""
+        """Call ``function(item)`` in a thread. The future gets a pair: an awaitable result or None, and any error."""
         outcome: asyncio.Future[Outcome] = self._loop.create_future()
         context = contextvars.copy_context()
 

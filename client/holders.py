@@ -39,7 +39,7 @@ class Loop:
     def over(
         cls, begin: "Callable[[Loop], AsyncGenerator[T, None]]", on_left: Callable[[], object]
     ) -> AsyncGenerator[T, None]:
-        """Return the generator that ``begin`` makes for a new loop.
+        """Create a Loop, and return the async generator that ``begin`` makes for it.
 
         ``on_left`` is called when the loop is left, before its task can catch the exception that has ended it.
         """

@@ -3,7 +3,7 @@
 The calls that are made for one leader in one turn of the event loop share a request, and each is retried by itself.
 
 A conditional append is one idempotent batch. The leader may refuse it without using up its sequence, so a producer id
-has only one in flight. A client therefore keeps as many producer ids as it has had concurrent appends. After an attempt
+has at most one append in flight. So a client keeps as many producer ids as it had concurrent appends. After an attempt
 whose outcome is unknown, the id is not used for another append: that attempt may still arrive.
 """
 
@@ -71,9 +71,9 @@ NO_CONDITIONS = "after is not for transactions: other records of the key could b
 
 
 class ConditionalBatch(NamedTuple):
-    """The records of one key, with their size in bytes. An ``after`` of None stands for ``NEW``.
+    """Records of one key, to append if its newest record has the offset ``after``. None stands for ``NEW``.
 
-    ``topic_id`` names the topic to which the offset belongs, if the caller knows it.
+    ``topic_id`` is the topic in which ``after`` was read, if the caller knows it. ``size`` is in bytes.
     """
 
     topic: str
@@ -119,7 +119,7 @@ class _Destination(NamedTuple):
 
 @dataclass(slots=True)
 class _Request:
-    """The calls for one request."""
+    """The lookups or conditional appends that share one request, with the futures of their results."""
 
     items: list[Any] = field(default_factory=list)
     batches: list[bytes] = field(default_factory=list)
@@ -186,7 +186,7 @@ class KeyCalls:
     async def get(
         self, topic: str, key: object, decoding: Decoding, wait_s: Duration, timeout_s: Duration
     ) -> ConsumerRecord[Any, Any] | None:
-        """Do the work of ``Client.get``."""
+        """Return a key's newest record, or None if it has no value within ``wait_s``. See ``Client.get``."""
         clock, encoded = self._cluster.clock, await _encoded_key(topic, key, decoding)
         end_s, limit_s = clock.monotonic() + seconds_from_zero("wait_s", wait_s), seconds_of("timeout_s", timeout_s)
         while True:
@@ -206,7 +206,7 @@ class KeyCalls:
     async def history(
         self, topic: str, key: object, decoding: Decoding, start: int, limit: int | None, timeout_s: Duration
     ) -> list[ConsumerRecord[Any, Any]]:
-        """Do the work of ``Client.history``."""
+        """Return up to ``limit`` records of a key from the offset ``start``, oldest first. See ``Client.history``."""
         if type(start) is not int or not 0 <= start < 1 << 63:
             raise ConfigError(f"start is {start!r:.100}.", hint="Give an offset.")
         if limit is not None and (type(limit) is not int or limit < 1):

@@ -31,7 +31,7 @@ async def read_state(client: Client, name: str) -> LoggedState:
 
 
 async def _last_record(client: Client, name: str) -> tuple[bytes, int]:
-    """Return the encoded state, and the end of its log."""
+    """Return a mirror's newest encoded state, and the end offset of its state topic."""
     topic, value = STATE_PREFIX + name, None
     async with client.consumer(topic, start="earliest") as consumer:
         if not (end := (await consumer.end_offsets())[0]):
@@ -71,7 +71,7 @@ class MirrorReport(NamedTuple):
     """A mirror at one moment.
 
     ``state`` is running, stopped, promoting or promoted. A cut is a consistent set of the source's offsets that the
-    mirror has copied. ``lag_s`` is the age of the last cut that covered everything, and ``cut_age_s`` that of the cut
+    mirror has copied. ``lag_s`` is the age of the last complete cut, and ``cut_age_s`` that of the cut
     to which a forced promotion goes back.
     """
 
@@ -111,7 +111,7 @@ def report_of(state: MirrorState, now_ms: int) -> MirrorReport:
 
 
 def _topic_problems(state: MirrorState) -> dict[str, str]:
-    """Return what keeps each topic as a whole from following the source."""
+    """Return, by topic, the problem that blocks the mirroring of the whole topic."""
     return {name: notice.problem.rstrip(".") for notice in state.notices if notice.blocks for name in notice.topics}
 
 
@@ -180,7 +180,7 @@ class _Outline(MirrorState, frozen=True):
 
 
 async def describe_mirror(client: Client, name: str, topics: Container[str]) -> MirrorReport:
-    """Return the report of one mirror in a cluster with these topics. Raises OttlaError."""
+    """Return the report of one mirror. ``topics`` has the names of the cluster's topics. Raises OttlaError."""
     value, _ = await _last_record(client, name)
     rows, with_notices, size = [], {}, 0
     with _decoding(name):

@@ -1,4 +1,4 @@
-"""The header ``ottla.types``, which says what text in a JSON object is a number.
+"""The header ``ottla.types``, which says which strings in a record's JSON value stand for numbers.
 
 ``send_table`` writes a decimal as text, which no JSON library rounds, and JSON has neither NaN nor infinities. The
 header is a JSON object with the type of each field that may have such text:

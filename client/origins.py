@@ -1,4 +1,4 @@
-"""Whether a position that was stored for one topic holds in another, which was restored or promoted from it.
+"""Decides whether an offset that was stored for a topic is valid in a copy of it: a restore or a promoted mirror.
 
 Such a copy has a new id and the offsets of its origin. In each partition, the two have the same committed records
 below the fork offset. From there on, the copy lacks the origin's records, or has others at their offsets. So whoever
@@ -23,7 +23,7 @@ PAUSE_S, LAG_S = 0.1, 5.0
 
 
 def continues(origin: TopicOrigin | None, topic_id: str, partition: int, offset: int) -> bool:
-    """Whether a position that was stored for the topic ``topic_id`` holds in a topic with this origin."""
+    """Whether an offset that was stored for the topic ``topic_id`` is still valid in a copy with this ``origin``."""
     return origin is not None and origin.topic_id == topic_id and offset <= origin.fork(partition)
 
 
@@ -33,7 +33,7 @@ def lacks_origins(response: ErrorResponse) -> bool:
 
 
 async def origin_of(cluster: Cluster, topic_id: str) -> TopicOrigin | None:
-    """Return the origin of a topic, if it has one. It needs the permission to describe it. Raises OttlaError."""
+    """Return the origin of a copied topic, or None. This needs ``describe`` on the topic. Raises OttlaError."""
     described = await _described(cluster, topic_id)
     return None if described is None else described.origins[0]
 

@@ -98,7 +98,7 @@ class SendsColumns(ABC, Generic[K, V]):
         a codec a value is a JSON object, and a key is text. This needs the extra ``tables``.
 
         Raises ConfigError, UnencodableRecord for a row that cannot be written without a change, and the errors of
-        ``send``. Once sending has begun, an error's ``rows_sent`` is the number of first rows that are acknowledged.
+        ``send``. Once sending has begun, an error's ``rows_sent`` is the number of leading rows that are acknowledged.
         """
 
         async def send() -> int:
@@ -326,7 +326,7 @@ class Producer(SendsColumns[K, V]):
 
         A ``value`` of None is a tombstone. ``timestamp_ms`` is in milliseconds since 1970 and defaults to now. If the
         call is cancelled, the record may still be sent. With ``delay_s`` or ``deliver_at``, no worker of a queue gets
-        the record before that time; consumers do.
+        the record before that time; consumers get it at once.
 
         In a topic with ``key.index``, ``after`` is a condition: the offset of the key's newest record, or ``NEW`` if it
         must have none. If that does not hold, nothing is stored, and Conflict is raised.
@@ -367,7 +367,7 @@ class Producer(SendsColumns[K, V]):
         return [self._encode(topic, value, key, fields, None, None) for value in values]
 
     async def _send_if(self, records: list[Encoded], after: After) -> list[RecordMetadata]:
-        """Append records under a condition, once the records that were sent before them are acknowledged."""
+        """Append records if ``after`` holds, once the records that were sent before them are acknowledged."""
         if self._key_calls is None:
             raise ConfigError(NO_CONDITIONS, hint="Send it with a producer.")
         self._started()
@@ -604,7 +604,7 @@ class Producer(SendsColumns[K, V]):
         return Backlog(bool(self._held), self._tally.acknowledged)
 
     def _note_cancelled(self) -> None:
-        """Note that the caller has cancelled the future of a record. Only a transaction is affected."""
+        """Do nothing when the caller cancels a record's future. ``Transaction`` has a version that aborts."""
 
     def metrics(self) -> ProducerMetrics:
         """Return the producer's metrics."""

@@ -71,7 +71,7 @@ class RecordColumns(NamedTuple, Generic[K, V]):
         self.headers.extend(more.headers)
 
     def part(self, chosen: slice) -> "RecordColumns[K, V]":
-        """Return some of the records."""
+        """Return the records in the slice ``chosen``."""
         topic, partition, offsets, timestamps_ms, keys, values, headers = self
         return RecordColumns(
             topic, partition, offsets[chosen], timestamps_ms[chosen], keys[chosen], values[chosen], headers[chosen]

@@ -81,7 +81,7 @@ class ClusterCodec(Generic[T]):
     async def learn(self, contents: Iterable[bytes | None], topic: str = "") -> bool:
         """Fetch what ``decode`` needs for these keys or values of a topic. Raises OttlaError.
 
-        Returns whether they must pass ``decode``, or can be returned as they are.
+        Returns True if they must pass ``decode``, and False if they can be returned as they are.
         """
 
     @abstractmethod
@@ -90,7 +90,7 @@ class ClusterCodec(Generic[T]):
 
 
 class NeedsCluster(ABC, Generic[T]):
-    """A description that a program gives in place of a codec that needs the cluster. See ``schemas.kinds``."""
+    """A factory for a codec that needs the schema registry, such as ``Avro(Order)``. See ``schemas.kinds``."""
 
     @abstractmethod
     def bound(self, cluster: Any, what: str) -> ClusterCodec[T]:
@@ -99,7 +99,7 @@ class NeedsCluster(ABC, Generic[T]):
     @property
     @abstractmethod
     def plain(self) -> Codec[T]:
-        """A codec of the same objects that needs no cluster, for stores."""
+        """A codec for the same objects that needs no schema registry, for the state stores of Streams."""
 
 
 class UndecodableRecord(OttlaError):
@@ -267,7 +267,7 @@ class NonFiniteReporter:
         self._is_reported = False
 
     def check(self, value: Any) -> None:
-        """Check a value whose JSON has a null."""
+        """Warn once if a value has NaN or an infinity. Call this only if its JSON contains a null."""
         if not self._is_reported and has_non_finite(value, _model_fields):
             self._is_reported = True
             log.warning(

@@ -1,4 +1,4 @@
-"""The SDK's handlers of SIGTERM. They stop ``run`` of queues and consumers, or flush the producers of a pool."""
+"""The SDK's handlers of SIGTERM. They stop ``run`` of queues and consumers, or flush a child process's producers."""
 
 import os
 import signal

@@ -383,7 +383,7 @@ class Client(BlockingWrapper):
         on_error: OnError = "raise",
         on_progress: Callable[[int, int], object] | None = None,
     ) -> "Table":
-        """Return a table, as ``ottla.client.Client.table`` does, and fix its offsets and columns. Raises OttlaError."""
+        """Return a table as ``ottla.client.Client.table`` does, resolving offsets and columns. Raises OttlaError."""
         inner = self._inner.table(
             topic,
             since=since,
@@ -429,7 +429,7 @@ class Client(BlockingWrapper):
 
 
 def _in_worker(assignor: Any, worker: CallbackThread) -> Any:
-    """Make a user's own assignor run in the worker's thread. The SDK's assignors, given by name, stay as they are."""
+    """Make a user's own assignor run in the callback thread. The SDK's assignors, given by name, stay as they are."""
     if isinstance(assignor, str) or not callable(getattr(assignor, "assign", None)):
         return assignor
     assign = worker.wrapped(assignor.assign)

@@ -188,7 +188,7 @@ class Transaction(SendsColumns[K, V]):
     async def _abort(self, opened: CurrentTransaction, error: BaseException) -> None:
         """Drop the records that are not sent yet, and abort.
 
-        If the error is the transaction's own, this may raise Fenced or another TransactionAborted, which explain it.
+        If ``error`` is ``opened.failure``, this may raise a more specific error: Fenced, or one about the timeout.
         """
         failure = opened.fail(error)
         if error is failure and isinstance(failure.__cause__, OttlaError) and not failure.retriable:
@@ -445,7 +445,7 @@ class Transaction(SendsColumns[K, V]):
         return TransactionOf(self._id.name, *opened.identity, begins=True)
 
     async def _await_part(self, opened: CurrentTransaction, work: Coroutine[Any, Any, T]) -> T:
-        """Await a part of the transaction. If it fails, the transaction can only be aborted."""
+        """Await a send or an offset commit of the transaction. If it fails, the transaction can only be aborted."""
         self._is_empty = False
         self._calls += 1
         try:

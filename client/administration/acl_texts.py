@@ -1,4 +1,4 @@
-"""Parses permissions as users write them: ``billing`` may ``consume`` ``orders`` and ``logs-*``."""
+"""Parses permissions as users write them into ACL entries, such as: user ``billing`` may ``consume`` ``logs-*``."""
 
 import re
 from collections.abc import Iterable, Sequence
@@ -47,7 +47,7 @@ BUNDLES = {
 
 
 class Pattern(NamedTuple):
-    """The resources that an entry is for."""
+    """The resource pattern of an ACL entry: a resource type, and a literal name or a prefix."""
 
     resource_type: ResourceType
     name: str
@@ -81,7 +81,7 @@ def resource_of(text: str) -> Pattern:
 def entries_for(
     who: str, operations: str, resources: Sequence[str], groups: Sequence[str], host: str, permission: Permission
 ) -> tuple[AclEntry, ...]:
-    """Return the entries for a bundle of operations on topics, a team's prefixes, or single operations.
+    """Return the ACL entries for ``operations``: a shorthand such as ``consume``, ``team``, or a list of operations.
 
     Raises ConfigError.
     """
@@ -112,7 +112,7 @@ def entries_for(
 
 
 def _check_list(operations: str) -> None:
-    """Raise ConfigError unless this is a list of single operations."""
+    """Raise ConfigError unless ``operations`` is a comma-separated list of ACL operations, without shorthands."""
     for text in operations.split(","):
         if _plain(text) in (*BUNDLES, TEAM):
             raise ConfigError(f"{_plain(text)} cannot stand in a list.", hint="Grant one after the other.")
@@ -121,7 +121,7 @@ def _check_list(operations: str) -> None:
 
 
 def check_topics(entries: Iterable[AclEntry]) -> None:
-    """Raise ConfigError for a topic that cannot exist, such as ``a,b`` in place of ``a b``."""
+    """Raise ConfigError if an entry has an invalid topic name, as when a user wrote ``a,b`` for two topics."""
     for entry in entries:
         if entry.resource_type == "topic" and entry.name != "*" and not _TOPIC.fullmatch(entry.name):
             raise ConfigError(

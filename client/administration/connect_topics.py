@@ -1,4 +1,4 @@
-"""Uses Connect's shared topics through a node, without a permission on them. See ``protocol.connectors``."""
+"""Has a node read and write Connect's shared topics, so the client needs no ACL on them (``protocol.connectors``)."""
 
 from collections.abc import AsyncIterator
 
@@ -56,5 +56,5 @@ async def descriptions_through_node(
 
 
 async def store_through_node(cluster: Cluster, topic: str, description: bytes) -> None:
-    """Store the description of a table in a topic that this client may write. Raises OttlaError."""
+    """Have a node store a table description for ``topic``. This needs ``write`` on that topic. Raises OttlaError."""
     await ask(cluster, StoreDescriptionRequest(topic, description), DescriptionStored)

@@ -276,7 +276,7 @@ class GroupAdmin:
     async def _offsets(
         self, topic_partitions: Iterable[TopicPartitionKey], position: str
     ) -> dict[TopicPartitionKey, Offset | None]:
-        """Return the high watermarks or log starts of these partitions, or None if the leader does not respond."""
+        """Return each partition's high watermark or log start offset, or None if its leader does not respond."""
         topics: dict[str, list[int]] = {}
         for topic, number in topic_partitions:
             topics.setdefault(topic, []).append(number)

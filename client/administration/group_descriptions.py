@@ -27,7 +27,7 @@ class GroupPartition:
     * ``committed``: the offset of the next record to read, or None without a commit. In a share group, it is the first
       unfinished record.
     * ``end``: the high watermark, or None if the leader did not respond.
-    * ``lag``: the number of records between them that were not deleted; without a commit, all records of the partition.
+    * ``lag``: the number of retained records from ``committed`` to ``end``; without a commit, all retained records.
       None if the leader did not respond. In a share group, finished ones do not count. In a repartition topic of
       Streams, it begins at the first record that is not a watermark.
     * ``member``: the id of the member that the partition is assigned to, or None.

@@ -43,12 +43,12 @@ PAUSED, ORDERED = "share.paused.topics", "share.key.ordering.enable"
 class QueuePartition(NamedTuple):
     """The jobs of one partition for one group.
 
-    ``waiting`` ones can be taken now, ``held`` ones are with workers, ``delayed`` ones are for later, and ``dying``
-    ones have no dead letter yet. ``oldest_ms`` is the time of the first unfinished job (milliseconds since 1970).
+    ``waiting`` jobs can be acquired, ``held`` ones are locked, ``delayed`` ones are not due, and ``dying`` ones were
+    given up but have no dead letter yet. ``oldest_ms`` is the timestamp of the first unfinished job (ms since 1970).
     ``error`` is the reason if the other fields are unknown.
 
     In an ordered queue, ``blocked`` of the waiting and delayed jobs are known to wait for an earlier one with their
-    key. The partition ``is_stalled`` if they are so many that the leader looks no further.
+    key. The partition ``is_stalled`` if so many jobs are blocked that its leader stops looking for deliverable ones.
     """
 
     partition: int
@@ -141,7 +141,7 @@ class DeadLetterDescription(NamedTuple):
 class RetriedJobs(NamedTuple):
     """How many dead jobs were ``retried``, were ``not_dead`` any more, and had been ``deleted`` from their topic.
 
-    ``failed`` counts the others by the name of the error. These stay dead letters, as the deleted ones may.
+    ``failed`` counts the other jobs by error name. Failed jobs remain dead letters, and deleted jobs may too.
     """
 
     retried: int
@@ -260,10 +260,10 @@ class QueueAdmin:
     ) -> None:
         """Change how jobs are delivered to a group's workers. None leaves a setting as it is.
 
-        A job is tried up to ``attempts`` times. A worker has it for ``lock_s``, which the SDK renews. After a failure
-        it pauses: ``retry_s`` has the first and the longest pause. Jobs that are given up go to the topic
+        A job is tried up to ``attempts`` times. A worker's lock lasts ``lock_s``; the SDK renews it. After a failure
+        the job is delayed: ``retry_s`` has the first and the longest delay. Jobs that are given up go to the topic
         ``dead_letters``, which needs the permission to write it. With "dlq.*" they go to ``dlq.TOPIC`` for their own
-        topic, and with an empty name they are dropped. In topics that are new for the group it begins at
+        topic, and with an empty name they are dropped. In a topic that it has not read yet, the group begins at
         ``start``, as with ``Client.queue``.
 
         In an ``ordered`` queue, jobs with equal keys run one at a time, in the order in which they were sent. ``rate``

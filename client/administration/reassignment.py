@@ -92,7 +92,7 @@ async def move(
     placement: Literal["pin", "keep", "unpin"] = "pin",
     validate_only: bool = False,
 ) -> Changed:
-    """Start partition reassignments, or cancel them with None, or unpin. Raises TopicNotFound, RequestFailed."""
+    """Start reassignments, cancel those whose target is None, or unpin. Raises TopicNotFound, RequestFailed."""
     requested = [
         PartitionMove(topic, partition, None if to is None else tuple(map(BrokerId, to)))
         for (topic, partition), to in moves.items()
@@ -229,7 +229,7 @@ async def log_directories(cluster: Cluster, node: BrokerId) -> tuple[LogDirector
 async def move_to_directories(
     cluster: Cluster, node: BrokerId, moves: TargetDirectories, *, validate_only: bool
 ) -> tuple[ReplicaDirectoryResult, ...]:
-    """Begin or cancel moves within a node. Raises ConfigError, RequestFailed, ConnectionLost."""
+    """Begin or cancel moves between a node's log directories. Raises ConfigError, RequestFailed, ConnectionLost."""
     requested = [_checked(topic, partition, directory) for (topic, partition), directory in moves.items()]
     # A node of the first release would end the connection, because it does not know the request.
     described = await _send(cluster, node, DescribeNodeRequest(), DescribeNodeResponse, DESCRIBE_TIMEOUT_S)
@@ -270,7 +270,7 @@ async def _send(
 
 
 async def set_level(cluster: Cluster, level: int, without: Collection[BrokerId]) -> dict[int, str]:
-    """Save a copy of the metadata on all other nodes, then raise the feature level. Returns the files by node."""
+    """Save the metadata on each node not in ``without``, then set the feature level. Returns the files by node."""
     members = [broker for broker in cluster.brokers if broker not in without]
     copies = await asyncio.gather(*(_save(cluster, broker) for broker in members))
     await change(cluster, SetLevelRequest(level, tuple(without)), ConfigsAltered)

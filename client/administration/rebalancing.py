@@ -104,7 +104,7 @@ def racks_of(endpoints: Iterable[BrokerEndpoint]) -> Racks:
 
 
 def machines_of(endpoints: Iterable[BrokerEndpoint]) -> Machines:
-    """Return the machines of the nodes that may share one."""
+    """Return the name of each node's machine, for the nodes that report one."""
     return {node.broker_id: node.machine for node in endpoints if node.machine}
 
 
@@ -195,7 +195,7 @@ class _Layout:
                 self.replicas[key] = (leader, *others)
 
     def _least_loaded(self, key: TopicPartitionKey, instead_of: BrokerId) -> BrokerId | None:
-        """Return the best broker for a replica: the preferred one, or in an unused rack, and with few replicas."""
+        """Pick a replica's new broker, or None: the preferred one, else by unused rack, then by fewest replicas."""
         replicas = self.replicas[key]
         rest = {self.racks.get(broker) for broker in replicas if broker != instead_of}
         free = [b for b in self.racks if b not in replicas and self._may_join(replicas, instead_of, b)]

@@ -1,4 +1,4 @@
-"""Lists the clients that a cluster in mode ``trial`` would refuse in mode ``on``."""
+"""Lists the clients that a cluster serves in security mode ``trial``, but would refuse in mode ``on``."""
 
 from typing import NamedTuple
 

@@ -72,7 +72,7 @@ async def _read(cluster: Cluster, topic: str, partitions: Mapping[int, range]) -
 async def _fetch(
     cluster: Cluster, broker: BrokerId, topic_id: TopicId, starts: Mapping[int, int]
 ) -> dict[int, memoryview | OttlaError]:
-    """Return the first batches of each partition. One that the broker refuses has none."""
+    """Fetch each partition's batches from its offset in ``starts``. A refused partition gets an empty buffer."""
     wanted = tuple(
         FetchPartition(topic_id, number, Offset(start), max_bytes=PARTITION_BYTES_MAX)
         for number, start in starts.items()

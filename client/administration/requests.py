@@ -55,7 +55,7 @@ async def topic_id_with(cluster: Cluster, topic: str, partitions: Iterable[int])
 
 
 def expected(kind: type[T], response: object) -> T:
-    """Return a response of this kind. For any other, raise its ``refusal``."""
+    """Return ``response`` if it is an instance of ``kind``. Otherwise raise the error that ``refusal`` builds."""
     if not isinstance(response, kind):
         raise refusal(response)
     return response

@@ -17,7 +17,7 @@ TIMEOUT_S = 15.0
 
 
 class SchemaRefused(OttlaError):
-    """The registry refused a request. ``status`` is the HTTP status, and ``number`` the error code of its clients."""
+    """The registry refused a request. ``status`` is the HTTP status, and ``number`` its numeric ``error_code``."""
 
     code = "OTTLA-SCHEMA-REFUSED"
 
@@ -34,7 +34,7 @@ class SchemaNotFound(SchemaRefused):
 
 
 class SchemaIncompatible(SchemaRefused):
-    """Programs with other versions could not read the records. The message says what breaks, and the remedy."""
+    """The schema is incompatible with other versions of its subject. The message says what breaks, and the remedy."""
 
     code = "OTTLA-SCHEMA-INCOMPATIBLE"
 

@@ -78,7 +78,7 @@ EACH = "*"
 
 
 class Quota(NamedTuple):
-    """The quotas for a user, a client id, both, or an IP address. ``*`` is each one without a quota of its own.
+    """The quotas for a user, a client id, both, or an IP address. The name ``*`` stands for the default quota.
 
     ``limits`` has bytes a second for ``produce`` and ``consume``, per cent of a CPU core for ``requests``, partitions a
     second for ``mutations``, and ``connections`` a second.
@@ -150,7 +150,7 @@ class SecurityAdmin:
     _cluster: Cluster
 
     async def security_mode(self) -> Mode:
-        """Return whether the cluster checks permissions. In mode "open" it does not."""
+        """Return the cluster's security mode: "open", "trial" or "on". Only mode "on" enforces permissions."""
         return (await ask(self._cluster, ListUsersRequest(()), ListUsersResponse)).mode
 
     # --- users -------------------------------------------------------------------------------------------------------
@@ -168,7 +168,7 @@ class SecurityAdmin:
     async def change_user(
         self, name: str, *, password: str | None = None, is_super: bool | None = None, check_length: bool = False
     ) -> None:
-        """Change a user's password, or whether it is a super user. None leaves something as it is.
+        """Change a user's password, or whether it is a super user. An argument of None leaves that unchanged.
 
         Users who have logged in with their password may change it without a permission. ``check_length`` is as in
         ``add_user``. Raises RequestFailed with RESOURCE_NOT_FOUND if there is no such user.
@@ -191,7 +191,7 @@ class SecurityAdmin:
         await self._alter_user(UserChange(name, True, None, credentials, (), _length(password, check_length), "keep"))
 
     async def drop_old_password(self, name: str) -> None:
-        """End the password that ``add_password`` has kept, if there is one, and close the connections that used it.
+        """Revoke the old password that ``add_password`` has kept, if any, and close the connections that used it.
 
         Raises RequestFailed as ``add_password`` does.
         """
@@ -232,10 +232,10 @@ class SecurityAdmin:
     # --- logins ------------------------------------------------------------------------------------------------------
 
     async def set_security_mode(self, mode: Mode, *, plain_text: bool = False) -> None:
-        """Set whether the cluster checks permissions.
+        """Set the cluster's security mode, which decides whether it requires logins and enforces permissions.
 
         In mode "on" it serves only clients that log in, and only as far as they have the permissions. In mode "open" it
-        serves everybody. So it does in mode "trial", in which clients can try their logins.
+        serves everybody. Mode "trial" also serves everybody, but records what mode "on" would refuse.
 
         In mode "on", clients on other machines need TLS, unless ``plain_text`` is allowed.
 
@@ -247,7 +247,7 @@ class SecurityAdmin:
         await change(self._cluster, request, ConfigsAltered, timeout_s=MODE_S, attempt_s=MODE_S)
 
     async def list_refusals(self, *, forget: bool = False) -> RefusalList:
-        """List what the nodes have served in mode "trial", but would refuse in mode "on".
+        """List the requests that the nodes have served in security mode "trial", but would refuse in mode "on".
 
         With ``forget``, the nodes clear their lists. Raises ConnectFailed.
         """
@@ -289,7 +289,7 @@ class SecurityAdmin:
         """Limit what a user, a client id, both, or an IP address may use of each node. None removes a limit.
 
         See ``Quota`` for the names and units of the ``limits``, such as ``{"produce": 10e6}``. Those that are not named
-        stay. "*" is for each one that has no quota of its own. Raises ConfigError, RequestFailed.
+        stay. As a user, client or IP, "*" sets the default quota. Raises ConfigError, RequestFailed.
         """
         altered = await change(self._cluster, change_of(self._cluster, limits, user, client, ip), QuotasAltered)
         for failure in altered.failed:
@@ -311,7 +311,7 @@ class SecurityAdmin:
         host: str = "*",
         deny: bool = False,
     ) -> tuple[AclEntry, ...]:
-        """Allow a user something, or deny it, and return the ACL entries for this. Existing ones are no error.
+        """Allow or deny operations to a user, and return the ACL entries. It is no error if they exist already.
 
         ``operations`` is "produce", "consume" or "manage" for ``resources`` that are topics, and ``groups``. Or it has
         single operations, such as "read,describe", for resources such as "topic:orders" or "cluster". A name that ends

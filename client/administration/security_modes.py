@@ -62,7 +62,7 @@ def refused_row(client: UnauthorizedClient, lacks: Sequence[Refusal]) -> dict[st
 
 
 def lacks_text(refusals: Iterable[Refusal]) -> str:
-    """Return what a client lacks: ``read topic:orders, read group:billing``."""
+    """Return a client's missing permissions as text, such as ``read topic:orders, read group:billing``."""
     lacks = (f"{each.operation} {resource_text(each.resource_type, each.name)}" for each in refusals if _is_acl(each))
     return ", ".join(lacks) or "a login"
 
@@ -87,7 +87,7 @@ def remedy(client: UnauthorizedClient, refusals: Sequence[Refusal]) -> str:
 
 
 def _suggested_name(program: str) -> str:
-    """Suggest a user name from a client's id or program file, or return "NAME" if that says nothing."""
+    """Suggest a user name from a client's id or program file, or return "NAME" if those are generic."""
     of_sdk = _SDK.match(program)
     found = _NAME.match(program if of_sdk is None else of_sdk[1])
     name = "" if found is None else _NUMBER.sub("", found[0])
@@ -101,7 +101,7 @@ NOT_READY = "OTTLA-CLIENTS-NOT-READY"
 
 
 async def set_mode(admin: SecurityAdmin, mode: Mode, *, plain_text: bool = False) -> None:
-    """Set the mode. The hint of a refusal has the remedy. Raises OttlaError."""
+    """Set the security mode. If the cluster refuses, raises OttlaError with the remedy in its hint."""
     try:
         await admin.set_security_mode(mode, plain_text=plain_text)
     except RequestFailed as error:

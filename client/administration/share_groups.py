@@ -97,7 +97,7 @@ async def _progress(cluster: Cluster, group: str) -> tuple[GroupPartition, ...]:
 
 
 async def share_progress(cluster: Cluster, group: str) -> dict[TopicPartitionKey, Offset] | None:
-    """Return the first unfinished record of each partition, or None if there is no share group with this name.
+    """Return each partition's first unfinished offset, or None if there is no share group with this name.
 
     ListGroups is sent first, because older nodes do not know the request for a share group's offsets.
     """

@@ -45,7 +45,7 @@ def team_prefixes(text: str) -> list[tuple[ResourceType, str]]:
 
 
 def _overlapped(prefix: str) -> str | None:
-    """Return the beginning of other teams' derived names, or of shared ones, that this prefix would cover."""
+    """Return a reserved name prefix, such as ``connect-``, that a team's ``prefix`` would overlap, or None."""
     for starts in DERIVED.values():
         for start in starts:
             own = start + prefix

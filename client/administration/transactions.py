@@ -85,7 +85,7 @@ async def list_hanging(cluster: Cluster) -> HangingTransactionList:
 
 
 async def _list_hanging(cluster: Cluster, broker: BrokerId) -> tuple[tuple[HangingTransaction, ...], str]:
-    """Return the hanging transactions of a broker's partitions, or the reason if it cannot determine them."""
+    """Return the hanging transactions of a broker's partitions, and an error message that is empty on success."""
     attempt, deadline_s = 0, cluster.clock.monotonic() + LIST_TIMEOUT_S
     while True:
         try:

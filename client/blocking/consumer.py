@@ -70,8 +70,8 @@ class _BaseConsumer(BlockingWrapper, Generic[K, V]):
     ) -> None:
         """Call ``handler`` with each record, until ``stop``, SIGTERM or Ctrl-C.
 
-        It runs in this thread, or with a ``concurrency`` above 1 in so many others, for which Ctrl-C does not wait. The
-        rest is as in the asyncio version.
+        The handler runs in this thread, or with a ``concurrency`` above 1 in that many other threads, which Ctrl-C
+        does not wait for. The rest is as in the asyncio version.
 
         Example:
 

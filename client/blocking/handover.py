@@ -117,7 +117,7 @@ class Handover:
         self.resolved += count
 
     def flush_at_exit(self) -> None:
-        """Flush a producer's new records for a limited time. An outage delays the exit only once."""
+        """Flush the records sent since the last call, with a timeout. After one timeout, later calls do not wait."""
         sent, is_flushed = self.sent, False
         if self._flushed_at_exit == sent or self._background.is_caller():
             return
@@ -186,7 +186,7 @@ _UNRESOLVED: Any = object()
 
 
 class _BlockedCall(Waiter):
-    """A call of ``send``. A lock wakes its thread sooner than a future would."""
+    """The waiter of a thread that is blocked in ``send``. It uses a lock, which wakes it sooner than a future."""
 
     is_raised = True
     outcome: RecordMetadata | BaseException

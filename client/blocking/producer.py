@@ -85,7 +85,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         """Send one record and return a future with the result of ``send``, including errors of invalid records.
 
         Failures are also logged and counted; see ``flush``. If the buffer is full, this waits as long as the brokers
-        acknowledge records. After 10 s without, it accepts up to 100,000 records or 256 MiB and then raises BufferFull.
+        acknowledge records. After 10 s with no ack, it takes up to 100,000 records or 256 MiB, then raises BufferFull.
 
         Example:
 
@@ -211,7 +211,7 @@ class Producer(BlockingSender[K, V]):
     def send_all(
         self, topic: str, values: Iterable[V | None], key: K, *, after: After, headers: HeadersLike = None
     ) -> list[RecordMetadata]:
-        """Send several records of one key under one condition. Raises as the asyncio version does."""
+        """Send several records of one key atomically, if ``after`` holds. Raises as the asyncio version does."""
         inner: _producer.Producer[K, V] = self._inner
         records = inner._encoded_all(topic, values, key, headers)  # in this thread
         return self._background.run(lambda: inner._send_if(records, after))

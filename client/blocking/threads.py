@@ -37,7 +37,7 @@ class LoopThread:
     """An event loop in a daemon thread. The first call starts it, and ``stop`` ends it.
 
     A fork copies no threads. So in the child process every call raises OTTLA-OTHER-LOOP, unless the first call comes
-    after the fork. ``mirrors`` are the objects that use the thread. They are told of a fork, and of the program's exit.
+    after the fork. ``mirrors`` are the blocking wrappers that use the thread. They are notified of a fork and of exit.
     """
 
     def __init__(self) -> None:
@@ -405,7 +405,7 @@ _Outcome = tuple[Any, Exception | None]
 def _check_blocking(*, is_own_loop: bool) -> None:
     """Refuse a call in a running event loop if an ``async def`` makes it, or if it would wait for itself.
 
-    Other code cannot await. A notebook runs its cells in an event loop, and uvicorn imports the application in one.
+    Synchronous callers are allowed, since they cannot await: a notebook's cells and uvicorn's imports run in a loop.
     """
     frame: FrameType | None = sys._getframe()
     while frame is not None and frame.f_globals.get("__name__", "").startswith("ottla.client."):

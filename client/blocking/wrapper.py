@@ -18,7 +18,7 @@ class BlockingWrapper:
         background.mirrors.add(self)
 
     def _move_to(self, inner: Any, background: LoopThread) -> None:
-        """Continue with another object and thread, in a forked process."""
+        """Wrap a new asyncio object and loop thread, which replace the parent's in a forked process."""
         BlockingWrapper.__init__(self, inner, background)
 
     def _after_fork(self) -> None:

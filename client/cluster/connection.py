@@ -384,7 +384,7 @@ async def _open_stream(
 
 
 def _is_hang_up(error: BaseException) -> bool:
-    """Return whether the node closed the connection, with a TLS alert or without. That may come as a reset."""
+    """Return whether ``error`` shows that the node closed the connection: by a TLS alert, a reset or a close."""
     resets = (errno.ECONNRESET, errno.EPIPE)
     if re.search(r"_ALERT_(UNKNOWN_CA|\w*CERTIFICATE|DECRYPT_ERROR)", str(error)):
         return True

@@ -22,7 +22,7 @@ if hasattr(os, "register_at_fork"):
 class LateAttribute(Generic[T]):
     """A ``functools.cached_property`` whose function runs once, under ``late_import``.
 
-    That of Python 3.11 has a lock of its own, which a forked process could inherit in the locked state.
+    Python 3.11's ``cached_property`` has a lock of its own, which a forked process could inherit in the locked state.
     """
 
     def __init__(self, create: Callable[[Any], T]) -> None:

@@ -187,7 +187,7 @@ async def _called(function: TokenFunction) -> str:
 
 
 def cause_of(error: BaseException) -> BaseException:
-    """Return the error behind one of aiohttp's."""
+    """Return the certificate error or OSError that an aiohttp connection error wraps, or else ``error`` itself."""
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
         return error.certificate_error
     return error.os_error if isinstance(error, aiohttp.ClientConnectorError) else error

@@ -115,7 +115,7 @@ class TopicCache:
         return True
 
     def learn(self, topic: TopicMetadata, metadata_index: int) -> None:
-        """Take a topic from a response of this metadata index, unless a newer response has described it already."""
+        """Cache a topic from a response at ``metadata_index``, unless a newer response has described it already."""
         name = topic.name
         if metadata_index < self._indexes.get(name, self._dropped_index):
             return
@@ -296,7 +296,7 @@ class Cluster:
 
     @property
     def new_ids(self) -> int:
-        """The number of topic ids that were learned. If it is unchanged, no known topic was created again."""
+        """The number of topic ids that were learned. While it is unchanged, no cached topic was recreated."""
         return self._topics.new_ids
 
     def leader(self, topic_id: TopicId, partition: int) -> Leader | None:
@@ -474,7 +474,7 @@ class Cluster:
         """Send a request to one node after another until one gives a final response, which may be an ErrorResponse.
 
         Raises ConnectFailed, or the last retriable error, after ``timeout_s``. If no node was ever reached, it raises
-        ConnectFailed after the first round. ``attempt_s`` limits the time for one node. Give changes a longer limit: a
+        ConnectFailed after the first round. ``attempt_s`` limits the time for one node. Use a longer one for writes: a
         node may still apply an abandoned request, and then undo what other clients changed meanwhile.
         """
         self.check_loop()
@@ -592,7 +592,7 @@ class Cluster:
         self._reachability.reached(address)
 
     async def authorization(self, address: Address) -> dict[str, str]:
-        """Return the headers with which plain HTTP requests to a node log in as this client does. Connect before."""
+        """Return the headers with which plain HTTP requests to a node log in as this client. It must be connected."""
         return await self._streams.authorization(address)
 
     def suspect(self, broker: BrokerId) -> None:

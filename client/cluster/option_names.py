@@ -1,4 +1,4 @@
-"""Refuses unknown options, with a hint to the right one. It knows the names that Kafka's clients use."""
+"""Refuses unknown options with a hint that names the right one, also for the option names of Kafka's clients."""
 
 import functools
 import inspect

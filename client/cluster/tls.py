@@ -27,10 +27,10 @@ def tls_context(
     environment: Mapping[str, str] = os.environ,
     read_saved_ca: Callable[[], str | None] = lambda: None,
 ) -> ssl.SSLContext | None:
-    """Return the context for these files, or else for those in the environment, or for the text ``saved_ca``.
+    """Return a client's TLS context from these arguments, or else the environment, or else the PEM ``saved_ca``.
 
-    ``read_saved_ca`` returns the current form of that text.
-    None stands for connections without TLS. Raises ConfigError.
+    ``read_saved_ca`` reads the saved login's CA again after a failed verification, since it may have been replaced.
+    Returns None if no CA is configured, so that connections do not use TLS. Raises ConfigError.
     """
     hint = "Give ca, too."
     if ca is None and cert is None and key is None:
@@ -128,7 +128,7 @@ def scheme_of(context: ssl.SSLContext | None) -> str:
 
 
 def tls_problem(error: BaseException | None) -> str | None:
-    """Return why a node was not accepted, or None if TLS is not the reason."""
+    """Explain a failed TLS handshake with a node, or return None if ``error`` is not a TLS error."""
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code in _OTHER_CA:
             return "its certificate comes from another CA than the client trusts"

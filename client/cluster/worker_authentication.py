@@ -1,4 +1,4 @@
-"""Authenticates requests to a program's own HTTP port. Any login of the cluster is valid there, too."""
+"""Authenticates requests to the HTTP port of a Connect or Streams worker, which accepts the cluster's logins."""
 
 import asyncio
 import hashlib
@@ -56,7 +56,7 @@ class HttpAuthenticator:
 
     @property
     def is_secured(self) -> bool:
-        """Whether the cluster is known to have left mode ``open``."""
+        """Whether the cluster's security mode is known, and is not ``open``."""
         return self._mode not in ("", "open")
 
     async def check(

@@ -1,7 +1,7 @@
-"""The HTTP port of a worker of Connect or of a streams application: its TLS, and requests that lose their permission.
+"""The HTTP port of a Connect or Streams worker: its TLS, and the cancellation of requests that lose their permission.
 
 Like a node's port, it accepts TLS and plain text. Unless files are given, the worker generates a key and has a node
-certify it as soon as the cluster's mode is not ``open``. The certificate names the worker's group in a URI. By this,
+certify it once the security mode is not ``open``. The certificate names the worker's group in a URI. By that URI,
 workers of one group recognize each other, and send their tokens only to each other.
 """
 
@@ -47,7 +47,7 @@ class TlsOptions(NamedTuple):
 
 
 def tls_options(cert: str | None, key: str | None, names: str | None) -> TlsOptions:
-    """Return the options. ``names`` are separated by commas. Raises ConfigError."""
+    """Validate a worker's TLS arguments, and return them. ``names`` is comma-separated. Raises ConfigError."""
     if key is not None and cert is None:
         raise ConfigError("the key of a certificate is given, but no certificate.", hint="Add --tls-cert FILE.")
     if names and cert is not None:

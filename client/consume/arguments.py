@@ -59,7 +59,7 @@ def check_whole(name: str, value: Any) -> None:
 
 
 def check_integer(name: str, value: Any) -> None:
-    """Check for a whole number, whose limits a node checks."""
+    """Check that the value is an int. The broker checks its range."""
     if not is_whole(value):
         raise ConfigError(f"{name} is {value!r:.100}.", hint="Give a whole number.")
 

@@ -206,7 +206,7 @@ class FetchReply(NamedTuple):
 class FetchExchange:
     """Builds Fetch requests and handles their responses, for one fetcher.
 
-    ``mute`` stops fetching a partition for some seconds; None means the next backoff. ``fail`` stops it with an error.
+    The callback ``mute`` pauses a partition for the given seconds (None: backoff). ``fail`` stops it with an error.
     """
 
     def __init__(

@@ -63,13 +63,13 @@ class BatchMemory(Protocol):
     """Limits the memory of decoded batches, for a process with many consumers."""
 
     def reserve(self, batch: RecordBatch) -> bool:
-        """Try to reserve memory for decoding this batch, in place of the previous one. Returns whether it succeeded."""
+        """Try to reserve memory to decode this batch, replacing the last reservation. Returns whether it succeeded."""
 
     async def wait(self) -> None:
         """Wait until the batch that was refused may be fetched again and decoded."""
 
     def release(self) -> None:
-        """Note that no batch is in use."""
+        """Release the reservation, because the consumer holds no batch."""
 
 
 class Fetcher:

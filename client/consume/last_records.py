@@ -30,7 +30,7 @@ class Seekable(Protocol):
 
 
 class _Seen(NamedTuple):
-    """A record, ordered by time. ``time_ms`` is not below that of an earlier record of the partition."""
+    """A record's sort key. ``time_ms`` is the highest timestamp read in its partition up to and including it."""
 
     time_ms: int
     partition: int

@@ -126,7 +126,7 @@ class ConsumerOptions:
 
     @property
     def committed(self) -> bool:
-        """Whether only records of committed transactions are returned."""
+        """Whether the isolation level is ``read_committed``."""
         return self.isolation == "read_committed"
 
     def __post_init__(self) -> None:
@@ -293,7 +293,7 @@ class PartitionState:
         self.lookup = None
 
     def jump(self, position: Offset | None, lookup: str | None = None) -> None:
-        """Continue at another position, or at the result of ``lookup``. Responses to requests in flight are ignored."""
+        """Seek to ``position``, or to ``lookup`` ("earliest" or "latest"). Responses to earlier fetches are ignored."""
         self.end_batch()
         self.generation += 1
         self.fetching = False

@@ -114,7 +114,7 @@ OnConsume = Callable[[ConsumerRecord[Any, Any]], ConsumerRecord[Any, Any]]
 
 
 class BadInterceptor(OttlaError):
-    """A consumer's interceptor returned something other than the record, changed or unchanged.
+    """A consumer's interceptor did not return a ConsumerRecord with the same topic, partition and offset.
 
     The error repeats until the consumer seeks past the record. To filter records, skip them in the loop.
     """
@@ -136,13 +136,13 @@ class Decoding(NamedTuple):
 
     @property
     def learns(self) -> bool:
-        """Whether ``learn`` must be called before records are decoded."""
+        """Whether a codec uses the schema registry, so that ``learn`` must fetch schemas before records are decoded."""
         return isinstance(self.key, ClusterCodec) or isinstance(self.value, ClusterCodec)
 
     async def learn(self, keys: Iterable[bytes | None], values: Iterable[bytes | None], topic: str = "") -> bool:
         """Fetch the schemas that these keys and values refer to. Raises OttlaError.
 
-        Returns whether the records must pass codecs or interceptors, or can be returned as they are.
+        Returns True if the records must pass codecs or interceptors, and False if they can be returned as they are.
         """
         needed = bool(self.interceptors)
         for codec, contents in ((self.key, keys), (self.value, values)):
@@ -396,7 +396,7 @@ class RecordReader:
             self._opened, self._unlearnt = handout, self._learns
 
     def _next_piece(self, fetched: FetchedBatch) -> Piece:
-        """Decode only the next records of a batch, and leave the rest to the fetcher. Raises as ``columns`` does."""
+        """Decode a batch's next piece, and return the rest to the fetch buffer. Raises CorruptBatch, ConfigError."""
         pieces = fetched.pieces or decoded_pieces(fetched.batch)
         piece, position = next(pieces), fetched.partition.position
         if piece.next_offset < fetched.batch.next_offset:

@@ -71,7 +71,7 @@ class ConsumerRunner:
         self._until_end.callback(self._unfinished.rewind)
 
     def end(self) -> None:
-        """Let others read again. A thread that is still in its handler keeps its partition until it returns."""
+        """Release the consumer for other readers. A thread keeps its partition until its current handler returns."""
         if self._reading_task is not None:
             self._reading_task.cancel()
         self._until_end.close()

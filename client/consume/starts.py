@@ -73,7 +73,7 @@ def _parse_text(text: str) -> str | Time | None:
 
 
 def share_group_start(given: Start) -> str:
-    """Return the value of the config ``share.auto.offset.reset``. Raises ConfigError for what it cannot express."""
+    """Convert a start to a value of ``share.auto.offset.reset``. Raises ConfigError for an offset or a fixed time."""
     if isinstance(given, str) and is_start(given):
         return given
     start = parse_start(given)

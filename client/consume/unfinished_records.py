@@ -373,7 +373,7 @@ class UnfinishedRecords:
         self._aborted_at = self._now()
 
     def has_aborted_records(self) -> bool:
-        """Return whether the application has received nothing since ``note_abort``."""
+        """Return whether the application still holds the records of an aborted transaction (see ``note_abort``)."""
         return self._is_now(self._aborted_at)
 
     def in_flight_s(self) -> float:

@@ -1,4 +1,4 @@
-"""Partition assignors for groups of the classic protocol, in which the group's leader assigns: Kafka's four.
+"""Kafka's four partition assignors for the classic group protocol, in which the group's leader assigns partitions.
 
 Users may add their own: an object with ``name``, ``cooperative`` and ``assign``, which all members must know by the
 same name. These four are deterministic: for the same subscriptions, every leader makes the same assignment.
@@ -186,7 +186,7 @@ class _Holdings:
         heappush(self._heaps[member].setdefault(self._readers[key.topic], []), (key.topic, -key.partition))
 
     def move(self) -> bool:
-        """Make a move that improves the balance, and return whether there was one. Largest members come first."""
+        """Move one partition to improve the balance, trying the most loaded members first. Returns whether it did."""
         counts = self._counts
         for source in sorted(counts, key=counts.__getitem__, reverse=True):
             heaps = [(heap, readers) for readers, heap in self._heaps[source].items() if heap]

@@ -207,7 +207,7 @@ class Commits:
             raise _PartitionsRefused(error)
 
     def _has_rejoined(self, before: MemberIdentity) -> bool:
-        """Return whether the member itself has joined a later generation than ``before``, or is doing so.
+        """Return whether this member has joined another generation since the identity ``before``, or is joining one.
 
         A cooperative member keeps its partitions meanwhile, so its commit is repeated with the new generation.
         """

@@ -67,7 +67,7 @@ class Membership(Protocol):
 
 
 def as_ottla_error(error: Exception) -> OttlaError:
-    """Return the error for ``RebalanceListener.end``. Any other exception becomes the cause of an OttlaError."""
+    """Return an OttlaError unchanged, and wrap any other exception in one, for ``RebalanceListener.end``."""
     if isinstance(error, OttlaError):
         return error
     wrapped = OttlaError(f"{type(error).__name__}: {error}")

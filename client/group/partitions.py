@@ -89,7 +89,7 @@ class Consumed:
         self._end()
 
     def rewind(self) -> None:
-        """Rewind to return all records again, because the transaction was aborted."""
+        """Seek back so that the consumer returns the records of the aborted transaction again."""
         parts = self._assigned
         parts.rewound_from = {}
         positions = parts.unfinished.positions(parts.fetcher.partitions.values())
@@ -187,7 +187,7 @@ class GroupPartitions:
             self.fetcher.resume(self._stable_partitions(), held_back=True)
 
     def _check_handler(self) -> None:
-        """Pause all partitions of a slow handler. It stays in the group, but its buffers are freed."""
+        """Pause all partitions and free their buffers if the handler exceeds ``max_poll_interval_s``."""
         if not self._slow and self.unfinished.in_flight_s() > self._options.max_poll_interval_s:
             self._slow = True
             self.fetcher.pause(self._stable_partitions(), held_back=True)

@@ -30,7 +30,7 @@ SESSION = "consumer.session.timeout.ms"
 
 
 async def warn_of_silent_members(coordinator: GroupCoordinatorClient, about: Subscription, epoch: int | None) -> None:
-    """Warn if members of a KIP-848 group own partitions, and have not reached the ``epoch`` at which this one joined.
+    """Warn of members of a KIP-848 group that own partitions but are behind ``epoch``, at which this member joined.
 
     ``epoch`` is None if this member cannot join, because another one has its instance id.
     """

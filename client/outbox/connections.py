@@ -23,7 +23,7 @@ _ASYNC = (
 
 
 class DatabaseConnection(NamedTuple):
-    """A connection. For an asynchronous one, ``execute`` and ``commit`` return awaitables.
+    """An adapter for a database connection. For an asynchronous one, ``execute`` and ``commit`` return awaitables.
 
     ``placeholder`` is formatted with the number of a parameter, from 1. ``in_transaction`` is the state of the
     driver's connection, whatever a library above it believes. ``commit`` is None if the caller has a transaction

@@ -63,7 +63,7 @@ def ddl(table: str, dialect: str) -> str:
 
 
 def topic_error(topic: str) -> str | None:
-    """Return why no cluster accepts records for this topic, or None."""
+    """Return an error message if the topic's name is invalid or that of an internal topic, or else None."""
     return "only the cluster writes to this topic" if topic in INTERNAL_TOPICS else topic_name_error(topic)
 
 

@@ -231,7 +231,7 @@ class Accumulator:
     ) -> int:
         """Add the records from index ``start`` on to one batch, as many as fit. The caller has checked the capacity.
 
-        Returns the index of the next record. ``ends`` is that of ``_add_columns``.
+        Returns the index of the next record. ``ends`` has the cumulative sizes of the records.
         """
         batch = self.open_batch(target, columns.sizes[start], batch_bytes_max)
         if batch is None:

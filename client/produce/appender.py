@@ -1,10 +1,10 @@
 """What a producer does for each record: encode and check it, hash its key, add it to a batch, and resolve its future.
 
 This is the only compiled module of the SDK. Whatever happens once per batch is in accumulator.py and
-record_placement.py. ``Appender`` passes a record on to them unless it knows an open batch with space for it. They tell
-it which batch the record has joined, so the next records of that partition can follow.
+record_placement.py. ``Appender`` adds a record to a cached batch with space, or else calls those modules. They tell
+it which batch the record has joined, and it caches that batch for the partition's next records.
 
-An open batch is valid for the topic's metadata that it was chosen with, until it is closed or full.
+A cached batch is used until it is closed or full, or the topic's metadata changes.
 """
 
 import _thread
@@ -296,7 +296,7 @@ class PendingBatch:
 class OpenBatches:
     """The batches that the next records of one topic join, as long as it has this ``metadata``.
 
-    ``batches`` has each with its size limit, by partition. None is for the records without a key.
+    ``batches`` maps a partition to its open batch and size limit. The entry None is for records without a key.
     """
 
     __slots__ = ("batches", "metadata", "partition_count")
@@ -475,7 +475,7 @@ class Appender:
                     del known.batches[partition]
 
     def forget(self, topic: str) -> None:
-        """Pass the topic's next records to ``place``, so that they do not overtake those that wait there."""
+        """Pass the topic's next records to ``place``, so that they do not overtake records that are not batched yet."""
         self._topics.pop(topic, None)
 
     def close(self) -> None:

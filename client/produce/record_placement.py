@@ -142,7 +142,7 @@ class Placement:
         )
 
     def extend(self, topic: ProducerTopic, layout: TopicLayout, records: EncodedRecords) -> None:
-        """Add all records to batches, or none of them. The sender must be woken. Raises as ``append`` does."""
+        """Add all records to batches, or none of them. The caller wakes the sender. Raises as ``append`` does."""
         self._accumulator.memory.check_capacity(records.cost)
         if smallest_batch_bytes(records.columns.largest) > layout.max_message_bytes:
             self._check_sizes(records, layout.max_message_bytes)
@@ -238,7 +238,7 @@ class Placement:
         self.names[topic_id], self.counts[topic_id] = name, partitions
 
     def successor(self, target: TopicIdPartition) -> TopicIdPartition | None:
-        """Return where the records of a partition belong now.
+        """Return the partition that should receive the records of ``target``, whose topic may have been recreated.
 
         That is the partition itself, or the one in a topic that was created again with its name. The result is None if
         there is no such topic, or one with another number of partitions, over which keys are spread differently.
@@ -299,7 +299,7 @@ def _size(content: Sequence[int] | None) -> int:
 
 
 class Staging:
-    """Keeps records until their topic's metadata arrive, then adds them to batches.
+    """Keeps records until their topic's metadata and their schema ids arrive, then adds them to batches.
 
     ``held_bytes`` counts the staged records as if they were in a batch. ``progress`` is notified when records have
     failed.

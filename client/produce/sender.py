@@ -180,7 +180,7 @@ class Sender:
             raise
 
     def _ready_by_leader(self, now_s: float) -> dict[BrokerId | None, list[TopicIdPartition]]:
-        """Return the partitions with a ready batch. None is for those without a known leader."""
+        """Return the partitions with a ready batch, by leader. The key None has those without a known leader."""
         by_leader: dict[BrokerId | None, list[TopicIdPartition]] = {}
         for target in self._accumulator.ready(now_s):
             leader = self._cluster.leader_of(target)
@@ -345,7 +345,7 @@ class Sender:
             self._requests[request.broker].remove(request)
 
     def _watch_overdue(self, now_s: float) -> float:
-        """Start a task for each request that has become overdue. Returns when the next one will."""
+        """Start a task to watch each overdue request. Returns the time at which the next one becomes overdue."""
         next_s = math.inf
         for requests in self._requests.values():
             for request in requests:

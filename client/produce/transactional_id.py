@@ -1,7 +1,7 @@
 """The client's side of a transactional id: its producer id and epoch, and how transactions begin and end.
 
-Every end raises the producer's epoch (KIP-890). So an identity belongs to one transaction, and late requests of an
-older one are refused. If an end gets no response, its identity is only used to find out how the transaction ended.
+Each commit or abort raises the producer's epoch (KIP-890). So an epoch belongs to one transaction, and late requests of
+an older one are refused. If a commit or abort gets no response, its epoch is only used to find out the outcome.
 """
 
 import asyncio
@@ -96,7 +96,7 @@ class TransactionalId:
         return OttlaError(f"this client has an open transaction {self.name}.", code="OTTLA-TXN-BUSY", hint=hint)
 
     async def begin(self, timeout_ms: int, *, timeout_s: float) -> ProducerIdAndEpoch:
-        """Return the identity for a new transaction. The first call fences whoever else uses the id.
+        """Return the producer id and epoch for a new transaction. The first call fences other producers of this id.
 
         The coordinator aborts the transaction after ``timeout_ms``. Raises Fenced, or another OttlaError if no
         coordinator responds within ``timeout_s``.
@@ -113,7 +113,7 @@ class TransactionalId:
         return self._identity
 
     def leave_empty(self) -> None:
-        """Note that nothing was sent in the transaction, so that it needs no end."""
+        """Note that nothing was sent in the transaction, so that it needs no commit or abort."""
         self._unfinished = None
 
     async def commit(self, *, timeout_s: float) -> None:
@@ -253,7 +253,7 @@ class TransactionalIds:
         self._known: dict[str, TransactionalId] = {}  # the one that was used last comes last
 
     def get(self, name: str) -> TransactionalId:
-        """Return the id, which this creates if needed."""
+        """Return the cached TransactionalId with this name, or a new one."""
         found = self._known.pop(name) if name in self._known else TransactionalId(self._cluster, name)
         self._known[name] = found
         if len(self._known) > IDS_KEPT:

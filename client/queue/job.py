@@ -285,7 +285,7 @@ class JobInThread(Job[Any, Any]):
         return call
 
     async def complete_calls(self) -> Exception | None:
-        """Await the calls that have not begun. Returns the error of the first that fails."""
+        """Await the ``ack``, ``retry`` and ``reject`` calls of the handler. Returns the first error, or None."""
         errors = []
         for call in self._calls:
             if inspect.getcoroutinestate(call) == inspect.CORO_CREATED:
@@ -318,7 +318,7 @@ def delay_ms_of(delay_s: Duration | None) -> int | None:
 
 
 class AcquiredJob(NamedTuple):
-    """A job as it arrived. Its lock ends at ``until_s``. ``rank`` is the index of its topic in the queue's topics."""
+    """A fetched job, not yet decoded. Its lock ends at ``until_s``. ``rank`` is its topic's index in the queue."""
 
     rank: int
     lock: Lock

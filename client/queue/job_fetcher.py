@@ -185,7 +185,7 @@ class AcknowledgementSender:
     def _handle(
         self, acknowledgements: Sequence[Acknowledgement], outcome: Callable[[Lock], OttlaError | None] | None = None
     ) -> None:
-        """Report the outcome to the callbacks. None means that all are committed."""
+        """Pass each acknowledgement's error, from ``outcome``, to its callback. Without ``outcome``, all succeeded."""
         for acknowledgement in acknowledgements:
             if acknowledgement.on_done is not None:
                 acknowledgement.on_done(None if outcome is None else outcome(acknowledgement.lock))
@@ -449,7 +449,7 @@ class JobFetcher:
             await ack_sender.flush_acknowledgements()
 
     async def close(self) -> None:
-        """End all requests."""
+        """Stop fetching, and cancel all requests in flight, including acknowledgements."""
         self.stopped = True
         await self._tasks.close()
 

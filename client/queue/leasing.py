@@ -27,7 +27,7 @@ CLIENT_ID = "ottla-http"
 
 
 class LeaseAcknowledgement(NamedTuple):
-    """A worker's acknowledgement for a lock. ``how`` is explained at ``SettledJobs``."""
+    """A worker's acknowledgement for a lock. ``how`` is its type, such as ack or renew (``SettledJobs``)."""
 
     lock: Lock
     how: str

@@ -1,4 +1,4 @@
-"""Makes a worker a member of its share group, so that it is listed, and the group is not deleted or reset under it.
+"""Makes a worker a member of its share group, so that it is listed, and the group cannot be deleted or reset meanwhile.
 
 Jobs do not depend on this: a worker fetches from all partitions whatever its assignment, and goes on if the coordinator
 is unavailable or the group is full. So it keeps no member epoch. Each heartbeat is a join, for which the coordinator

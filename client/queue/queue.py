@@ -404,14 +404,14 @@ class Queue(Generic[K, V]):
             del self._holders[job]
 
     def _pass(self, job: Job[K, V]) -> None:
-        """Acknowledge a loop's job later, so that a task just created for it can enter ``async with job`` first."""
+        """Defer the acknowledgement of an ``async for`` job, so that a new task can enter ``async with job`` first."""
         if not self._passed:
             asyncio.get_running_loop().call_soon(self._acknowledge_after_tasks)
         self._note_acknowledged(job, ACK)
         self._passed[job] = None
 
     def _acknowledge_after_tasks(self) -> None:
-        """Schedule the acknowledgement of the passed jobs behind the tasks that the loop has created for them."""
+        """Schedule the acknowledgements that ``_pass`` deferred, to run after the tasks created for those jobs."""
         asyncio.get_running_loop().call_soon(self._acknowledge_passed, list(self._passed))
 
     def _acknowledge_passed(self, jobs: list[Job[K, V]]) -> None:
@@ -436,7 +436,7 @@ class Queue(Generic[K, V]):
             )
 
     def _release(self, job: Job[K, V], error: BaseException, *, goes_on: bool) -> None:
-        """Release an interrupted job. If its worker goes on, as after a timeout of its own, the attempt counts."""
+        """Release an interrupted job. The attempt counts after an Exception, or if the worker keeps running."""
         if isinstance(error, Exception) or goes_on:
             if not self._closed:
                 log.error("%r was interrupted, and is tried again.", job, exc_info=error)
@@ -628,7 +628,7 @@ class Queue(Generic[K, V]):
         """Take no more jobs, and give back those that were read ahead. Returns at once.
 
         ``run`` returns and ``async for`` ends once the running jobs are done. ``run`` cancels those that exceed the
-        grace period, and gives them back. ``grace_s`` replaces its own, and a later call can shorten it.
+        grace period, and gives them back. ``grace_s`` overrides that period, and a later call can shorten it.
         """
         seconds = None if grace_s is None else grace_of(grace_s)
         self._stopped = True

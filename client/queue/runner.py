@@ -1,6 +1,6 @@
 """Calls the handler of ``Queue.run`` for each job, and settles the job by its outcome.
 
-A runner has one task for each unit of concurrency. Whatever a handler does is the outcome of its job, and ends no task.
+A runner has one task for each unit of concurrency. A handler's exception fails its job, and does not end the task.
 A thread cannot be cancelled, so a plain handler keeps its job and its task until it returns, even after its timeout.
 """
 
@@ -193,7 +193,7 @@ class Runner:
             self._end()
 
     async def _work_in_context(self) -> bool:
-        """Handle jobs. Returns True if a handler has set a context variable, so that the next one needs a new task."""
+        """Handle jobs. Returns True if a handler has set a context variable, so that the next job needs a new task."""
         clean = contextvars.copy_context()
         take = self._source.next_job if self._options.rate is None else self._take_in_turn
         task = asyncio.current_task()

@@ -110,7 +110,7 @@ class _UnionCheck:
             check(value[1] if is_named else value)
 
     def _chosen(self, value: Any) -> int:
-        """Return the index of the branch, with which the encoding of a union begins."""
+        """Return the index of the union branch that fastavro chooses for a value, by encoding the value."""
         out = BytesIO()
         fastavro.schemaless_writer(out, self._holder, {"value": value})
         data = out.getvalue()
@@ -132,7 +132,7 @@ def _by_name(schema: Any) -> Any:
 
 
 class _RecordCheck:
-    """Checks the fields of a record, and logs once each key of a dictionary that is not written."""
+    """Checks the fields of a record, and warns once of each dictionary key that the schema has no field for."""
 
     def __init__(self, schema: dict[str, Any], checks: _Checks) -> None:
         self._name = schema["name"]

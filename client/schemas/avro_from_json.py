@@ -1,4 +1,4 @@
-"""Writes JSON as records in Avro: the reverse of how ``readable`` shows them."""
+"""Converts JSON to Avro records. It is the inverse of readable.py, which shows Avro records as JSON."""
 
 import json
 import math
@@ -185,7 +185,7 @@ _JSON = msgspec.json.Decoder(float_hook=Decimal)
 
 
 def avro_writer(text: str) -> Callable[[bytes], bytes]:
-    """Return the function that writes JSON by a schema. It raises ValueError."""
+    """Return a function that converts JSON to Avro with the schema ``text``. That function raises ValueError."""
     named: dict[str, Any] = {}
     schema = fastavro.parse_schema(json.loads(text), named)
     convert = _Types(named).of(schema)

@@ -191,7 +191,7 @@ def _stored_as(kind: Any) -> Any:
 
 
 def _plain(value: Any, where: str) -> Any:
-    """Return a default as Avro's JSON has it."""
+    """Convert a field's default value to its JSON form in an Avro schema. Raises ConfigError."""
     match value:
         case None | bool() | int() | float() | str() if not isinstance(value, Enum):
             return value

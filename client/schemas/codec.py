@@ -63,17 +63,17 @@ class SchemaCache:
         self._conflicts: dict[int, str] = {}
 
     def schema(self, schema_id: int) -> KnownSchema | None:
-        """Return a schema that was learnt, or None."""
+        """Return the cached schema with this id, or None."""
         return self._known.get(schema_id)
 
     def why_unknown(self, schema_id: int) -> str:
-        """Return why an id has no schema here, as the predicate of a sentence."""
+        """Return why an id has no cached schema, as the end of an error message such as "is not in the registry"."""
         return self._conflicts.get(schema_id, "is not in the registry")
 
     async def learn(self, ids: Iterable[int], topic: str = "") -> None:
         """Fetch the schemas that are not known yet. Those that do not exist stay unknown. Raises OttlaError.
 
-        The subjects of ``topic``, whose records have these ids, select the context.
+        The ids are from records of ``topic``, whose subjects select the registry's schema context.
         """
         await asyncio.gather(*(self._learn(schema_id, topic) for schema_id in ids if self._lacks(schema_id, topic)))
 
@@ -216,7 +216,7 @@ class RecordFormatCodec(ABC, Generic[T]):
 
     @abstractmethod
     def decode(self, data: bytes, written: KnownSchema) -> T:
-        """Decode what was written with a schema of this kind. Raises ValueError."""
+        """Decode a payload without its schema id. ``written`` is the writer's schema. Raises ValueError."""
 
 
 class SchemaKind(NeedsCluster[T]):
@@ -309,7 +309,7 @@ class SchemaTopicCodec(Generic[T]):
         self._id_lookup: asyncio.Future[None] | None = None
 
     def encode(self, value: T, /) -> bytes:
-        """Encode a key or value. It is Unframed until the schema's id is known. Raises TypeError or ValueError."""
+        """Encode a key or value, as Unframed bytes while its schema id is unknown. Raises TypeError or ValueError."""
         if self._by_newest is not None:
             return self._prefix + self._by_newest(value)
         if self._schema is None:

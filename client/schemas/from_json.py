@@ -1,4 +1,4 @@
-"""Writes JSON by the newest schema of a topic, whatever its kind: the reverse of ``readable``."""
+"""Encodes JSON with a topic's newest Avro, Protobuf or JSON schema. It is the inverse of readable.py."""
 
 from collections.abc import Callable
 
@@ -47,7 +47,7 @@ async def newest_writer(cluster: Cluster, topic: str) -> JsonWriter:
 
 
 def _writer(schema: KnownSchema) -> Callable[[bytes], bytes]:
-    """Return the function that writes a value without the id. It raises ValueError."""
+    """Return a function that converts JSON to the schema's format, without the schema id. It raises ValueError."""
     if schema.kind == "AVRO":
         with needs_extra("avro"):
             from .avro_from_json import avro_writer

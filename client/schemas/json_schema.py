@@ -1,4 +1,4 @@
-"""Records in JSON whose shape is in the registry."""
+"""JSON records that have a JSON Schema in the schema registry."""
 
 import json
 from collections.abc import Callable

@@ -34,7 +34,7 @@ class Avro(SchemaKind[T]):
 
 
 class Json(SchemaKind[T]):
-    """Records in JSON, whose shape is in the registry. The arguments are those of ``Avro``."""
+    """JSON records that have a JSON Schema in the registry. The arguments are those of ``Avro``."""
 
     @overload
     def __init__(

@@ -39,7 +39,7 @@ def shown_row(content: bytes, written: KnownSchema) -> tuple[bytes, list[str], l
 
 @lru_cache(maxsize=100)
 def _fields(kind: Any) -> tuple[dict[str, Any], list[str]]:
-    """Return the JSON value of each field if it is not set, and the fields with bytes."""
+    """Return the JSON value that each field of a message class has when unset, and the names of its bytes fields."""
     zeros = MessageToDict(kind(), always_print_fields_with_no_presence=True, preserving_proto_field_name=True)
     fields = kind.DESCRIPTOR.fields
     binary = [
@@ -58,7 +58,7 @@ def _message(content: bytes, written: KnownSchema) -> Any:
 
 
 def protobuf_writer(schema: KnownSchema) -> Callable[[bytes], bytes]:
-    """Return the function that writes JSON as the first message of a file. It raises ValueError."""
+    """Return a function that encodes JSON as the schema's first message type. That function raises ValueError."""
     kind = message_class(schema, (0,))
 
     def write(data: bytes) -> bytes:

@@ -30,7 +30,7 @@ class Readable(NeedsCluster[bytes]):
 
 
 class JsonRow(NamedTuple):
-    """A key or value as JSON for a table. ``blobs`` names the fields with bytes, and ``unset`` those with defaults."""
+    """A key or value as JSON for a table. ``blobs`` names its bytes fields, ``unset`` its unset Protobuf fields."""
 
     data: bytes | None
     blobs: Sequence[str] = ()

@@ -1,4 +1,4 @@
-"""The origin of a restored or promoted topic, and the rule for the positions that were stored for it."""
+"""The origin of a restored or promoted topic, and whether offsets stored for the original are valid in it."""
 
 from ottla.protocol.mirrors import TopicOrigin
 

@@ -18,7 +18,7 @@ WRITE_BUFFER_MAX = 1 << 20
 class SeverableLoop(asyncio.SelectorEventLoop):
     """The event loop of a test node.
 
-    For a partition, both sides call ``sever`` with the other's ports. The node that opened a connection freezes it.
+    In a network partition, each side calls ``sever`` with the other's ports, and freezes the connections it opened.
     Connections of clients are frozen by the node that accepted them.
     """
 
@@ -247,7 +247,7 @@ def check_node(number: object, nodes: Collection[int]) -> int:
 
 
 def sides_to_cut(sides: Sequence[object], nodes: Collection[int]) -> list[set[int]]:
-    """Return the sides of a partition as disjoint sets. A single set is cut off from all other nodes.
+    """Return the sides of a network partition as disjoint sets. A single set is cut off from all other nodes.
 
     Raises ConfigError.
     """

@@ -217,7 +217,7 @@ class _Deferred(_Node):
 
 
 class _Array(_Node):
-    """``items`` has a node for each position. The last one repeats."""
+    """Renames the keys in the elements of an array. ``items`` has a node for each position; the last one repeats."""
 
     def __init__(self, items: list[_Node]) -> None:
         self._items = items

@@ -45,7 +45,7 @@ class _Location(NamedTuple):
 
 
 class RoundTrip:
-    """The check of one codec. ``kind`` is its declared type.
+    """Checks that the values of one codec are read back unchanged. ``kind`` is the codec's declared type.
 
     With ``takes_local_time``, the format has only instants, and a naive datetime stands for the local time.
     """

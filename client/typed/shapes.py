@@ -47,7 +47,7 @@ class Shape:
         self._located = lru_cache(LAYOUTS_MAX)(self._locate)
 
     def locate(self, document: dict[str, Any]) -> dict[int, Path]:
-        """Return where an object has its fields, by their indexes."""
+        """Return the path of each field that a JSON object contains, by the field's index in ``fields``."""
         nested = self._nested and [path for path in self._nested if value_at(document, path) is not MISSING]
         return self._located(tuple(document), tuple(nested))
 
@@ -71,7 +71,7 @@ class Shape:
         return located
 
     def admits(self, document: dict[str, Any], located: dict[int, Path]) -> bool:
-        """Return whether an object has the required fields, and no literal of another class."""
+        """Return whether a JSON object has all required fields, and an allowed value in each Literal field."""
         for index, field in enumerate(self.fields):
             if index not in located:
                 if field.is_required:

@@ -1,4 +1,4 @@
-"""``manage.py ottla_worker``."""
+"""The command ``manage.py ottla_worker``, which runs Django's tasks from Ottla's queues."""
 
 import signal
 import threading
@@ -15,7 +15,7 @@ from ottla.client.queue.runner import GRACE_S
 
 
 class Command(BaseCommand):
-    """The command. Its options are those of `ottla queue work`."""
+    """Runs a worker for Django's tasks. Its options are those of `ottla queue work`."""
 
     help = "Runs the tasks of Ottla's backend, until SIGTERM or Ctrl-C."
 
