@@ -99,7 +99,7 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
 
     @property
     def stores_as_sent(self) -> bool:
-        """Whether the topic has no setting for which the leader must read the records of batches."""
+        """Whether the leader can store batches unread: the topic needs no recompression and no record checks."""
         return self.compression_type == "producer" and not self.has_record_rules
 
     @property

@@ -85,7 +85,7 @@ class UnknownProducerId(LogError):
 class TooManyProducers(LogError):
     """The partition cannot remember another producer without forgetting one that may still retry a batch.
 
-    Every client retries after this code with the same epoch and sequence, and knows that nothing was stored.
+    After this error code, every client retries with the same epoch and sequence, and knows that nothing was stored.
     """
 
     code = "NOT_ENOUGH_REPLICAS"
@@ -148,7 +148,7 @@ class DivergentLog(CorruptLog):
 
 
 class FirstSegmentMissing(CorruptLog):
-    """The first segment of an open log was deleted. The next start opens the rest, as a log that is incomplete."""
+    """The first segment of an open log was deleted. The next start opens the other segments as an incomplete log."""
 
 
 class CorruptCheckpoint(CorruptLog):

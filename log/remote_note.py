@@ -11,7 +11,7 @@ Reason = Literal["deleted", "turned off", "leftovers", "replaced", "taken over"]
 
 
 class DeletionNote(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Why the topic with this ``folder`` no longer needs some objects, and what is needed to bring them back."""
+    """A note that the topic with this ``folder`` no longer needs some objects: why, and how to bring them back."""
 
     reason: Reason
     folder: str

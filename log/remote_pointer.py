@@ -6,7 +6,7 @@ from .model import LeaderEpoch, Offset
 
 
 class RemotePart(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One object with a range of offsets.
+    """A part: one object in the remote store, with the batches of a range of offsets.
 
     In an index it may stand for a group of parts. Then the first five fields and ``total_bytes`` are those of the
     group's last part, and the others cover the whole group.
@@ -66,12 +66,12 @@ class RemotePointer(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def is_detached(self) -> bool:
-        """Whether tiering was turned off, and the log may still have records of the parts that it has given up."""
+        """Whether tiering was turned off: the parts are given up, but local segments may still have their records."""
         return self.start_offset < self.end_offset and self.oldest is None
 
     @property
     def uploaded_end(self) -> Offset:
-        """The offset from which on the disks must keep the records: the others are in the store, or have expired."""
+        """The offset from which disks must keep the records. Earlier records are in the store, or have expired."""
         return self.end_offset if self.has_records else self.start_offset
 
     def is_continued_at(self, offset: Offset) -> bool:

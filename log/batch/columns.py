@@ -149,7 +149,7 @@ def _rows(keys: Values, value_length: bytes, values: Values, part: slice) -> Ite
 
 
 def _records(head: bytes, deltas: bytes, lengths: bytes, rows: Iterable[bytes], part: slice, width: int) -> bytearray:
-    """Encode records of one length: write the bytes they share between the rows, then set the columns that differ."""
+    """Encode records of equal size: join ``rows`` with the bytes they share, then set timestamp and offset deltas."""
     shared = head + bytes(1 + width) + lengths
     records = bytearray(shared)
     records += shared.join(rows)
@@ -237,7 +237,7 @@ def _layout_at(data: bytes, position: int, offset_bytes: int) -> _Layout | None:
 def decode_run(
     batch: BatchHeader, data: bytes, position: int, left: int, previous: int, columns: DecodedColumns
 ) -> tuple[int, int, int]:
-    """Decode all records that share a layout with the one at ``position``.
+    """Decode the run of records with the same layout that begins at ``position``, and add them to ``columns``.
 
     Returns the position after them, their number (0, or at least RUN_MIN), and the last offset delta.
     """

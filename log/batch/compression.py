@@ -147,7 +147,7 @@ def _lz4_bound(data: memoryview, blocks_max: int = BLOCKS_MAX) -> int:
 
 
 def _lz4_frame(data: Buffer, blocks_max: int = BLOCKS_MAX) -> tuple[int, int]:
-    """Return the end of the first frame, and a bound of its decompressed size.
+    """Return the position where the first LZ4 frame ends, and an upper bound of its decompressed size.
 
     | magic: u32 | flags: u8 | block size: u8 | options | u8 | ( length: u32 | block )* | 0: u32 | optional checksum |
     """

@@ -69,7 +69,7 @@ def decoded_pieces(batch: RecordBatch, data: bytes | None = None) -> Iterator[Pi
 
 
 def _extent(data: bytes, start: int, left: int) -> tuple[int, int]:
-    """Return the end of the piece at ``start``, and the number of its records."""
+    """Return the end position and the record count of the piece at ``start``, which has at most ``left`` records."""
     position = start
     for count in range(left):
         length, body = (first >> 1, position + 1) if (first := data[position]) < 0x80 else decode_varint(data, position)

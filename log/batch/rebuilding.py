@@ -159,7 +159,7 @@ def spans_in(data: bytes, count: int) -> Sequence[RecordSpan]:
 
 
 def spans_of(batch: RecordBatch) -> tuple[bytes, Sequence[RecordSpan]]:
-    """Return the decompressed records of a batch, and the position of each; see ``spans_in``."""
+    """Return the decompressed records of a batch, and the RecordSpan of each record; see ``spans_in``."""
     data = batch.decompressed()
     return data, spans_in(data, batch.record_count)
 
@@ -204,7 +204,7 @@ def rebuilt(
 
 
 def _retimed(data: bytes, span: RecordSpan, shift_ms: int) -> bytes:
-    """Return a record with ``shift_ms`` added to its timestamp delta. It offsets a change of the batch's base time."""
+    """Return a record with ``shift_ms`` added to its timestamp delta, to make up for a new base timestamp."""
     _, body = decode_varint(data, span.start)
     _, rest = decode_varint(data, body + 1)
     time = encode_varint(span.timestamp_delta + shift_ms)
@@ -308,10 +308,10 @@ def restored(batch: RecordBatch, *, is_committed: bool) -> Buffer:
 
 
 def copied_pieces(data: Buffer) -> Iterator[tuple[memoryview, int]]:
-    """Yield a mirror's batches in pieces, each with its number of batches. Without any, one empty piece is yielded.
+    """Split a mirror's batches into pieces, and yield each with its batch count. Empty data gives one empty piece.
 
-    Raises CorruptBatch, and InvalidBatch unless they are as ``restored`` returns them, without gaps. CRCs are not
-    checked.
+    Raises CorruptBatch, and InvalidBatch unless the batches are as ``restored`` returns them, without gaps. CRCs are
+    not checked.
     """
     view, start, position, count, expected = memoryview(data), 0, 0, 0, None
     for batch in batches_in(view):

@@ -173,7 +173,7 @@ def _nullable_bytes(data: bytes, position: int) -> tuple[bytes | None, int]:
 
 
 def _read_headers(data: bytes, position: int, headers: list[Header], first: list[_KnownHeader]) -> int:
-    """Add the headers of one record to the list, and return the position after them.
+    """Append one record's headers to ``headers``, and return the position after them.
 
     ``first`` has the first header that was seen at each index. Later records mostly repeat it, or at least its name.
     """

@@ -92,7 +92,7 @@ def timestamp_error(timestamp_ms: int, rules: BatchRules, now_ms: int) -> str | 
 
 
 def needs_validation(batch: RecordBatch, rules: BatchRules, now_ms: int) -> bool:
-    """Return whether the header or the framing of the compressed data gives a reason to validate the records.
+    """Return whether a batch's header or compression framing is so suspect that its records must be validated.
 
     This neither decompresses nor reads a record.
     """
@@ -255,7 +255,7 @@ def _skip_bytes(data: bytes, position: int) -> int:
 
 
 def _skip_headers(data: bytes, position: int, before: int) -> tuple[int, int]:
-    """Return the number of a record's headers, and the position after them. The batch has ``before`` earlier ones."""
+    """Return a record's header count and the position after its headers. Earlier records had ``before`` headers."""
     zigzag, position = _zigzag(data, position)
     count = zigzag >> 1
     if zigzag & 1 or 2 * count > len(data) - position:

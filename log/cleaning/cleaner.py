@@ -57,7 +57,7 @@ def note_dirty(
 
 @dataclass(slots=True)
 class SegmentRewriter:
-    """Rewrites neighbouring segments as one. A single segment is only read, unless something in it changes.
+    """Cleans neighbouring segments into one new segment. A single source is rewritten only if its content changes.
 
     ``segment`` is the new segment, synced, once ``run`` has ended. It is None if nothing was written.
     """

@@ -112,7 +112,7 @@ class CompactionRules:
 
 
 def note_keys(batch: RecordBatch, keys: KeyMap, transactions: CleanedTransactions) -> bool:
-    """Add a batch's keys from ``keys.end`` on to the map. Returns False once it is full. Raises CorruptBatch."""
+    """Add a batch's keys from offset ``keys.end`` on. Returns False if the map is full. Raises CorruptBatch."""
     if not batch.is_control and not transactions.is_aborted(batch):
         base, start, put = batch.base_offset, keys.end, keys.put
         for _, _, delta, _, key, _ in each_span(batch.decompressed(), 0, batch.record_count):

@@ -39,7 +39,7 @@ class Digest(Protocol):
         """Add the next batch. Raises CorruptBatch."""
 
     def end_pass(self) -> bool:
-        """Note that all batches were added. Returns whether they must be added once more."""
+        """End a pass over the batches. Returns True if the digest needs another pass over the same batches."""
 
     def result(self) -> tuple[bytes, ...]:
         """Return the digests."""
@@ -113,7 +113,7 @@ class KeyDigest:
             del self._newest[key]
 
     def end_pass(self) -> bool:
-        """Add the keys of this pass to the result. Returns whether others are left."""
+        """Add the keys of this pass to the result. Returns True if the remaining keys need another pass."""
         while self._newest:
             self._total ^= self._newest.popitem()[1]
         if not self._later:

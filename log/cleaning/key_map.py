@@ -78,7 +78,7 @@ class KeyMap:
         return not newest or offset >= self._base + newest
 
     def _find(self, key: bytes) -> tuple[int, int, int]:
-        """Return the slot of a key, or the empty one for it, and the halves of its digest."""
+        """Return the slot of a key, or the empty slot where it belongs, and the two halves of the key's digest."""
         digest = self._hash.copy()
         digest.update(key)
         first, second = _HALVES.unpack(digest.digest())

@@ -70,7 +70,7 @@ class KnownDirectories(msgspec.Struct, omit_defaults=True):
 
 
 def claim(storage: Storage, path: Path, owner: DirectoryOwner, now_ms: int) -> tuple[str, bool]:
-    """Check or write a directory's ``meta.properties``. Returns its id, and whether the file was damaged.
+    """Check or write a directory's ``meta.properties``. Returns the directory id and whether the file was damaged.
 
     A missing or incomplete file is written with a new id. Blocks. Raises ForeignDirectory and OSError.
     """
@@ -287,7 +287,7 @@ class LogDirectories:
 
     @property
     def damaged_files(self) -> list[str]:
-        """A message for each file that was found damaged at the start, and will be rewritten."""
+        """A message for each file that was found damaged when the node started, and that will be rewritten."""
         return [problem for manager in self.managers for problem in manager.damaged_files]
 
     def set_power_was_lost(self, lost: bool) -> None:
@@ -338,7 +338,7 @@ class LogDirectories:
         return home
 
     def _for_new_partitions(self) -> list[LogManager]:
-        """Return the healthy directories, without those on probation if another one has space."""
+        """Return the healthy directories. If some are on probation, return the others with space, if any."""
         healthy = self.healthy
         proven = [manager for manager in healthy if not self.on_probation(manager)]
         if len(proven) == len(healthy):
@@ -351,7 +351,7 @@ class LogDirectories:
         return None if home is None else home.path
 
     def home_of(self, topic_partition: TopicPartition) -> LogManager | None:
-        """Return the manager of the directory that has the partition's log, or None if no directory is known to."""
+        """Return the manager of the directory that has the partition's log, or None if that is unknown."""
         return self._homes.get(topic_partition)
 
     def move_log(self, log: PartitionLog, target: LogManager, files: Sequence[File]) -> None:
@@ -378,7 +378,7 @@ class LogDirectories:
         return Offset(0) if home is None else home.high_watermark(topic_partition)
 
     def rename_strays(self, current: Mapping[TopicPartition, TopicId]) -> list[Path]:
-        """Rename the partition directories that do not belong to ``current`` topics, and return the new names.
+        """Rename the partition directories that are not in ``current`` with their topic id. Returns the new paths.
 
         If two log directories have the same partition, the copy that is not in use is renamed too.
         """
@@ -436,8 +436,8 @@ class LogDirectories:
     def damage_reported(self, *, store_replacements: bool = True) -> None:
         """Note that the quorum knows which logs are lost.
 
-        A partition without a directory is new from now on. Without ``store_replacements``, a probation ends with this
-        run. Blocks.
+        From now on, a partition that no directory has counts as new, not lost. Without ``store_replacements``, the
+        probation of a replaced directory ends when the node stops. Blocks.
         """
         self._registered = True
         self._each(LogManager.damage_reported)

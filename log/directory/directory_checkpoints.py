@@ -206,7 +206,7 @@ class DirectoryCheckpoints:
 
 
 def _drop(offsets: CheckpointOffsets, names: Sequence[TopicPartition]) -> int:
-    """Remove entries, and return how many of them existed."""
+    """Remove the entries of the partitions ``names`` from ``offsets``, and return how many of them existed."""
     return sum(offsets.pop(name, None) is not None for name in names)
 
 

@@ -1,4 +1,4 @@
-"""Finishes or undoes, at a start, the moves between log directories that the last run had begun.
+"""Finishes or undoes, when a node starts, the moves between log directories that its last run had begun.
 
 | a copy with a note | what happens |
 |---|---|
@@ -61,12 +61,12 @@ class MoveNote(msgspec.Struct, frozen=True):
         return TopicPartition(self.topic, self.partition)
 
     def name(self, kind: str) -> str:
-        """Return the name of one of the move's directories."""
+        """Return the name of this move's directory of ``kind``, which is FUTURE, MOVED or UNDECIDED."""
         return move_name(self.topic_partition, self.move_id, kind)
 
 
 def move_name(topic_partition: TopicPartition, move_id: str, kind: str) -> str:
-    """Return the name of one of a move's directories. A long name of a topic is truncated."""
+    """Return the name of a move's directory of ``kind`` (FUTURE, MOVED or UNDECIDED). Long names are truncated."""
     suffix = f".{move_id}-{kind}"
     return str(topic_partition)[: NAME_BYTES_MAX - len(suffix)] + suffix
 
@@ -110,7 +110,7 @@ class _Copy(NamedTuple):
 
 
 class InterruptedMoves:
-    """The directories that moves have left.
+    """Resolves the directories that interrupted moves have left behind.
 
     After ``resolve``, ``unused`` has those that may be deleted. ``doubtful`` has the copies that replace lost logs.
     They keep their notes until the loss is reported, so that each start until then reports it.

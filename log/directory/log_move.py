@@ -90,7 +90,7 @@ class LogMove:
     async def catch_up(self) -> None:
         """Copy the log in passes, until one had at most NEAR_BYTES to copy.
 
-        After each piece it pauses for as long as that took, unless the last pass has not halved the distance.
+        After each piece it pauses as long as the piece took, unless the last pass has not halved the missing bytes.
         """
         earlier_bytes = math.inf
         while True:
@@ -102,7 +102,7 @@ class LogMove:
             earlier_bytes = missing_bytes
 
     async def switch(self, high_watermark: Offset) -> None:
-        """Let the log continue in the copy, unless the log changes too much meanwhile."""
+        """Try to switch the log to its copy. ``has_switched`` stays false if the log changes too much meanwhile."""
         self._check()
         log, target = self._log, self._target
         cuts, offsets = log.cuts, LogOffsets.of(log, high_watermark)
@@ -135,7 +135,7 @@ class LogMove:
                 raise StorageFailed(f"{directory.path} has failed: {directory.failed}")
 
     async def _follow(self, files: FileList, *, durable: bool, pauses: bool = False) -> bool:
-        """Make the copy equal to ``files``. Returns False if the log has lost one of them meanwhile."""
+        """Make the copy equal to ``files``. Returns False if the log has deleted or cut one of them meanwhile."""
         pieces, piece_bytes = self.copy.follow(files, durable=durable), min(PIECE_BYTES, self.copy.missing_bytes(files))
 
         def next_piece() -> object:
@@ -175,7 +175,7 @@ class LogMove:
         return None
 
     def _take_copy(self, files: FileList) -> None:
-        """Switch, in one step of the event loop.
+        """Copy the last bytes and switch the log to the copy, in one step of the event loop.
 
         It waits for one sync of a directory, because the log must not change before the decision is durable. If records
         were deleted since ``switch`` began, it also waits for one checkpoint.

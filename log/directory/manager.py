@@ -191,7 +191,7 @@ class Stray(NamedTuple):
 
     @classmethod
     def at(cls, path: Path) -> "Stray | None":
-        """Return the stray with this path, or None if the path does not name a topic."""
+        """Return the stray with this path, or None if the name is not that of a stray with a topic id."""
         found = STRAY_NAME.search(path.name)
         if found is None:
             return None
@@ -377,7 +377,7 @@ class LogManager:
     def forget_removed(self, current: Container[TopicPartition]) -> None:
         """Remove the checkpoints of partitions that are not ``current`` and have no directory. Blocks.
 
-        A node that dies in ``remove`` leaves them. A later partition of such a name would count as lost.
+        A crash during ``remove`` leaves such entries behind. A later partition of the same name would count as lost.
         """
         unknown = [name for name in self._checkpoints.names() if name not in current]
         self._forget_when_possible([name for name in unknown if not self._storage.exists(self.path / str(name))])
@@ -539,7 +539,7 @@ class LogManager:
         target._logs[name] = log
 
     def guarded(self, *, fatal: bool = False) -> AbstractContextManager[None]:
-        """Translate errors of the storage, and mark the directory as failed. See ``DataDirectory.guarded``."""
+        """Return a context that turns storage errors into LogErrors. See ``DataDirectory.guarded``."""
         return self._shared.guarded(fatal)
 
     # Checkpoints

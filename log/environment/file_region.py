@@ -57,7 +57,7 @@ class FileRegion:
         return self._left
 
     def require_cached(self) -> None:
-        """Raise ReadPending if bytes were evicted while they waited for a slow client. Raises OSError."""
+        """Raise ReadPending if the unsent bytes have left the page cache, as with a slow client. Raises OSError."""
         loader = self._loader
         if loader is None or (now_s := loader.now_s()) < self._checked_s + CACHED_S:
             return

@@ -67,7 +67,7 @@ class LoadableFile(Protocol):
     def loading(self) -> Callable[[int, int], bool]:
         """Return a blocking function ``(position, size)`` that loads bytes into the cache, even after ``close``.
 
-        It returns ``is_cached``, and raises OSError.
+        That function returns whether the bytes are cached afterwards, and raises OSError.
         """
         ...
 
@@ -217,7 +217,7 @@ class PageLoader:
             del self._assumed[next(iter(self._assumed))]
 
     def _admit_overflow(self) -> None:
-        """Wake as many waiting readers as loads may start. Some may have left, so the last load to end wakes all."""
+        """Wake one queued reader for each load that may start. Some may have left, so the last load wakes all."""
         count = min(LOADS_MAX - self.loads, len(self._overflow)) if self.loads else len(self._overflow)
         for _ in range(count):
             for callback in self._overflow.popleft():
@@ -225,7 +225,7 @@ class PageLoader:
 
 
 def _load(load: Callable[[int, int], bool], start: int, end: int, needed: tuple[int, int] | None) -> bool:
-    """Load whole chunks. A bad sector among them fails only the reader that needs it."""
+    """Load whole chunks, or only ``needed`` if they have a bad sector. Returns whether the bytes are cached."""
     try:
         return load(start, end - start)
     except OSError:

@@ -80,7 +80,7 @@ def _is_batch(segment: Segment, window: bytes, window_start: int, at: int) -> bo
 
 
 def restore_topic_id(storage: Storage, directory: Path, topic_id: TopicId, *, compacts: bool) -> bool:
-    """Write the missing ``partition.metadata`` of a log that is known to be this topic's. Returns whether it did.
+    """Rewrite the missing ``partition.metadata`` of a log known to belong to ``topic_id``. Returns whether it did.
 
     That file is the oldest of a log, so a tool that deletes files by age may have taken others too. Recovery would miss
     a transaction index that is gone with its CRC. So the offset and time indexes are deleted, which forces a rebuild.

@@ -33,7 +33,7 @@ EPOCH_FILES_AT_ONCE = 50
 
 
 class CheckpointLimit:
-    """The largest recovery point that checkpoints may have for a log that is about to be truncated."""
+    """The highest recovery point that may be checkpointed for a log that is about to be truncated."""
 
     def __init__(self, offset: Offset) -> None:
         self.offset = offset
@@ -207,7 +207,7 @@ class SyncPoint:
         return self._generation, self.appended_total
 
     def reached(self, began: tuple[int, int], end: Offset) -> None:
-        """Note that the sync which returned ``began`` has made everything below ``end`` durable."""
+        """Note that everything below ``end`` is durable. ``began`` is the token from ``begin`` for that sync."""
         generation, appended = began
         self._synced = (generation, end)
         if generation == self._generation:

@@ -135,12 +135,12 @@ class Durability:
             self._segments.note_names_changed()
 
     def wait_for_syncs(self) -> None:
-        """Return when the sync or the change of the marker that is running has ended."""
+        """Wait until a running sync, or a running change of the flush marker, has ended."""
         with self._sync_lock:
             pass
 
     def continue_in(self, directory: Path, shared: DataDirectory) -> None:
-        """Use another directory from now on. Syncs must be held."""
+        """Use another directory from now on. ``held`` must be true, so that no sync runs."""
         assert self.held
         self.checkpoint_limit = None
         self._directory = directory
@@ -196,7 +196,7 @@ class Durability:
             raise StorageFull(f"{self._directory}: the disk is full, so the files beside the log could not be written")
 
     def write_start(self, offset: Offset, producers: list[SnapshotEntry]) -> None:
-        """Sync the epoch file, and a producer snapshot at ``offset``, but not the directory. Raises OSError."""
+        """Write a producer snapshot at ``offset``. Sync it and the epoch file, not the directory. Raises OSError."""
         self._snapshots.write_now(offset, producers)
         self._epochs.sync()
 

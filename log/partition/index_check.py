@@ -13,7 +13,7 @@ from .producer_state import ProducerStateManager
 
 
 class IndexCheck:
-    """The indexes of one segment at one moment. Call ``note`` with each batch that it had then, and then ``finish``."""
+    """Checks one segment's indexes. Call ``note`` with each batch that it had when captured, and then ``finish``."""
 
     def __init__(self, log: PartitionLog, segment: Segment) -> None:
         """Capture the indexes. Call this on the event loop. Raises CorruptLog and OSError."""

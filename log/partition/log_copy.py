@@ -64,7 +64,7 @@ class FileList(NamedTuple):
         return now is not None and now.segment is earlier.segment and now.cuts == earlier.cuts
 
     def only_adds_to(self, earlier: "FileList") -> bool:
-        """Return whether the log has only grown since ``earlier``."""
+        """Return whether the log has only been appended to since the list ``earlier`` was made."""
         return self.cuts == earlier.cuts and all(self.continues(*each) for each in earlier.files.items())
 
 

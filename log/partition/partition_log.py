@@ -93,13 +93,13 @@ class RemoteRecords(Protocol):
         """Return the aborted transactions with remote records in [start, end)."""
 
     def part_end(self, offset: Offset) -> Offset:
-        """Return where the part with ``offset`` ends. Its aborted transactions are in one footer."""
+        """Return the end offset of the remote part with ``offset``. One footer has all its aborted transactions."""
 
     def first_block_at_time(self, timestamp_ms: int, offset: Offset) -> Offset | None:
         """Return an offset from ``offset`` on, shortly before the first remote record of this time or later."""
 
     def largest_timestamp_after(self, offset: Offset) -> tuple[int, Offset]:
-        """Return the largest remote timestamp from an offset shortly after ``offset`` on, and that offset."""
+        """Return the largest timestamp after the remote block with ``offset``, or -1, and that block's end offset."""
 
 
 class PartitionLog:
@@ -344,7 +344,7 @@ class PartitionLog:
         return without_empty_batches(data) or data
 
     def _skip_empty(self, offset: Offset, upper_bound: Offset) -> Offset:
-        """Return an offset in the first batch with records from ``offset`` on, or else in the last empty one."""
+        """Return an offset in the first batch with records from ``offset`` on, or else in the last batch scanned."""
         headers = (
             batch
             for segment in self._segments.from_offset(offset)
@@ -483,12 +483,12 @@ class PartitionLog:
         return self._producers.ids()
 
     def producer_snapshot(self, offset: Offset) -> tuple[Offset, Iterator[SnapshotEntry]]:
-        """Return the offset and entries of the newest producer snapshot up to ``offset``; without one, 0 and none."""
+        """Return the offset and entries of the newest producer snapshot up to ``offset``, or 0 and no entries."""
         return self._snapshots.newest(offset) or (Offset(0), iter(()))
 
     @property
     def first_unwritten_snapshot(self) -> Offset | None:
-        """The offset of the oldest snapshot of the producers that waits for a sync."""
+        """The offset of the oldest producer snapshot that is only in memory until the next sync, or None."""
         return self._snapshots.first_unwritten
 
     def epochs_of_markers(self) -> dict[ProducerId, ProducerEpoch]:
@@ -568,17 +568,17 @@ class PartitionLog:
         return result
 
     def has_batch(self, batch: RecordBatch) -> bool:
-        """Return whether a batch is the retry of one that is stored. Raises the errors of sequences and epochs."""
+        """Return whether a batch is a duplicate of a stored one. Raises as ``ProducerStateManager.check`` does."""
         now_ms = self._clock.now_ms()
         stored = self._producers.check(batch, allow_unknown_producer=True, in_transaction=False, now_ms=now_ms)
         return stored is not None
 
     def note_refused(self, batch: RecordBatch) -> None:
-        """Note a batch that was refused with a retriable error, so that its producer's later batches cannot pass it."""
+        """Note that a batch got a retriable error, so that its producer's later batches cannot overtake it."""
         self._producers.note_refused(batch)
 
     def append_marker(self, marker: Marker, leader_epoch: LeaderEpoch, *, raises_epoch: bool) -> Offset:
-        """Append the end of a producer's transaction, unless the log has it already.
+        """Append a transaction marker, unless the log has it already. Returns the log end offset.
 
         The marker is committed once the high watermark reaches the returned offset. ``raises_epoch`` is explained at
         ``ProducerStateManager.check_marker``. Raises CoordinatorFenced, InvalidProducerEpoch, TooManyProducers,
@@ -727,7 +727,7 @@ class PartitionLog:
             mark_truncated(self._storage, self.directory, epoch)
 
     def restart_at(self, offset: Offset, epochs: Sequence[EpochStart], producers: list[SnapshotEntry]) -> None:
-        """Remove everything, and continue the remote records that end at ``offset``. Raises StorageFailed.
+        """Empty the log and restart it at ``offset``, where the remote records end. Raises StorageFailed.
 
         ``epochs`` and ``producers`` are the state there. They are durable before the first segment has this offset, so
         a crash leaves either an empty log at offset 0 or the whole new one. This waits for several small syncs.
@@ -748,9 +748,9 @@ class PartitionLog:
             self.cuts += 1
 
     def set_remote(self, pointer: RemotePointer, remote: RemoteRecords | None) -> None:
-        """Read the records below the segments from ``remote``, and start where the pointer says.
+        """Read the records below the local segments from ``remote``, and take the log start from ``pointer``.
 
-        The start may fall: after it is opened, a log knows only its segments.
+        The log start offset may fall, because a log that was just opened knows only its local segments.
         """
         start = min(pointer.start_offset, self.log_end_offset)
         self.remote = remote
@@ -765,7 +765,7 @@ class PartitionLog:
         return is_partly_remote and not self._has_remote_epochs and self.epoch_of(self.log_start_offset) is None
 
     def add_remote_epochs(self, epochs: Sequence[EpochStart]) -> None:
-        """Put the epochs of the newest remote part before those that the log knows."""
+        """Prepend the leader epochs from the newest remote part's footer to those of the local segments."""
         local_epochs = self._epochs.entries
         if local_epochs:
             epochs = [entry for entry in epochs if entry[0] <= local_epochs[0][0] and entry[1] < local_epochs[0][1]]
@@ -777,7 +777,7 @@ class PartitionLog:
         self._has_remote_epochs = True
 
     def advance_log_start(self, offset: Offset) -> bool:
-        """Raise the log start offset to ``offset``. Returns whether it was lower.
+        """Raise the log start offset to ``offset``. Returns whether the log start offset has changed.
 
         This changes memory only; the checkpoint and the removal of files follow later.
         """
@@ -937,7 +937,7 @@ class PartitionLog:
 
     @property
     def lacks_txn_crcs(self) -> bool:
-        """Whether the next ``sync`` writes CRCs of transaction indexes."""
+        """Whether a transaction index lacks its CRC file, which the next ``sync`` writes."""
         return self.has_aborted and bool(self._segments.without_txn_crc())
 
     @property
@@ -972,7 +972,7 @@ class PartitionLog:
 
     @failpoint("log.roll_old")
     def roll_if_old(self) -> bool:
-        """Start a new segment if the active one has records older than ``roll_ms``; returns whether it did.
+        """Roll the active segment if it is older than ``roll_ms``. Returns whether a new segment was started.
 
         Compaction never reads the active segment, so this lets it reach logs to which nothing is written. Raises
         StorageFull and StorageFailed.
@@ -1006,7 +1006,7 @@ class PartitionLog:
 
     @failpoint("log.swap")
     def swap(self, old: Sequence[Segment], new: Segment) -> bool:
-        """Put ``new`` in the place of ``old``, whose files the caller then deletes. Sync the directory first.
+        """Replace the segments ``old`` by ``new``. Sync the directory before, and delete the old files afterwards.
 
         Returns False if the log was truncated meanwhile; ``new`` is deleted then.
         """

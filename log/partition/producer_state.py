@@ -181,11 +181,11 @@ class _Producer:
         self._packed = (older[_STORED.size : _KEPT_BYTES] if len(older) == _KEPT_BYTES else older) + packed
 
     def last_offset(self) -> Offset:
-        """Return the last offset of the newest cached batch. There must be one."""
+        """Return the last offset of the newest cached batch. At least one batch must be cached."""
         return Offset(_STORED.unpack_from(self._packed, len(self._packed) - _STORED.size)[3])
 
     def row(self, number: int) -> tuple[int, int, int, int, bytes]:
-        """Return what a snapshot needs; see ``CapturedProducers``."""
+        """Return the producer id ``number``, epoch, coordinator epoch, time last seen and packed batches."""
         return number, self.epoch, self.coordinator_epoch, self.seen_ms, self._packed
 
     @property
@@ -412,7 +412,7 @@ class ProducerStateManager:
                 del producers[oldest]
 
     def holds_from(self, offset: Offset) -> bool:
-        """Return whether a producer's batch or marker reaches ``offset``, so that a truncation affects this state."""
+        """Return whether this state includes a batch or marker from ``offset`` on, which a truncation would cut."""
         return self._end > offset
 
     def last_offsets(self) -> dict[ProducerId, Offset]:
@@ -531,7 +531,7 @@ def _check_new_epoch(batch: RecordBatch) -> None:
 
 
 def _first_copy(batch: RecordBatch, producer: _Producer) -> DuplicateBatch:
-    """Return where a batch that does not have the next sequence is stored already. Raises OutOfOrderSequence."""
+    """Return where a retried batch is stored already. Raises OutOfOrderSequence if no cached batch matches it."""
     for stored in producer.batches:
         if stored.base_sequence == batch.base_sequence and stored.last_sequence == batch.last_sequence:
             return DuplicateBatch(stored.base_offset, stored.last_offset, stored.timestamp)

@@ -205,7 +205,7 @@ class _Recovery:
 
     @property
     def is_clean(self) -> bool:
-        """Whether all files of a clean stop were there."""
+        """Whether recovery found all files that a clean stop writes: complete indexes and a final snapshot."""
         last = self._segments[-1]
         are_synced = not any(segment.indexes_unsynced for segment in self._segments)
         return last.is_sealed and are_synced and self._producers_from == last.next_offset
@@ -247,7 +247,7 @@ class _Recovery:
                 segment.try_to_seal()
 
     def _take_in(self, number: int, segment: Segment) -> tuple[int, CorruptBatch] | None:
-        """Read a segment as far as needed. If its batches end too early, return the position and the reason."""
+        """Read as much of a segment as recovery needs. Returns a corrupt batch's position and error, if any."""
         if segment.base_offset >= self._verify_from:
             return self._scan(segment, verify=True)
         later = self._segments[number + 1 :]
@@ -263,7 +263,7 @@ class _Recovery:
         return None
 
     def _scan(self, segment: Segment, *, verify: bool) -> tuple[int, CorruptBatch] | None:
-        """Read every batch and build the indexes."""
+        """Read every batch and rebuild the indexes. Returns a corrupt batch's position and error, if any."""
         position = 0
         segment.reset_indexes()
         segment.aborted.reset()
@@ -332,7 +332,7 @@ class _Recovery:
             raise CorruptBatch(f"offset {batch.base_offset} follows, but {segment.next_offset} was expected")
 
     def _take(self, batch: RecordBatch) -> AbortedTransaction | None:
-        """Note a batch's epoch and producer. Returns a transaction that it aborts, for the segment's index."""
+        """Note a batch's epoch and producer. If it is an abort marker, return the entry for the transaction index."""
         assert batch.leader_epoch is not None
         latest = self.epochs.latest
         if batch.base_offset >= self._verify_from or not self._epochs_are_known:

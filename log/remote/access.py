@@ -1,4 +1,4 @@
-"""What is needed to reach a store, without its library: the keys, and the threads for blocking requests."""
+"""Access to an object store without importing its client library: credentials, and threads for blocking requests."""
 
 import asyncio
 import configparser
@@ -47,7 +47,7 @@ def is_bucket_url(text: str) -> bool:
 
 
 def read_keys(file: Path | None, environment: Mapping[str, str], hint: str) -> dict[str, str]:
-    """Return the keys for S3 in a file, or else in the environment, by the library's names.
+    """Return the S3 credentials from ``file``, or without one from the environment, under obstore's names.
 
     Raises BadAccess, with ``hint`` if there are none, and OSError.
     """
@@ -117,7 +117,7 @@ class StoreThreads:
                         return
 
     def _run(self, work: tuple[Future[T], Callable[[], T]] | None) -> bool:
-        """Run a call, and return whether the thread goes on. Its data is freed when this returns."""
+        """Run one queued call, whose data is freed on return. Returns False for None, which ends the thread."""
         if work is None:
             with self._lock:
                 self._threads -= 1

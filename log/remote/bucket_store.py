@@ -82,7 +82,7 @@ def kind_of(url: str) -> str:
 def _client(
     url: str, credentials: Mapping[str, str], timeout_s: float, *, endpoint: str, region: str, is_cloud_login: bool
 ) -> ObjectStore:
-    """Return the library's store. This sends no request. Raises BadAccess."""
+    """Return an obstore client for ``url``. This sends no request. Raises BadAccess."""
     kind, given = kind_of(url), dict[str, Any](credentials)
     is_complete = any(all(given.get(name) for name in names) for names in LOGINS[kind])
     if not is_cloud_login and not is_complete and given.get(ANONYMOUS) != "true":
@@ -140,10 +140,10 @@ def _container_and_account(url: str, account: str | None) -> tuple[str, str]:
 
 
 class Bucket:
-    """The library's clients for ``url``. Raises BadAccess, and what ``read_keys`` raises: BadAccess or OSError.
+    """The obstore clients for ``url``. The constructor raises BadAccess, and any OSError of ``read_keys``.
 
-    The keys are read before each request. While that fails, the earlier ones stay in use, and ``key_problem`` says why.
-    Threads may share it: at worst, they create a client twice.
+    Credentials are read before each request. If that fails, the earlier ones stay in use, and ``key_problem`` says why.
+    Threads may share a Bucket: at worst, they create a client twice.
     """
 
     def __init__(

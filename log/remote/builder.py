@@ -1,4 +1,4 @@
-"""Builds the next part of a log from its local segments.
+"""Builds the next part of a log, an object for the remote store (part.py), from the log's local segments.
 
 ``next_source`` chooses the range on the event loop. ``build_part`` then reads it in a thread, through files of its own.
 The log may change meanwhile, so the caller must check afterwards that it was not truncated.
@@ -45,7 +45,7 @@ class FileRange(NamedTuple):
 
 
 class PartSource(NamedTuple):
-    """The batches from which a part takes the first ones, and the state of the log that its footer needs."""
+    """The input for building one part: the batches that may go into it, and the log's state for its footer."""
 
     batches: FileRange
     start_offset: Offset
@@ -74,10 +74,10 @@ def has_source(log: PartitionLog, offset: Offset, part_bytes: int) -> bool:
 def next_source(
     log: PartitionLog, offset: Offset, stable: Offset, part_bytes: int, previous: Footer | None
 ) -> PartSource | None:
-    """Return the batches from ``offset`` on, if they fill a part or end a segment below the last stable offset.
+    """Return the source of a part that begins at ``offset``, or None if the batches below ``stable`` are too few.
 
-    ``previous`` is the footer of the part that ends there, if there is one, or its substitute, which has no producers.
-    Raises CorruptLog and ReadPending.
+    They must fill a part or end a closed segment. ``previous`` is the footer of the part that ends at ``offset``, if
+    any, or the substitute for a lost one, which has no producers. Raises CorruptLog and ReadPending.
     """
     segment = next(
         (each for each in log.segments if each.position_of(max(offset, each.base_offset)) < each.size_bytes), None
@@ -161,7 +161,7 @@ def end_epoch(epochs: Sequence[EpochStart]) -> LeaderEpoch | None:
 def _read_blocks(
     storage: Storage, batches: FileRange, size: int, on_batch: Callable[[RecordBatch, Offset], object]
 ) -> tuple[bytes, list[Block]]:
-    """Read the first ``size`` bytes of a range, or its first batch. ``on_batch`` also gets the expected offset."""
+    """Return ``size`` bytes of a range, or its first batch, with their blocks. ``on_batch`` checks each batch."""
     with closing(storage.open(batches.path)) as file:
         data = file.read(batches.start, min(batches.end - batches.start, max(size, HEADER_SIZE)))
         if len(data) < (first := batch_size(data, 0) or 0) <= batches.end - batches.start:

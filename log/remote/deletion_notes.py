@@ -75,7 +75,7 @@ async def object_to(store: RemoteStore, stored: StoredNote, now_ms: int) -> None
 
 
 async def remove_note(store: RemoteStore, stored: StoredNote) -> None:
-    """Delete a note, and then its ``.used-MS`` files. In the other order, a crash could leave a note unopposed."""
+    """Delete a note, then its ``.used-MS`` files. Otherwise a crash could leave it without these objections."""
     await store.delete([stored.name])
     await store.delete(_objections(stored))
 

@@ -31,7 +31,7 @@ class Retention:
         self._tail_bytes = tail_bytes
 
     def is_kept_by_age(self, part: RemotePart) -> bool:
-        """Return whether a part, or any part of a group, is young enough."""
+        """Return whether a part, or any part in a group of parts, is still within ``retention.ms``."""
         return self._old_ms is None or part.age_ms >= self._old_ms
 
     def is_kept_by_size(self, part: RemotePart) -> bool:
@@ -42,7 +42,7 @@ class Retention:
 
     @property
     def is_oldest_due(self) -> bool:
-        """Whether the oldest part has expired, or was trimmed."""
+        """Whether the oldest part has expired by age or size, or lies entirely below the log start offset."""
         oldest = self._pointer.oldest
         if oldest is None:
             return False
@@ -58,7 +58,7 @@ class Retention:
         return None if offset is None else first(offset, self.is_kept_by_age)
 
     def start_in_tail(self, segments: Sequence[SegmentFacts], high_watermark: Offset) -> Offset | None:
-        """Return the log start offset if all remote records have expired, and otherwise None. It needs no footer.
+        """Return the new log start offset if all remote records have expired, or else None. It reads no footer.
 
         Local segments then expire as in a log without remote storage, whether they were uploaded or not.
         """
@@ -85,7 +85,7 @@ class Retention:
 
 
 def is_next_part(footer: Footer, pointer: RemotePointer) -> bool:
-    """Return whether a part was built on the pointer's newest one, so that the pointer can take it."""
+    """Return whether the part with this footer directly follows the pointer's newest part, and may be added to it."""
     pointer = replace(pointer, start_offset=max(pointer.start_offset, footer.log_start_offset))
     if footer.part.number != pointer.next_number or not pointer.is_continued_at(footer.part.start_offset):
         return False
@@ -95,7 +95,7 @@ def is_next_part(footer: Footer, pointer: RemotePointer) -> bool:
 
 
 def is_out_of_date(later: Collection[PartName], pointer: RemotePointer, epoch: LeaderEpoch) -> bool:
-    """Return whether the cluster was rolled back, judging by the ``later`` parts that its new leader's log lacks.
+    """Return whether the metadata was rolled back, judging by the ``later`` parts in the store that the log lacks.
 
     A power cut or an unclean election can also leave such parts, but only those of one upload in an earlier epoch.
     """
@@ -115,7 +115,7 @@ def continues_store(log: PartitionLog, pointer: RemotePointer) -> bool:
 
 
 def is_far_behind(log: PartitionLog, pointer: RemotePointer) -> bool:
-    """Return whether a follower lacks more than the newest part, so that it should begin at the remote end."""
+    """Return whether a follower's log ends before the newest part or within restored ones, so it must skip ahead."""
     if pointer.newest is None or not pointer.has_records:
         return False
     return log.log_end_offset < max(pointer.newest.start_offset, pointer.restored_end)

@@ -19,7 +19,7 @@ OWNER_BYTES_MAX = 1_000
 
 
 class Owner(NamedTuple):
-    """The folder of the topic that owns another folder, and the number of owner files there."""
+    """The topic that owns a folder, named by its own folder, and the number of owner files in the owned folder."""
 
     folder: str
     files: int

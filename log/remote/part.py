@@ -51,7 +51,7 @@ class Block(NamedTuple):
 
 
 class Footer(msgspec.Struct, frozen=True, array_like=True):
-    """All that is needed to read a part, to find the earlier ones, and to continue the log after it."""
+    """A part's footer: what is needed to read the part, to find earlier parts, and to continue the log after it."""
 
     part: RemotePart  # in the object, its ``object_bytes`` are 0
     log_start_offset: Offset  # at the time of the upload
@@ -130,7 +130,7 @@ def partition_folder(cluster_id: str, topic_id: TopicId, partition: int) -> str:
 
 
 def folder_of(number: int, own: str, pointer: RemotePointer) -> str:
-    """Return the folder with a part of the partition whose folder is ``own``. A restored one has parts in others."""
+    """Return the folder of part ``number``: the partition's ``own``, or for a restored part that of its origin."""
     return next((each.folder for each in pointer.origins if number < each.end_number), own)
 
 
@@ -210,7 +210,7 @@ def substitute_footer(lost: RemotePart, previous: Footer | None, log_start_offse
 
 
 def precedes(part: RemotePart, entry: RemotePart) -> bool:
-    """Return whether a part fits directly before another one, or before a group's last part."""
+    """Return whether ``part`` directly precedes the index entry ``entry``, or the last part of a group entry."""
     return (
         (part.number, part.total_bytes) == (entry.number - 1, entry.total_bytes - entry.record_bytes)
         and part.leader_epoch <= entry.leader_epoch

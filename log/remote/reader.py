@@ -114,7 +114,7 @@ class RemoteLog:
         return next((part.end_offset for part in self.parts(offset)), self.pointer.end_offset)
 
     def first_block_at_time(self, timestamp_ms: int, offset: Offset) -> Offset | None:
-        """Return where the first block from ``offset`` on begins that has this timestamp or a later one, or None."""
+        """Return the start of the first block from ``offset`` on with ``timestamp_ms`` or a later time, or None."""
         if timestamp_ms > self.pointer.largest_timestamp_ms:
             return None
         for part in self.parts(offset, lambda each: each.largest_timestamp_ms >= timestamp_ms):
@@ -152,7 +152,7 @@ class RemoteLog:
         return replace(footer, producers=encode_snapshot([])) if is_restored else footer
 
     def newest_index(self) -> Footer:
-        """Return ``newest_footer``, or its substitute if it is lost."""
+        """Return ``newest_footer``, or if that is lost, a substitute that has only the index of earlier parts."""
         assert self.pointer.newest is not None
         try:
             return self.newest_footer()
@@ -177,7 +177,7 @@ class RemoteLog:
         return PartName.of(part).within(folder_of(part.number, self.folder, self.pointer))
 
     def _blocks_from(self, offset: Offset) -> Iterator[tuple[RemotePart, Block, Block | None]]:
-        """Yield the blocks that end above ``offset``, each with its part and the block before it there."""
+        """Yield (part, block, previous block of the part or None) for each block that ends above ``offset``."""
         for part in self.parts(offset):
             blocks = self.footer(part).blocks
             for number in range(bisect_right(blocks, offset, key=_END), len(blocks)):
@@ -209,7 +209,7 @@ class RemoteLog:
         return footer
 
     async def _download_previous(self, lost: RemotePart, problem: str) -> Footer:
-        """Return the footer before a lost one. If a failed upload has left another with its number, neither is used."""
+        """Download the footer of the part before ``lost``. Raises RemotePartLost unless exactly one object fits."""
         number = lost.number - 1
         folder = folder_of(number, self.folder, self.pointer)
         listed = await self._access.list(folder, before_number(folder, number))
@@ -267,7 +267,7 @@ def _whole_batches(data: bytes, offset: Offset, max_bytes: int, upper_bound: Off
 
 
 def indexed_name(remote: RemoteLog, number: int) -> PartName | None:
-    """Return the part that the index has for a number, or None if it keeps none. Raises ReadPending."""
+    """Return the name of the part with this number in the log's index, or None if not kept. Raises ReadPending."""
     pointer = remote.pointer
     parts = remote.parts(pointer.start_offset, lambda part: part.number >= number)
     part = next(parts, None) if pointer.has_records else None
@@ -275,7 +275,7 @@ def indexed_name(remote: RemoteLog, number: int) -> PartName | None:
 
 
 def unindexed_parts(names: Collection[PartName], remote: RemoteLog) -> list[PartName]:
-    """Return the ``names`` that the log does not use, such as failed uploads, except parts that await deletion."""
+    """Return the ``names`` that the log does not use, such as failed uploads, but not those awaiting deletion."""
     pointer, objects = remote.pointer, Counter(name.number for name in names)
 
     def is_unindexed(name: PartName) -> bool:

@@ -44,13 +44,13 @@ class RemoteStore(Protocol):
     """Objects that are written whole and never change. Each method raises StoreError, and may be cancelled."""
 
     async def read(self, name: str, position: int = 0, size: int | None = None) -> bytes:
-        """Return ``size`` bytes of an object, or all from ``position`` on. An object that ends earlier has fewer."""
+        """Return ``size`` bytes from ``position``, or with None all the rest. The result is shorter at the end."""
 
     async def create(self, name: str, parts: Sequence[Buffer]) -> None:
         """Write a new object durably, in one request. It is there completely, or not at all."""
 
     async def list(self, folder: str, after: str = "", limit: int = PAGE) -> Sequence[StoredObject]:
-        """Return the first objects whose names sort after ``after``, in order, from a folder and those within it."""
+        """Return up to ``limit`` objects in ``folder`` and its subfolders, sorted by name, from after ``after``."""
 
     async def delete(self, names: Sequence[str]) -> None:
         """Delete objects. A missing one is no error."""
@@ -58,11 +58,11 @@ class RemoteStore(Protocol):
 
 @runtime_checkable
 class StoreWithKeys(Protocol):
-    """A store that reads its keys again for each request."""
+    """A store that reads its credentials again for each request."""
 
     @property
     def key_problem(self) -> str:
-        """Why the last request had to use earlier keys, or ""."""
+        """Why the credentials could not be read for the last request, so that earlier ones were used, or ""."""
 
 
 def check_name(name: str) -> str:

@@ -24,7 +24,7 @@ PROBE_S = 30.0
 
 
 class Watchdog:
-    """Times out either uploads or downloads. ``probe`` sends a small request, and ``base_s`` is the timeout of one."""
+    """Times out a store's uploads or its downloads. ``probe`` sends a small request, whose timeout is ``base_s``."""
 
     def __init__(self, base_s: float, probe: Callable[[], Awaitable[object]]) -> None:
         self._base_s = base_s
@@ -53,7 +53,7 @@ class Watchdog:
         return result
 
     async def _watch(self, timeout: asyncio.Timeout) -> None:
-        """End ``timeout`` when the store stops responding."""
+        """Probe the store periodically, and make ``timeout`` expire at once if a probe gets no response."""
         now_s = asyncio.get_running_loop().time
         with suppress(TimeoutError):
             while True:

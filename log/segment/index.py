@@ -199,7 +199,7 @@ class OffsetIndex:
         return self._named(self.file.search(offset - self._base_offset + 1)[1])
 
     def truncate_to_position(self, position: int) -> None:
-        """Remove the batches that start at or after ``position``."""
+        """Remove the entries of the batches that start at or after ``position``."""
         self.file.truncate(self.file.search(position, column=1)[0])
 
     def batch_not_above(self, position: int) -> IndexedBatch | None:
@@ -272,7 +272,7 @@ class TimeIndex:
         return self._last
 
     def append_if_later(self, entry: TimedOffset) -> None:
-        """Add a largest timestamp, unless it is not above the last entry's."""
+        """Add an entry if its timestamp is above that of the last entry."""
         last, (timestamp_ms, offset) = self.last, entry
         if last is None or timestamp_ms > last.timestamp_ms:
             self.file.append(timestamp_ms, offset - self._base_offset)
@@ -286,7 +286,7 @@ class TimeIndex:
         return self._named(self.file.search(timestamp_ms + 1)[1])
 
     def truncate_to(self, offset: Offset) -> None:
-        """Remove the batches whose last offset is ``offset`` or above."""
+        """Remove the entries whose offset is ``offset`` or above."""
         self.file.truncate(self.file.search(offset - self._base_offset, column=1)[0])
         self._last_is_known = False
 

@@ -53,9 +53,9 @@ class IndexEntry(NamedTuple):
 
 
 class RunExtent(NamedTuple):
-    """The offsets from ``start`` to before ``end``, which had ``log_bytes`` in the log.
+    """What a run covers: the offsets from ``start`` to before ``end``, which had ``log_bytes`` in the log.
 
-    ``leader_epoch`` is that of the last one. Two logs that have the same epoch there are equal up to it. ``misplaced``
+    ``leader_epoch`` is that of the last offset. Two logs with the same epoch there are equal up to it. ``misplaced``
     is the last offset whose key belongs to another of the topic's ``partitions``, or -1.
     """
 
@@ -218,11 +218,11 @@ class RunSearch:
         return IndexEntry(offset, flags) if found == digest else None
 
     def before(self, digest: bytes, offset: int) -> IndexEntry | None:
-        """Return a key's last entry below an offset."""
+        """Return the last entry below ``offset`` of the key with this digest, or None."""
         return self._entry(self._position(digest, offset) - 1, digest)
 
     def since(self, digest: bytes, offset: int) -> Iterator[IndexEntry]:
-        """Yield a key's entries from an offset on."""
+        """Yield the entries from ``offset`` on of the key with this digest."""
         position = self._position(digest, offset)
         while (entry := self._entry(position, digest)) is not None:
             yield entry

@@ -176,7 +176,7 @@ class Segment:
         return self._read(offset, max_bytes, upper_bound, may_be_piece=True)
 
     def _extent(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> tuple[int, int]:
-        """Return position and size of the batches to send. Size 0: there are none, or the index lacks their end."""
+        """Return position and size of the batches to send. The size is 0 if there are none or their end is unknown."""
         start = self._find(offset)
         end = self.size_bytes if upper_bound >= self.next_offset else self._find(upper_bound)
         if start is None or end is None:
@@ -313,7 +313,7 @@ class Segment:
         return position, next_offset
 
     def _read_one(self, data: bytes, start: int, offset: Offset, upper_bound: Offset, may_be_piece: bool) -> Content:
-        """Return the batch at ``start``, which is larger than the requested size."""
+        """Return the batch at ``start`` whatever its size, or no bytes if it does not end below ``upper_bound``."""
         if len(data) < HEADER_SIZE:
             raise self._cut_short(start)
         base_offset, length, last_delta = EXTENT.unpack_from(data)
@@ -481,7 +481,7 @@ class Segment:
     def cut_at(self, position: int, next_offset: Offset) -> None:
         """Remove all bytes from ``position`` on.
 
-        ``next_offset`` is the offset of the batch there, or of the next one.
+        ``next_offset`` becomes the segment's end offset: the offset after the last batch that stays.
         """
         self.cuts += 1
         self._starts.clear()
@@ -662,7 +662,7 @@ class Segment:
         return None if self._largest_ms < 0 else new_tuple(TimedOffset, (self._largest_ms, self._largest_offset))
 
     def _position_of_timed(self, entry: TimedOffset) -> int | None:
-        """Return the position of the batch that an entry of the time index means; None if there is no such batch."""
+        """Return the position of the batch that a time index entry refers to, or None if no batch matches it."""
         try:
             position = self._find(entry.offset) if entry.offset >= self.base_offset else None
         except CorruptLog:

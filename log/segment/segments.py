@@ -85,7 +85,7 @@ class SegmentList:
         return True
 
     def _is_old(self, newest_ms: int, now_ms: int) -> bool:
-        """Return ``is_old``. If it is false, cache in ``accepts_until_ms`` up to which timestamp it stays false."""
+        """Call ``is_old``. If it is false, cache in ``accepts_until_ms`` the timestamp below which it stays false."""
         if self.is_old(newest_ms, now_ms):
             return True
         first_ms = self.active.first_timestamp_ms
@@ -96,7 +96,7 @@ class SegmentList:
     def is_old(self, newest_ms: int, now_ms: int) -> bool:
         """Return whether the active segment would span too much time with a record of ``newest_ms``.
 
-        Retention and compaction work on whole segments, so this bounds how long a record can outlive its time.
+        Retention and compaction work on whole segments, so this bounds how long an expired record can stay.
         """
         return self.active.spans_ms(newest_ms, now_ms) >= self._span_ms_max()
 

@@ -93,7 +93,7 @@ class NextIndex(msgspec.Struct, frozen=True, array_like=True, tag="next_node_idx
 
 
 class InstallSnapshot(msgspec.Struct, frozen=True, array_like=True, tag="install_snapshot", forbid_unknown_fields=True):
-    """Notify a follower that the entries it needs next are deleted, and offer a snapshot instead (section 7).
+    """Notify a follower that the leader has deleted the entries it needs, and offer a snapshot (section 7).
 
     The follower fetches the snapshot, a file of ``size`` bytes that ends with entry (index, snapshot_term), over HTTP.
     This message is also a heartbeat, but says nothing about what else is committed (D3b).
@@ -115,7 +115,7 @@ class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, tag="timeout_now"
 class ConfirmTerm(msgspec.Struct, frozen=True, array_like=True, tag="confirm_term", forbid_unknown_fields=True):
     """The leader asks whether a voter is still in ``term``, for a read index (Raft thesis, 6.4).
 
-    From feature level 3 on.
+    This message is sent only from feature level 3 on.
     """
 
     term: Term

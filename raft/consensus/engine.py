@@ -74,7 +74,7 @@ class SafeSyncObj(ReadIndexRounds):
         super().__init__(*arguments, **keywords)
 
     def transfer_leadership(self) -> bool:
-        """Ask the most up-to-date follower to take over (Raft thesis, 3.10). Returns False if no follower is ready."""
+        """Ask a follower with the whole log to take over (Raft thesis, 3.10). Returns False if there is none."""
         ready = [
             (progress.match, node.id, node)
             for node, progress in self._progress.items()

@@ -42,7 +42,7 @@ class QuorumUnavailable(Exception):
 
 
 class QuorumSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Timing of the quorum in seconds, and ``compaction``, which is in entries and bytes."""
+    """The quorum's timeouts and intervals, in seconds, and the thresholds at which it takes a snapshot."""
 
     heartbeat_s: float = 0.1
     election_min_s: float = 0.5
@@ -195,7 +195,7 @@ class AppliedIndex:
             self._is_exchanged = False
 
     def add_listener(self, callback: Callable[[], None]) -> None:
-        """Call ``callback`` at each ``changed``. It must not raise."""
+        """Call ``callback`` whenever ``changed`` is called. The callback must not raise."""
         self._listeners.append(callback)
 
     def remove_listener(self, callback: Callable[[], None]) -> None:

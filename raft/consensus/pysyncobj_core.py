@@ -216,7 +216,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
     # The voters
 
     def _count_voters(self, node_id: int) -> None:
-        """Take the other voters, and whether this node votes, from the newest voter record."""
+        """Derive the other voters, and whether this node is a voter, from the newest voter record."""
         voters = self._history.newest.voters
         self._others = tuple(Node(other) for other in voters if other != node_id)
         self._votes_itself = node_id in voters
@@ -226,7 +226,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
         self._count_voters(self.selfNode.id)
 
     def _is_majority(self, others: Iterable[Node]) -> bool:
-        """Return whether this node and ``others`` are more than half of the voters. Those without a vote do not count.
+        """Return whether this node and ``others`` are more than half of the voters. Non-voters do not count.
 
         A learner does not count itself.
         """
@@ -268,7 +268,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
 
     @property
     def _deadline(self) -> float:
-        """When this node stops waiting for a leader, or for votes."""
+        """The monotonic time at which this node stops waiting for a leader or for votes: the election timeout."""
         return float(self._SyncObj__raftElectionDeadline)
 
     @_deadline.setter

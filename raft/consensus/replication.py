@@ -135,7 +135,7 @@ class Progress:
         self._start_over(now)
 
     def restart(self, last_index: int, now: float) -> None:
-        """Send again from the last known match, after messages were lost (new connection, or no progress for long)."""
+        """Resend from the last known match, because messages may be lost: a new connection, or no recent progress."""
         self.next = self.match + 1 if self.match else max(2, min(self.next, last_index + 1))
         self._start_over(now)
 

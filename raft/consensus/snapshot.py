@@ -98,7 +98,7 @@ class Snapshot(NamedTuple):
 
 
 class RecoveredSnapshot(NamedTuple):
-    """The newest valid snapshot at a start, and the damage of newer ones."""
+    """The newest valid snapshot found when the node starts, if any, and an error for each damaged newer one."""
 
     snapshot: Snapshot | None
     damaged: tuple[SnapshotDamaged, ...]
@@ -148,7 +148,7 @@ class SnapshotStore:
         self._cluster_id = cluster_id
 
     def recover(self) -> RecoveredSnapshot:
-        """Return the newest valid snapshot, and the damage of newer ones, which the caller must judge.
+        """Return the newest valid snapshot, and an error for each damaged newer one, which the caller must handle.
 
         The directory is synced first. An earlier run may have ended before it did so, and the log drops entries because
         of what is found here.

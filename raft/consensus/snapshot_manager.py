@@ -172,7 +172,7 @@ class SnapshotManager:
         put()
 
     def start(self, session: PeerSession) -> None:
-        """Set the HTTP session for fetching. It stays the caller's."""
+        """Set the HTTP session for fetching snapshots. The caller remains responsible for closing it."""
         self._fetcher.session = session
 
     def poll(self, core: SafeSyncObj) -> None:

@@ -78,7 +78,7 @@ class Outbound:
         return self._stream is not None and self._over is not None and not self._over.is_set()
 
     def open(self, stream: WebSocketStream) -> asyncio.Event:
-        """Send over ``stream`` from now on. The returned event is set when the stream is of no more use."""
+        """Send over ``stream`` from now on. Returns an event that is set when the stream has ended or failed."""
         self._stream, self._over = stream, asyncio.Event()
         stream.deliver(lambda _: None, self._over.set)  # the peer sends only pongs and a close frame on this stream
         return self._over
@@ -250,7 +250,7 @@ class RaftTransport(BarrierTransport):
     # Start and stop
 
     def start(self, session: PeerSession) -> None:
-        """Connect to every peer from now on, through ``session``, which stays the caller's."""
+        """Connect to every peer from now on, through ``session``, which the caller must close later."""
         self._session = session
         self._connect()
 
@@ -338,7 +338,7 @@ class RaftTransport(BarrierTransport):
         await wait_at_most(seconds - BACKOFF_FIRST_S, link.met.wait())
 
     async def _converse(self, node_id: int, peer: VoterEndpoint, link: Outbound) -> bool:
-        """Open one connection and use it until it ends. Returns whether messages could be sent."""
+        """Open one connection and use it until it ends. Returns True then; a failure to connect raises."""
         assert self._session is not None
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
             stream = await open_stream(

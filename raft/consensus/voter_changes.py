@@ -75,7 +75,7 @@ class VoterChanges(Compaction):
         return Acknowledged(self.term, progress.match, self._wal.term_at(progress.match))
 
     def has_forgotten(self, acknowledged: Acknowledged) -> bool:
-        """Return whether this node lost an acknowledged entry. False in a later term, which may have replaced it."""
+        """Return whether this node has lost an entry that it acknowledged. Always False if its term has risen."""
         term, index, entry_term = acknowledged
         if self.term != term:
             return self.term < term

@@ -61,11 +61,11 @@ class VoterSet(Mapping[int, VoterEndpoint]):
         return f"VoterSet({', '.join(map(str, self))})"
 
     def is_majority(self, nodes: Collection[int]) -> bool:
-        """Return whether these nodes are more than half of the voters. Others among them do not count."""
+        """Return whether ``nodes`` include more than half of the voters. Non-voters among them do not count."""
         return 2 * sum(node_id in self._endpoints for node_id in nodes) > len(self._endpoints)
 
     def with_voter(self, node_id: int, endpoint: VoterEndpoint) -> "VoterSet":
-        """Return the set with another voter, or with another address of one."""
+        """Return a copy of the set with ``node_id`` as a voter at ``endpoint``, whether it is new or has moved."""
         return VoterSet({**self._endpoints, node_id: endpoint})
 
     def without(self, node_id: int) -> "VoterSet":
@@ -127,7 +127,7 @@ class VoterHistory:
         return next(record for record in reversed(self._records) if record.index <= index)
 
     def recover(self, entries: Iterable[tuple[bytes, int, int]]) -> None:
-        """Read the records among the log's entries. Those before the snapshot are skipped."""
+        """Read the voter records among the log's entries. Those that the snapshot covers are skipped."""
         for command, index, _ in entries:
             if index > self.newest.index:
                 self.appended(index, command)

@@ -165,7 +165,7 @@ class WriteAheadLog(Journal):  # type: ignore[misc]
         self._files.sync()
 
     def mark_synced(self, position: int) -> None:
-        """Note that the log is durable up to ``position``, its end before a ``sync_file`` that has returned."""
+        """Note that the log is durable up to ``position``, which was its end when the completed sync began."""
         assert position <= self.position
         self.synced_position = max(self.synced_position, position)
 

@@ -112,7 +112,7 @@ WalRecord: TypeAlias = Append | Truncate | HardState | FileStart | Reset
 
 
 class PositionedRecord(NamedTuple):
-    """A decoded record, the position of the next one, and the position below which the file was durable before it."""
+    """A decoded record, the position after it, and the file's synced position when the record was written."""
 
     record: WalRecord
     end: int

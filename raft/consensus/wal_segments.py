@@ -1,9 +1,9 @@
 """The files of the Raft log: the one that is written, and earlier ones that no snapshot has replaced yet.
 
-A file's name is the number of the first entry it may have. If a truncation went back behind the name of the file
-before, it is that name plus one, because names only rise. A new file is written under a temporary name, and renamed
-only when all files before it and its own head are durable. So only the last file with a final name can have a torn
-tail, and nothing in a file without one was ever acknowledged.
+A file is named by the index of the first entry it may have, but at least by the previous file's number plus one, so
+that names rise even after a truncation. A new file is written under a temporary name, and renamed only when all files
+before it and its own head are durable. So only the last file with a final name can have a torn tail, and nothing in a
+file without one was ever acknowledged.
 
 The file ``wal.made`` beside the directory shows that there was a log. From feature level 4 on, it has the number of the
 newest file and that file's durable size, so that a lost or shortened file is not taken for an earlier state. It is

@@ -70,7 +70,7 @@ Propose = Callable[[Body], Awaitable[CommandResult | None]]
 
 
 class BalanceManager:
-    """The controller's driver of automatic moves. ``on_change`` gets each accepted move and each node's retirement."""
+    """Plans and runs automatic replica moves. ``on_change`` gets each accepted move and each node's retirement."""
 
     def __init__(
         self,
@@ -236,7 +236,7 @@ class BalanceManager:
         self._plan, self._has_more, self._polled_s = new_plan, len(new_plan.moves) >= limit, 0.0
 
     async def _request_sizes(self, image: MetadataImage) -> list[ReplicaSizes]:
-        """Return the reports of the active brokers, except of those that do not send one in time."""
+        """Ask the active brokers for their replica sizes, and return the reports that arrive within SIZES_WAIT_S."""
         self._unmeasured = {number for number, broker in image.brokers.items() if broker.active}
         self._sizes_index, self._reports = image.index, []
         self._has_reports.clear()

@@ -125,7 +125,7 @@ def unproven_brokers(image: MetadataImage) -> frozenset[BrokerId]:
 
 
 def absent_brokers(image: MetadataImage, replicas: Mapping[BrokerId, int]) -> list[Broker]:
-    """Return the fenced brokers that have replicas, except those in maintenance and those that have a successor."""
+    """Return the fenced brokers that have replicas, except drained ones and those that have a successor."""
     return [
         broker
         for broker in image.brokers.values()
@@ -152,7 +152,7 @@ def lost_brokers(image: MetadataImage, facts: ClusterFacts, policy: BalancePolic
 
 
 def full_brokers(facts: ClusterFacts, policy: BalancePolicy) -> frozenset[BrokerId]:
-    """Return the brokers whose disks are above the limit."""
+    """Return the brokers whose disks are fuller than ``auto.balance.disk.percent``."""
     return frozenset(
         each for each, disk in facts.disks.items() if disk.kept_bytes > policy.disk_share * disk.total_bytes
     )
@@ -161,7 +161,7 @@ def full_brokers(facts: ClusterFacts, policy: BalancePolicy) -> frozenset[Broker
 def cancellations(
     image: MetadataImage, running: Iterable[TopicIdPartition], facts: ClusterFacts, policy: BalancePolicy
 ) -> list[AutomaticMove]:
-    """Return the commands that cancel those of the running moves which are not needed any more, or cannot end."""
+    """Return the cancellations for those ``running`` moves that are no longer needed, or cannot complete."""
     found = []
     for key in running:
         partition = image.partition(*key)
@@ -313,7 +313,7 @@ class _ClusterLayout:
         return PlannedMove(priority, AutomaticMove(*key, before, after, reason), size)
 
     def _may_move(self, key: TopicIdPartition) -> bool:
-        """Return whether a partition may move although it needs no repair."""
+        """Return whether a partition may move without needing repair: it is idle, not pinned and fully in sync."""
         partition = self._idle.get(key)
         return partition is not None and not partition.pinned and len(partition.isr) == len(partition.replicas)
 
@@ -418,7 +418,7 @@ class _ClusterLayout:
         return None
 
     def _successor(self, key: TopicIdPartition, replicas: Replicas, source: BrokerId) -> BrokerId | Obstacle | None:
-        """Return the successor of ``source``, or an obstacle. None: there is no successor on a free machine."""
+        """Return the successor of ``source``, or an obstacle. None if it has none, or its machine has a replica."""
         if (successor := successor_of(self._image, self._brokers[source])) is None:
             return None
         if successor.drained:
@@ -448,7 +448,7 @@ class _ClusterLayout:
                 self.obstacles["disk_full"] += 1
 
     def rack_moves(self) -> Iterator[PlannedMove]:
-        """Yield moves that separate replicas in one rack."""
+        """Yield moves that spread a partition over more racks, if several of its replicas share one."""
         racks = self._racks(self._willing)
         if not any(self._brokers[broker].rack for broker in self._willing):
             return
@@ -489,7 +489,7 @@ class _ClusterLayout:
     def _best_for_balance(
         self, movable: deque[TopicIdPartition], source: BrokerId, target: BrokerId
     ) -> TopicIdPartition | None:
-        """Choose the replica that also evens out its topic, the bytes and the leaders of the two brokers."""
+        """Return the partition whose move to ``target`` best evens out its topic, bytes and leaders, or None."""
         sizes, found = self._facts.sizes, list[TopicIdPartition]()
         for _ in range(len(movable) if self._has_space(target, 0, "balance") else 0):
             key = movable[0]

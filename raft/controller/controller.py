@@ -213,11 +213,11 @@ class Controller:
         return Submitted(outcome, self._leader_id(), proposal.index, proposal.result)
 
     async def barrier(self) -> int | None:
-        """Return an index whose state has everything committed before this call; None if this node cannot know it."""
+        """Return a Raft index that covers all commits before this call, or None if this node cannot confirm one."""
         return await self._current_index(self._quorum.read_barrier)
 
     async def read_index(self) -> int | None:
-        """Return an index as ``barrier`` does, without an entry in the quorum's log. From feature level 3 on."""
+        """Return an index as ``barrier`` does, but without writing a log entry. This needs feature level 3."""
         return await self._current_index(self._quorum.read_index)
 
     async def _current_index(self, read: Callable[[float], Awaitable[int]]) -> int | None:
@@ -284,13 +284,13 @@ class Controller:
         self._on_balanced(change)
 
     def _open_level(self, image: MetadataImage) -> None:
-        """Propose to enable the feature level once all members have the downgrade guard, one proposal at a time."""
+        """Propose to enable the feature level once no member can start an older release (``DowngradeGuard``)."""
         body = self._levels.opening(image)
         if body is not None and _CLUSTER not in self._proposing:
             self._start(self._proposing, _CLUSTER, partial(self._propose, body))
 
     def _elect_by_logs(self, image: MetadataImage, now: float) -> None:
-        """Elect leaders after a recovery of the quorum."""
+        """Propose the replicas with the newest logs as partition leaders, after an unsafe recovery of the quorum."""
         if _RECOVERED not in self._proposing and (body := self._log_elections.next(image, now)) is not None:
             self._start(self._proposing, _RECOVERED, partial(self._elect, body))
 

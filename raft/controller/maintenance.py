@@ -59,7 +59,7 @@ class Balancer:
         self._next_s = None
 
     def check_soon(self, now_s: float) -> None:
-        """Look for elections in the next round, because preferred leaders have changed."""
+        """Make the next check due within ROUND_S, because preferred leaders have changed."""
         self._next_s = min(self._next_s or now_s + ROUND_S, now_s + ROUND_S)
 
     def round(self, image: MetadataImage, index: ReplicaIndex, now_s: float) -> list[ElectLeaders]:
@@ -103,10 +103,10 @@ AT_ONCE = 10
 
 
 def next_replicas(image: MetadataImage, names: Collection[str]) -> AlterPartitionReassignments | None:
-    """Return the next partitions of these topics that need more replicas, or None.
+    """Return a reassignment that adds replicas to the next partitions of the topics ``names``, or None.
 
-    A topic that an operator has given fewer replicas later keeps what it has: only a single replica is extended,
-    unless its partition is pinned.
+    Only unpinned partitions with a single replica are extended, so a partition that an operator has reduced to two
+    replicas stays as it is.
     """
     able = {broker_id: broker for broker_id, broker in image.brokers.items() if broker.willing}
     topics = [image.topics[name] for name in sorted(names) if name in image.topics]
@@ -136,7 +136,7 @@ def awaiting_replicas(image: MetadataImage, names: Collection[str]) -> Iterator[
 
 
 def _extended(image: MetadataImage, replicas: tuple[BrokerId, ...], able: list[BrokerId]) -> tuple[BrokerId, ...]:
-    """Return ``replicas``, extended to at most REPLICAS by the first ``able`` brokers on other machines."""
+    """Return ``replicas``, extended to at most REPLICAS by the first brokers of ``able`` on other machines."""
     brokers = image.brokers
     for broker_id in able:
         if len(replicas) < REPLICAS and all(

@@ -20,7 +20,7 @@ class _Report(NamedTuple):
 
 
 class MemberLevels:
-    """The latest report of each member, that is of each registered node.
+    """The feature levels that each member (registered node) has reported last.
 
     ``voters`` returns the node ids of the voters. A member that has been silent for ``silence_s`` may have changed its
     release since.
@@ -56,7 +56,7 @@ class MemberLevels:
         )
 
     def is_upgrading(self, image: MetadataImage) -> bool:
-        """Return whether a member runs a newer release than the cluster's feature level needs."""
+        """Return whether a member runs a release that supports a higher feature level than the enabled one."""
         reports = (self._current(image, member) for member in image.brokers)
         return any(report is not None and report.levels.newest > image.open_level for report in reports)
 
@@ -79,7 +79,7 @@ class MemberLevels:
         return reasons
 
     def all_guarded(self, image: MetadataImage, without: Collection[BrokerId] = ()) -> bool:
-        """Return whether all members have the downgrade guard for this feature level, and include a majority of voters.
+        """Return whether all members but ``without`` pass ``is_guarded``, and include a majority of the voters.
 
         Otherwise the voters that still run an older release could elect one of themselves.
         """

@@ -17,7 +17,7 @@ SIZES_MAX = 2_000
 
 
 class DiskUsage(NamedTuple):
-    """The file systems of a broker's log directories, together."""
+    """The total and free space of the file systems with a broker's log directories, summed up."""
 
     total_bytes: int
     free_bytes: int
@@ -25,7 +25,7 @@ class DiskUsage(NamedTuple):
 
     @property
     def kept_bytes(self) -> int:
-        """The bytes that stay in use."""
+        """The bytes that stay in use after the files of removed replicas are deleted."""
         return self.total_bytes - self.free_bytes - self.deleting_bytes
 
 
@@ -50,7 +50,7 @@ PauseReason = Literal["", "quorum", "upgrade", "nodes_away"]
 
 @dataclass(frozen=True, slots=True)
 class BalanceStatus:
-    """The state of automatic moves. Those that run between brokers are in the metadata image."""
+    """The state of automatic moves. Moves in progress between brokers are not here, but in the metadata image."""
 
     mode: str
     paused: str = ""  # a PauseReason

@@ -40,7 +40,7 @@ class VotersPort(Protocol):
         ...
 
     def set_learners(self, learners: Mapping[int, VoterEndpoint]) -> None:
-        """Send the log to these nodes as well."""
+        """Replicate the Raft log to these non-voting nodes as well, and to no other learners."""
         ...
 
     def behind(self, node_id: int) -> int | None:
@@ -74,7 +74,7 @@ class VoterManager:
         self._idle_since = self._polled_at = 0.0  # ... since this time
 
     def wants(self, node_id: int) -> bool:
-        """Return whether a node should get the quorum's log."""
+        """Return whether a node should be a voter or learner, and so replicate the Raft log."""
         return node_id in self._quorum.voters or node_id in self._learners
 
     @property

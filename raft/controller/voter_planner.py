@@ -71,7 +71,7 @@ class SlowLearners:
     def marked(
         self, members: Mapping[int, QuorumMember], learners: Iterable[int], behind_max: int, now: float
     ) -> dict[int, QuorumMember]:
-        """Note the state of the current learners, and return the members with their ``failed_at``."""
+        """Note which ``learners`` are not ready, and return the members with ``failed_at`` set for slow ones."""
         waiting = (node_id for node_id in learners if node_id in members and not members[node_id].is_ready(behind_max))
         self._waiting_since = {node_id: self._waiting_since.get(node_id, now) for node_id in waiting}
         for node_id, since in self._waiting_since.items():
@@ -106,7 +106,7 @@ class VoterPolicy(NamedTuple):
 
 
 def wanted_voters(members: int) -> int:
-    """Return the default number of voters for a cluster. Two would tolerate no failure, so that is never chosen."""
+    """Return the default number of voters for this many machines: 1, 3 or 5. Two would tolerate no failure."""
     return 1 if members < 3 else 3 if members < 5 else 5
 
 
@@ -245,7 +245,7 @@ def _has_moved(voters: VoterSet, member: QuorumMember) -> bool:
 def _best(
     staying: Iterable[int], voters: VoterSet, members: Mapping[int, QuorumMember], count: int
 ) -> list[QuorumMember]:
-    """Return the members that should get a vote next: first from racks without a voter, then the lowest ids.
+    """Return up to ``count`` members to promote next: first from racks without a voter, then the lowest ids.
 
     Slow learners come last. Two votes of one machine would be lost together. So a machine with a voter that is
     ``staying`` gets no other one.
@@ -263,7 +263,7 @@ def _best(
 
 
 def _crowded(voters: VoterSet, members: Mapping[int, QuorumMember], leader: int) -> int | None:
-    """Return a voter of the rack with the most voters, if that has several and the members are in several racks."""
+    """Return a follower in the rack with the most voters, or None if no voters share a rack or only one exists."""
     racks = Counter(members[node_id].rack for node_id in voters if node_id in members)
     del racks[None]
     if max(racks.values(), default=0) < 2 or len(_racks(members.values())) < 2:

@@ -89,7 +89,7 @@ class _Ask(msgspec.Struct, frozen=True):
 
 
 class OriginalCluster(msgspec.Struct, frozen=True):
-    """A cluster that has a member at this node's address, and the addresses of some others."""
+    """An existing cluster that has a member at this node's address, and the addresses of some other members."""
 
     cluster_id: str
     addresses: tuple[str, ...]
@@ -210,7 +210,7 @@ class BootstrapHandler:
         return known._replace(host=host, port=port)
 
     async def query_nodes(self, session: aiohttp.ClientSession, addresses: Iterable[str]) -> None:
-        """Query these nodes, learn their newest voters and generation, and remember where each one has responded."""
+        """Query these nodes, learn their newest voters and generation, and remember each responder's address."""
         asked = list(addresses)
         responses = await asyncio.gather(*(query_node(self, session, address) for address in asked))
         peer = {
@@ -226,8 +226,8 @@ class BootstrapHandler:
     ) -> OriginalCluster | None:
         """Query the nodes of other clusters that have queried this one. Return a cluster to join instead, or None.
 
-        That is a cluster with members at all the addresses ``own``, and at more. Only a response counts, not the other
-        node's query, because only the proof of a response covers a new nonce.
+        That is a cluster with members at all the addresses ``own``, and at further ones. Only its response counts, not
+        its query, because only the proof of a response covers a new nonce.
         """
         strangers, self._strangers = list(self._strangers), {}
         self.queried_by_stranger.clear()
@@ -316,7 +316,7 @@ class BootstrapRefused(Exception):
 
 @dataclass(frozen=True, slots=True)
 class BootstrapResult:
-    """The cluster that this node belongs to. ``voter`` is None for an observer; a voter's position is its node id."""
+    """The cluster that this node belongs to. ``voters`` are its founders, whose positions are their node ids."""
 
     cluster_id: str
     node_id: int
@@ -327,7 +327,7 @@ class BootstrapResult:
 
     @property
     def name(self) -> str:
-        """The name by which the nodes of this generation call the cluster."""
+        """The cluster id, with the quorum's generation appended after a recovery. Nodes compare this name."""
         return self.generation.name_of(self.cluster_id)
 
     @property
@@ -346,7 +346,7 @@ class BootstrapResult:
 
     @property
     def voter(self) -> Voter | None:
-        """This node in the voter set; None for an observer."""
+        """This node's entry among the cluster's founders, or None if it joined later."""
         return next((voter for voter in self.voters if voter.position == self.node_id), None)
 
 
@@ -415,7 +415,7 @@ async def _original_cluster(
 
 
 def _absence(handler: BootstrapHandler, host: str, port: int) -> str:
-    """Return a warning if no address in ``--join`` is this node's or has led to it; otherwise ""."""
+    """Return a warning if no address in ``--join`` is this node's or has reached this node, or else ""."""
     if handler.found_itself or (host.lower(), port) in map(split_address, handler.local.join):
         return ""
     return (

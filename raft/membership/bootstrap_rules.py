@@ -68,7 +68,7 @@ class LocalState:
     address: str = ""
 
     def is_listed(self, responses: "Mapping[str, BootstrapResponse]") -> bool:
-        """Return whether the list names this node: an address in it leads here, or equals this node's own."""
+        """Return whether ``join`` names this node: one of its addresses reaches this node, or equals its own."""
         return self.address in self.join or any(
             response.node_nonce == self.node_nonce for response in responses.values()
         )
@@ -93,7 +93,7 @@ class WriteVoters:
 
 @dataclass(frozen=True, slots=True)
 class AdoptVoters:
-    """Another node has decided the voter set, and this node is in it."""
+    """Another node has decided the founding voters. This node joins with ``node_id``, as a founder or observer."""
 
     voters: tuple[Voter, ...]
     node_id: int
@@ -200,9 +200,9 @@ def _join_formed(local: LocalState, formed: Mapping[str, BootstrapResponse]) -> 
 
 
 def is_second_cluster(own: Iterable[str], others: Iterable[str]) -> bool:
-    """Return whether a cluster with members at the addresses ``own`` must yield to one with members at ``others``.
+    """Return whether a cluster with members at ``own`` was founded by mistake beside the one at ``others``.
 
-    It must if the other cluster has all these addresses, and more. So two clusters never yield to each other.
+    That is so if ``others`` has all addresses of ``own`` and more, so it never holds for both of two clusters.
     """
     return {*map(split_text, own)} < {*map(split_text, others)}
 

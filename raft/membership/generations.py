@@ -41,12 +41,12 @@ class PeerGeneration(Protocol):
 
     @property
     def cluster_id(self) -> str | None:
-        """Its cluster, if it has one."""
+        """The peer's cluster id, or None if it belongs to no cluster yet."""
         ...
 
     @property
     def generation(self) -> Generation:
-        """The quorum's generation there."""
+        """The generation of the quorum that the peer follows."""
         ...
 
     @property

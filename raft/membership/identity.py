@@ -51,7 +51,7 @@ class IdentityRefused(Exception):
 
 
 class Voter(msgspec.Struct, frozen=True, array_like=True):
-    """One of the quorum's voters. ``position`` counts from 1 and is its node id."""
+    """A founder: one of the voters with which the cluster was formed. ``position``, from 1, is its node id."""
 
     position: Annotated[int, msgspec.Meta(ge=1, le=7)]
     host: str
@@ -80,7 +80,7 @@ class DirectoryIdentity(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_voter(self) -> bool:
-        """Whether the cluster was formed with this data directory."""
+        """Whether this node is one of the cluster's founders. It need not be a voter any more."""
         return any(voter.directory_id == self.directory_id for voter in self.voters)
 
 
@@ -177,12 +177,12 @@ def forget_cluster(directory: LockedDirectory) -> None:
 
 
 def founders_of(voters: Sequence[Voter]) -> VoterSet:
-    """Return the first voters, by node id."""
+    """Return the founders, the voters with which the cluster was formed, as a VoterSet."""
     return VoterSet({voter.position: VoterEndpoint(voter.host, voter.port, voter.directory_id) for voter in voters})
 
 
 def cluster_id_of(voters: Sequence[Voter], founded_level: int = 1) -> str:
-    """Return the cluster's id, in the form of 22 characters that all identities have.
+    """Return the cluster id: 22 characters of URL-safe base64, like topic and directory ids.
 
     It is a hash of the founders and of the feature level at which the cluster began. All nodes must agree about both.
     """
@@ -253,7 +253,7 @@ RETRY_S = 5.0
 
 
 class DowngradeGuard:
-    """Guards one data directory against older releases. Run ``run`` as a task.
+    """Stores the feature level in a data directory, so that older releases refuse it. Run ``run`` as a task.
 
     A node that ends before its directory is guarded applies the feature level again at its next start, and guards it
     then.

@@ -47,7 +47,7 @@ class _Answer(msgspec.Struct, frozen=True):
 class JoinHandler:
     """The handler of join requests. ``assign`` requests a directory's node id from the quorum.
 
-    It is None until this node can reach the quorum. It raises JoinDelayed and JoinRefused.
+    ``assign`` is None until this node can reach the quorum. It raises JoinDelayed and JoinRefused.
     """
 
     assign: Callable[[str, str], Awaitable[int]] | None = None  # (cluster id, directory id)

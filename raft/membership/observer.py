@@ -1,6 +1,6 @@
 """An observer of the metadata quorum: it applies the committed Raft log, which it gets from any voter, and has no vote.
 
-It stores nothing of the Raft log on disk: at a start it gets a voter's snapshot and the entries after it. It has the
+It stores no Raft log on disk: when it starts, it gets a voter's snapshot and the entries after it. It has the
 same interface as MetadataQuorum, so the rest of a node works with both.
 """
 
@@ -206,13 +206,13 @@ class MetadataObserver:
         return self._hooks.restore(found.state), found.meta.voter_record
 
     async def _discover_voters(self) -> None:
-        """Query other nodes for the newest voters, because all that this node knows may have been replaced."""
+        """Query other nodes for the newest voters, because all voters known here may have been replaced."""
         found = None if self._find_voters is None else await self._find_voters()
         if found is not None and found.index >= self._contacts.index:  # the same voters may have moved
             self._contacts = found
 
     def _contact_newest(self) -> None:
-        """Fetch from the voters in the applied log, unless this node knows later ones, as it may after a start."""
+        """Use the voters of the applied log as contacts, unless newer ones are known, as after a restart."""
         if self._history.newest.index >= self._contacts.index:
             self._contacts = self._history.newest
 

@@ -39,7 +39,7 @@ class LeaderAndTerm(NamedTuple):
 
 
 class TailResponse(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Entries that follow ``after`` without a gap.
+    """A voter's response to an observer's fetch: the entries that follow the request's ``after`` without a gap.
 
     If there is a snapshot, there are no entries, and the snapshot must be installed first.
     """

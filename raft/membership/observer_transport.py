@@ -39,7 +39,7 @@ class TailFailed(Exception):
 
 
 class TailClient:
-    """The client that fetches committed entries from voters through ``session``, which stays the caller's."""
+    """The client that fetches committed entries from voters through ``session``, which the caller must close."""
 
     def __init__(self, session: PeerSession, secret: bytes | None, cluster_id: str, rng: RandomSource) -> None:
         self._session = session

@@ -175,7 +175,7 @@ class MetadataQuorum:
         await self._snapshot_manager.seed(entry_id, voters)
 
     async def leave(self, *, went_back: bool = False) -> None:
-        """Record on disk that this node starts as an observer from now on. Call this after ``stop``. Raises OSError."""
+        """Record on disk that this node starts as an observer from now on. Call it after ``stop``. Raises OSError."""
         await self._snapshot_manager.leave(went_back=went_back)
 
     @property
@@ -224,7 +224,7 @@ class MetadataQuorum:
         return await self._snapshot_manager.handler.handle(request)
 
     async def tail_handler(self, request: web.Request) -> web.StreamResponse:
-        """Handle the route that observers follow."""
+        """Handle the route from which observers fetch committed entries."""
         return await self._tail.handle(request)
 
     def _read_tail(self, after: EntryId) -> TailResponse | None:
@@ -414,7 +414,7 @@ class MetadataQuorum:
 
     @property
     def snapshots_installed(self) -> int:
-        """Number of leader's snapshots installed since the start."""
+        """The number of snapshots from a leader that this node has installed since it started."""
         return self._snapshot_manager.installed
 
     @property

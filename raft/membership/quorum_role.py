@@ -191,7 +191,7 @@ class QuorumRole:
                 self.leave(newest)
 
     def leave(self, contacts: VoterRecord | None = None) -> None:
-        """Become an observer, because the voters have changed without this node. ``contacts`` are the new ones."""
+        """Become an observer, unless a role change is in progress. ``contacts`` are the newest voters, if known."""
         if not self._is_busy and self.takes_part:
             self._begin_exchange(self._observe(contacts))
 

@@ -47,7 +47,7 @@ class RecoverableState(Protocol):
         ...
 
     def renumbered(self, index: int) -> Captured:
-        """Return the state with which the new quorum begins after ``index``."""
+        """Return the state with which the new quorum begins after ``index``, with its epochs and ids raised."""
         ...
 
 
@@ -167,7 +167,7 @@ _Text = Annotated[str, msgspec.Meta(max_length=300)]
 
 
 class Survivor(msgspec.Struct, frozen=True, kw_only=True):
-    """A node's description of its metadata.
+    """A surviving node's description of its copy of the metadata.
 
     ``index`` and ``term`` are those of its last entry. An observer has only committed entries, a voter also later ones.
     """
@@ -225,8 +225,8 @@ def recovery_error(own: Survivor, others: Sequence[Survivor]) -> str | None:
 class RecoveryHandler:
     """The handler of recovery queries about this node's metadata.
 
-    ``look`` describes it, with a challenge. ``begin`` begins a new quorum, and describes that; it raises
-    RecoveryRefused. Both are None until the node is in a cluster.
+    ``look`` returns this node's Survivor with the given challenge. ``begin`` begins a new quorum and returns the new
+    Survivor, or raises RecoveryRefused. Both are None until the node is in a cluster.
     """
 
     look: Callable[[str], Awaitable[Survivor]] | None = None

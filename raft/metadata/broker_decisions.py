@@ -72,8 +72,8 @@ def register(context: DecisionContext, body: Registration) -> Decision:
     """Register a new run of a broker, which starts fenced.
 
     The old run is fenced in the same step, so the broker keeps no leadership. After an unclean stop it leaves every ISR
-    and ELR before it may lead anything (docs/reference/guarantees.md). It always leaves those of partitions whose data
-    it has lost.
+    and ELR before it may lead anything (docs/reference/guarantees.md). It always leaves the ISR and ELR of partitions
+    whose data it has lost.
     """
     image = context.image
     old = image.brokers.get(body.broker_id)
@@ -98,10 +98,10 @@ def register(context: DecisionContext, body: Registration) -> Decision:
 
 
 def _predecessors(image: MetadataImage, broker: Broker, old: Broker | None) -> Iterator[Broker]:
-    """Yield the brokers whose place a new run takes.
+    """Yield the brokers whose successor ``broker`` becomes by registering at their address.
 
-    For a new data directory, these are all others at its address. A known one may just have got the address of another
-    node that is restarting, so it only takes its own place back from its successor.
+    For a new data directory, these are all others at its address. A known broker may just have got the address of
+    another node that is restarting, so it only takes its own place back from its successor.
     """
     for _, other in sorted(image.brokers.items()):
         is_there = other.broker_id != broker.broker_id and (other.host, other.port) == (broker.host, broker.port)
@@ -190,7 +190,7 @@ def replicas_offline(context: DecisionContext, body: ReplicasOffline) -> Decisio
 
 
 def replicas_return(context: DecisionContext, body: ReplicasReturn) -> Decision:
-    """Let the broker follow in these partitions again, if another replica leads."""
+    """Mark the broker's offline replicas of these partitions as online again, if the partition has a leader."""
     broker = current_broker(context.image, body.broker_id, body.broker_epoch)
     if isinstance(broker, Decision):
         return broker
@@ -233,7 +233,7 @@ def _incarnation(body: Registration, index: int, old: Broker | None) -> Broker:
 
 
 def _disk_epochs(old: Broker) -> tuple[BrokerEpoch, ...]:
-    """Return the older epochs that the disk of the next run may have, the newest last."""
+    """Return the broker epochs that may be stored on the broker's disk when it registers again, the newest last."""
     before = old.disk_epochs if old.never_served else ()
     return (*before, old.broker_epoch)[-DISK_EPOCHS_MAX:]
 
@@ -295,7 +295,7 @@ def _come_back(context: DecisionContext, old: Broker, body: Registration, broker
         return without_unclean(partition, body.broker_id, brokers, rules, keeps_last_known=keeps)
 
     def step_with_offline(copy: _Copy, partition: Partition, rules: Rules) -> ElectionResult:
-        """Return the step for one partition, after updating whether the broker can serve its replica.
+        """Return a partition's next state, after updating whether the broker's replica is offline.
 
         A new run serves all replicas again, except those that it reports as offline.
         """
@@ -336,9 +336,9 @@ def set_level(context: DecisionContext, body: SetLevel) -> Decision:
 
 
 def open_level(context: DecisionContext, body: OpenLevel) -> Decision:
-    """Note that all members have the downgrade guard.
+    """Enable the feature level, now that no older release can start on any member's data directory.
 
-    From now on commands of this feature level are proposed, even if a member is unreachable.
+    Its commands may then be proposed even if a member is unreachable. Reaching level 3 turns ``auto.balance`` off.
     """
     image = context.image
     if body.level != image.feature_level:

@@ -61,7 +61,7 @@ class Requester(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class RegisterBroker(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="RegisterBroker/1"):
     """Register a broker at the start of its process.
 
-    It gets a broker epoch and is fenced. This is idempotent by incarnation id.
+    The broker gets a broker epoch and is fenced. This is idempotent by incarnation id.
 
     ``unclean`` means that the broker itself knows its last stop was unclean. ``quarantined`` means that its recovery
     quarantined data that was valid before, so the broker no longer counts as any partition's last known leader.
@@ -154,7 +154,7 @@ class DrainBroker(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="
 
 
 class ReplicasOffline(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="ReplicasOffline/1"):
-    """Report replicas that a running broker cannot serve until it starts again (KIP-112)."""
+    """Report replicas that a running broker cannot serve, until it restarts or sends ReplicasReturn (KIP-112)."""
 
     broker_id: _BrokerId
     broker_epoch: _BrokerEpoch
@@ -162,9 +162,9 @@ class ReplicasOffline(msgspec.Struct, frozen=True, forbid_unknown_fields=True, t
 
 
 class ReplicasReturn(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="ReplicasReturn/1"):
-    """Let a running broker copy replicas from scratch that it has reported as offline.
+    """Bring replicas that a running broker has reported as offline back online, to be copied from scratch.
 
-    It has quarantined their damaged logs.
+    The broker has quarantined their damaged logs.
     """
 
     broker_id: _BrokerId
@@ -173,7 +173,7 @@ class ReplicasReturn(msgspec.Struct, frozen=True, forbid_unknown_fields=True, ta
 
 
 class CreateTopic(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="CreateTopic/1"):
-    """Create a topic. Idempotent by the proposed topic id; None means the default."""
+    """Create a topic. Idempotent by topic id. None as partition count or replication factor means the default."""
 
     name: Annotated[str, msgspec.Meta(max_length=1024)]
     topic_id: _TopicId
@@ -196,7 +196,7 @@ class CreateTopic3(CreateTopicWithConfigs, frozen=True, forbid_unknown_fields=Tr
 class CreateTopic4(CreateTopic3, frozen=True, forbid_unknown_fields=True, tag="CreateTopic/4"):
     """Create a topic. Version 4 supports the topic configs of level 3, and parses their values as Kafka does.
 
-    Assigned partitions are pinned. Others avoid the brokers in ``full``, which the controller sets.
+    Assigned partitions are pinned against automatic moves. Others avoid the ``full`` brokers, set by the controller.
     """
 
     full: _Brokers = ()
@@ -221,7 +221,7 @@ class ConfigChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class AlterConfigs(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="AlterConfigs/1"):
-    """Change the configs of a topic or of brokers, all of them or none.
+    """Change the configs of a topic or of brokers. Either all changes are applied, or none.
 
     If ``topic_id`` is None, ``broker`` is a broker's number in decimal, or "" for the default of all brokers without a
     value of their own. ``replace`` removes all configs that are not named (Kafka's older AlterConfigs).
@@ -259,7 +259,7 @@ class AlterConfigs4(AlterConfigs3, frozen=True, forbid_unknown_fields=True, kw_o
 
 
 class AlterGroupConfigs(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="AlterGroupConfigs/1"):
-    """Change the configs of a group, all of them or none. ``replace`` removes all configs that are not named."""
+    """Change the configs of a group atomically. ``replace`` removes all configs that are not named."""
 
     group_id: Annotated[str, msgspec.Meta(min_length=1, max_length=1024)]
     changes: Annotated[tuple[ConfigChange, ...], msgspec.Meta(max_length=64)]
@@ -309,7 +309,7 @@ class CreatePartitions3(CreatePartitionsAssigned, frozen=True, forbid_unknown_fi
 
 
 class CreatePartitions4(CreatePartitions3, frozen=True, forbid_unknown_fields=True, tag="CreatePartitions/4"):
-    """Add partitions to a topic. Version 4 has ``placed`` and the cluster's limit of CreateTopic/5."""
+    """Add partitions to a topic. Version 4 has ``placed`` and the higher partition limit, as CreateTopic/5 does."""
 
     placed: _Placement = ()
 
@@ -358,7 +358,7 @@ class AlterPartitionReassignments(
 class AlterPartitionReassignments2(
     AlterPartitionReassignments, frozen=True, forbid_unknown_fields=True, tag="AlterPartitionReassignments/2"
 ):
-    """Move partitions. Version 2 also pins them, or with ``pins`` false only unpins them, and moves nothing."""
+    """Move partitions. Version 2 also pins them against automatic moves; with ``pins`` false it only unpins them."""
 
     pins: bool = True
 
@@ -366,7 +366,7 @@ class AlterPartitionReassignments2(
 class AutomaticMove(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A move that the controller has planned for a partition with the replicas ``before``.
 
-    ``after`` None cancels it.
+    ``after`` has the target replicas, or is None to cancel the move.
     """
 
     topic_id: _TopicId
@@ -404,7 +404,7 @@ class ElectLeaders(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag=
 class SetDrained(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="SetDrained/1"):
     """Set whether an operator has drained a broker.
 
-    It then leads only what no other broker can, also after a restart.
+    A drained broker leads only what no other broker can, also after a restart.
     """
 
     broker_id: _BrokerId
@@ -440,7 +440,7 @@ class ReportRemoteStore(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
 
 
 class AppendedParts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Successive parts that a leader has written, with the epoch of their last record and their largest times."""
+    """Consecutive parts that a leader has uploaded, with their last leader epoch and their largest timestamps."""
 
     first: RemotePart
     last: RemotePart
@@ -450,7 +450,7 @@ class AppendedParts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class PointerUpdate(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """A leader's change to a RemotePointer. Its numbers only raise the pointer's; ``adopted`` replaces the pointer."""
+    """A leader's change to a RemotePointer. Offsets and part numbers only rise; ``adopted`` replaces the pointer."""
 
     topic_id: _TopicId
     partition: int
@@ -470,7 +470,7 @@ class UpdateRemotePointers(msgspec.Struct, frozen=True, forbid_unknown_fields=Tr
 
 
 class RestoreRemotePointers(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="RestoreRemotePointers/1"):
-    """Let partitions of a topic that is being restored begin with the parts of another topic.
+    """Give partitions of a topic that is being restored pointers to the remote parts of another topic.
 
     Their leader epochs rise above those of the parts, and new producers get ids from ``next_producer_id`` on.
     """
@@ -501,7 +501,7 @@ class AlterOrigins(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag=
 
 
 class TruncateMirrored(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="TruncateMirrored/1"):
-    """Remove committed records from the ends of logs whose topics have this writer, in a new leader epoch."""
+    """Truncate committed records from partitions that the mirror ``writer`` writes, and begin a new leader epoch."""
 
     writer: Writer
     truncations: Annotated[tuple[Truncation, ...], Many]

@@ -170,7 +170,7 @@ def _conflict_error(configs: Mapping[str, str], level: int) -> str | None:
 
 
 def suggestion(key: str, known: Sequence[str]) -> str:
-    """Return ``did you mean ...?`` with the most similar name, or a list of all names."""
+    """Return ``did you mean ...?`` with the most similar known name, or a list of all if none is similar."""
     nearest = min(known, key=lambda name: (_distance(key[:100], name), name))
     if _distance(key[:100], nearest) <= 4:
         return f"did you mean {nearest}?"

@@ -103,7 +103,7 @@ class ConfigTables(NamedTuple):
         defaults: Mapping[str, str],
         cluster_only: Collection[str],
     ) -> "ConfigTables":
-        """Return these tables with further or changed rules. Each default gets the rule of its topic config."""
+        """Return these tables with new or changed rules. Broker configs in ``defaults`` get the topic config's rule."""
         topic, defaults = {**self.topic, **topic}, {**self.defaults, **defaults}
         broker = {**self.broker, **broker, **{name: topic[topic_name] for name, topic_name in defaults.items()}}
         return ConfigTables(topic, broker, defaults, self.cluster_only.union(cluster_only))
@@ -359,7 +359,7 @@ TABLES = {1: _LEVEL_1, 2: _LEVEL_2, 3: _LEVEL_3, 5: _LEVEL_5}
 
 
 def tables_at(level: int) -> ConfigTables:
-    """Return the tables by which a cluster at this feature level decides."""
+    """Return the config rules that apply in a cluster at this feature level."""
     return at_level(TABLES, level)
 
 

@@ -45,7 +45,7 @@ def refuse(code: str, message: str) -> Decision:
 
 
 def current_broker(image: MetadataImage, broker_id: BrokerId, broker_epoch: BrokerEpoch) -> Broker | Decision:
-    """Return the broker if this is its current epoch, otherwise a refusal."""
+    """Return the broker if ``broker_epoch`` is its current epoch, or else a Decision that refuses the command."""
     broker = image.brokers.get(broker_id)
     if broker is None:
         return refuse("BROKER_ID_NOT_REGISTERED", f"broker {broker_id} is not registered")

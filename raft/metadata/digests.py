@@ -44,11 +44,11 @@ class Digester:
         self._newest: ImageDigest | None = None
 
     def begin(self, image: MetadataImage) -> None:
-        """Begin the digest of an image. One that is not complete yet is given up."""
+        """Begin to compute the digest of an image. An earlier digest that is not complete yet is abandoned."""
         self._index, self._steps = image.index, image.digest_steps()
 
     def advance(self) -> ImageDigest | None:
-        """Take the next steps, and return the newest complete digest."""
+        """Compute up to STEPS_AT_ONCE more steps. Returns the newest complete digest, or None if there is none."""
         for digest in filter(None, islice(self._steps, STEPS_AT_ONCE)):
             self._newest = ImageDigest(self._index, digest)
         return self._newest

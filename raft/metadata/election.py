@@ -66,8 +66,8 @@ def without_unclean(
 ) -> ElectionResult:
     """Remove a broker from ISR and ELR after an unclean stop, because it may lack committed records.
 
-    If both are empty then, it may still lead as the last known leader. But if its data is from another disk or was
-    damaged (``keeps_last_known`` False), there is no leader until an operator elects one.
+    If ISR and ELR are then empty, it may still lead as the last known leader. But if its data is from another disk or
+    was damaged (``keeps_last_known`` False), there is no leader until an operator elects one.
     """
     isr = [member for member in partition.isr if member != broker]
     others_left_below = [member for member in partition.elr if member != broker]
@@ -81,7 +81,7 @@ def without_unclean(
 def taken_offline(partition: Partition, broker: BrokerId, brokers: Brokers, rules: Rules) -> ElectionResult:
     """Remove a running broker that cannot serve its replica any more, because of disk errors or damaged data.
 
-    It may have lost unsynced records, so it leaves ISR and ELR. It is not elected until it starts again.
+    It may have lost unsynced records, so it leaves ISR and ELR. It is not elected while it is in ``offline``.
     """
     marked = replace(partition, offline=_ordered(partition, {*partition.offline, broker}))
     isr = [member for member in partition.isr if member != broker]
@@ -90,7 +90,7 @@ def taken_offline(partition: Partition, broker: BrokerId, brokers: Brokers, rule
 
 
 def returned(partition: Partition, broker: BrokerId) -> Partition:
-    """Let a broker follow again that could not serve its replica, and that begins with an empty log.
+    """Mark a broker's offline replica as online again. The replica begins with an empty log.
 
     This ends the leader epoch, so that late messages about its old log do not count.
     """
@@ -103,7 +103,7 @@ def returned(partition: Partition, broker: BrokerId) -> Partition:
 
 
 def drained(partition: Partition, broker: BrokerId, brokers: Brokers, rules: Rules) -> ElectionResult:
-    """Move the leadership away from a broker that is draining in ``brokers``.
+    """Move the leadership away from ``broker``, which ``brokers`` must already show as draining.
 
     It leaves the ISR if enough members remain for min.insync.replicas.
     """
@@ -218,9 +218,9 @@ def _choose(
 ) -> _Choice:
     """Choose the leader.
 
-    The ISR is first: the current leader, then in order of preference, and drained or draining members only if there are
-    no others. Then come unfenced members of the ELR. If both are empty, it is the last known leader, unless the topic
-    forbids that.
+    Members of the ISR come first: the current leader, then in order of preference, and drained or draining members only
+    if there are no others. Then come unfenced members of the ELR. If ISR and ELR are empty, the last known leader is
+    chosen, unless the topic forbids that.
     """
     if old.leader in isr and old.leader is not None and brokers[old.leader].willing:
         return _Choice(old.leader, "isr")  # the usual case of the next rule

@@ -27,7 +27,7 @@ class BrokerChanged(msgspec.Struct, frozen=True, tag="BrokerChanged/1"):
 
 
 class SuccessorJoined(msgspec.Struct, frozen=True, tag="SuccessorJoined/1"):
-    """A new broker, ``successor``, has the address of ``broker_id``. This holds until the latter registers again."""
+    """The broker ``successor`` has taken the address of ``broker_id``, until ``broker_id`` registers again."""
 
     broker_id: BrokerId
     successor: BrokerId
@@ -84,13 +84,13 @@ class PartitionChanged(msgspec.Struct, frozen=True, tag="PartitionChanged/1", gc
 
 
 class ProducerIdsAllocated(msgspec.Struct, frozen=True, tag="ProducerIdsAllocated/1"):
-    """Producer ids below this one are assigned."""
+    """All producer ids below ``next_producer_id`` have been allocated."""
 
     next_producer_id: int
 
 
 class ResultRecorded(msgspec.Struct, frozen=True, tag="ResultRecorded/1"):
-    """The result of a broker's request, which a retry gets again."""
+    """The result of a broker's request was stored, so that a retry gets the same result."""
 
     broker_id: BrokerId
     broker_epoch: BrokerEpoch
@@ -99,7 +99,7 @@ class ResultRecorded(msgspec.Struct, frozen=True, tag="ResultRecorded/1"):
 
 
 class ChangeRecorded(msgspec.Struct, frozen=True, tag="ChangeRecorded/1"):
-    """The result of a client's change, which another attempt gets again, through whichever broker it comes."""
+    """The result of a client's change was stored, so that a retry through any broker gets the same result."""
 
     change_id: str
     result: bytes
@@ -112,7 +112,7 @@ class LevelSet(msgspec.Struct, frozen=True, tag="LevelSet/1"):
 
 
 class LevelOpened(msgspec.Struct, frozen=True, tag="LevelOpened/1"):
-    """All members have the downgrade guard for this feature level."""
+    """The feature level is enabled, because no older release can start on any member's data directory."""
 
     level: int
 

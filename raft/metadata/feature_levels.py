@@ -101,7 +101,7 @@ def level_of(body: Body) -> int:
 
 
 def for_level(body: CreateTopicWithConfigs | AlterConfigs | AlterGroupConfigs, level: int) -> Body:
-    """Return a command with configs in the version that is decided by the tables of this feature level.
+    """Convert a command that carries configs to the version that a cluster at this feature level uses.
 
     ``body`` is of exactly one of the three annotated types, not of a later version.
     """

@@ -134,7 +134,7 @@ GROUP_TABLES = {1: _LEVEL_2, 3: _LEVEL_3, 5: _LEVEL_5}
 
 
 def group_configs_at(level: int) -> Mapping[str, ConfigRule]:
-    """Return the rules by which a cluster at this feature level decides."""
+    """Return the rules for group configs that apply in a cluster at this feature level."""
     return at_level(GROUP_TABLES, level)
 
 

@@ -61,14 +61,14 @@ class Credential(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class OldPassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A password that stays valid beside a new one. Logins with it have ``version``, which the user had then."""
+    """A password that stays valid beside a new one. ``version`` is the user's version from before the rotation."""
 
     version: int
     credentials: tuple[Credential, ...]  # with the mechanisms, salts and iterations of the new ones
 
 
 class User(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """A user. ``version`` is the index of the last change, so it also rises if the user is removed and added again."""
+    """A user. ``version`` is the Raft index of its last change, so it also rises if the user is created again."""
 
     version: int
     is_super: bool  # may do everything, whatever the ACLs are
@@ -107,7 +107,7 @@ class Security(msgspec.Struct, frozen=True):
 
     @property
     def shown_mode(self) -> Literal["open", "trial", "on"]:
-        """The mode as people and clients know it."""
+        """The security mode as it is shown to operators and clients: ``on-tls`` appears as ``on``."""
         return "on" if self.mode == "on-tls" else self.mode
 
     @property
@@ -156,14 +156,14 @@ _SECRETS = frozenset({"salt", "stored_key", "server_key"})
 
 
 def without_secrets(value: Any) -> Any:
-    """Return a command in JSON's types with ``[hidden]`` for each part of a credential."""
+    """Return a copy of a command in JSON types, with ``[hidden]`` in place of each credential's salt and keys."""
     if isinstance(value, dict):
         return {key: HIDDEN if key in _SECRETS else without_secrets(each) for key, each in value.items()}
     return [without_secrets(each) for each in value] if isinstance(value, list | tuple) else value
 
 
 def may_have_secrets(data: bytes) -> bool:
-    """Return whether bytes that are no command of this release could be one of a later release with credentials."""
+    """Return whether an undecodable command, such as a later release's, has the field names of a credential."""
     return any(name.encode() in data for name in _SECRETS)
 
 
@@ -172,10 +172,10 @@ def may_have_secrets(data: bytes) -> bool:
 
 
 class AclFilter(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Selects entries. None stands for any value.
+    """A filter that selects ACL entries. None stands for any value.
 
     With the pattern type ``match``, ``name`` is that of a resource, and the filter selects all entries that apply to
-    it. Otherwise, ``name`` is that in the entry.
+    it. Otherwise, ``name`` must equal the entry's name.
     """
 
     resource_type: ResourceType | None = None
@@ -341,7 +341,7 @@ class Broker(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def active(self) -> bool:
-        """Whether it may enter an ISR."""
+        """Whether the broker is neither fenced nor draining, so that it may enter an ISR."""
         return not (self.fenced or self.draining)
 
     @property
@@ -355,7 +355,7 @@ class Broker(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def willing(self) -> bool:
-        """Whether it is not fenced, draining or drained. Such brokers are preferred as leaders and for replicas."""
+        """Whether the broker is not fenced, draining or drained, and so is preferred as leader and for replicas."""
         return not (self.fenced or self.draining or self.drained)
 
 
@@ -399,7 +399,7 @@ class Partition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache
 
     @property
     def original_replicas(self) -> tuple[BrokerId, ...]:
-        """The replicas without the reassignment in progress, if any."""
+        """The replicas from before the reassignment in progress, or the current ones if there is none."""
         return self.original or tuple(replica for replica in self.replicas if replica not in self.adding)
 
     @property
@@ -465,7 +465,7 @@ class RemoteStorage(msgspec.Struct, frozen=True):
     deleted_details: Mapping[TopicId, DeletedTopic] = MappingProxyType({})  # until then; not part of ``stored``
 
     def pointer(self, topic_id: TopicId, partition: int) -> RemotePointer:
-        """Return a partition's pointer, which is NO_POINTER itself if it has none."""
+        """Return a partition's RemotePointer, or the shared object NO_POINTER if it has none."""
         pointers = self.pointers.get(topic_id)
         return NO_POINTER if pointers is None else pointers.get(partition, NO_POINTER)
 

@@ -1,6 +1,6 @@
 """Decisions about mirrored topics: their writers, their origins, and truncations of their committed logs.
 
-Both commands name the writer that they expect. So a mirror that a promotion has fenced changes nothing any more.
+AlterOrigins and TruncateMirrored name the expected writer, so a mirror that a promotion has fenced changes nothing.
 """
 
 from collections.abc import Iterator

@@ -17,13 +17,13 @@ _MASK = 2**64 - 1
 
 
 class Load(NamedTuple):
-    """Number of partitions that each broker leads as first replica, and number of replicas that it has."""
+    """For each broker, the number of partitions whose preferred leader it is, and its number of replicas."""
 
     leaders: Counter[BrokerId]
     replicas: Counter[BrokerId]
 
     def copy(self) -> "Load":
-        """Return a load that does not change with this one."""
+        """Return an independent copy of the counters."""
         return Load(self.leaders.copy(), self.replicas.copy())
 
 
@@ -61,8 +61,8 @@ def place(
 ) -> list[tuple[BrokerId, ...]]:
     """Return replica lists for ``partition_count`` new partitions.
 
-    They are even within the topic first, then over the cluster; the seed decides the rest. A fenced, draining or
-    drained broker is a first replica only if no other broker can be one, and gets replicas only if there are too few
+    Replicas are balanced within the topic first, then over the cluster; the seed decides the rest. A fenced, draining
+    or drained broker is a first replica only if no other broker can be one, and gets replicas only if there are too few
     others. The same holds for one whose disks are ``full``. Requires 1 <= replication_factor <=
     count_machines(brokers).
     """

@@ -35,7 +35,7 @@ def recovered_image(image: MetadataImage, index: int) -> MetadataImage:
 
 
 def unverified(image: MetadataImage) -> RemoteStorage:
-    """Return the state in which the leader of each partition must first look for later parts in the store."""
+    """Return the remote storage state with all pointers unverified: leaders must look for later parts first."""
     pointers = {
         topic.topic_id: {
             number: replace(image.remote.pointer(topic.topic_id, number), is_unverified=True)
@@ -48,7 +48,7 @@ def unverified(image: MetadataImage) -> RemoteStorage:
 
 
 def first_epoch(image: MetadataImage) -> int:
-    """Return the epoch with which an added partition begins.
+    """Return the leader epoch and partition epoch with which a partition that is added to a topic begins.
 
     A lost quorum may have added the same partition. Nodes that return with its records must see that they differ.
     """
@@ -77,5 +77,5 @@ def _without_leader(partition: Partition) -> Partition:
 
 
 def _highest_id(image: MetadataImage) -> BrokerId:
-    """Return an id above all that may have been assigned. New nodes get higher ones, since ids only rise."""
+    """Return a node id above all that the lost quorum may have assigned. New nodes get still higher ones."""
     return BrokerId(max([0, *image.node_ids.values(), *image.brokers]) + NODE_IDS_LEAP)

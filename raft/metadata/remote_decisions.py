@@ -45,7 +45,7 @@ POLICY, DEFAULT_POLICY = "cleanup.policy", "log.cleanup.policy"
 
 
 def report_store(context: DecisionContext, body: ReportRemoteStore) -> Decision:
-    """Note the id that a broker has read from its store. Tiering begins when all brokers have read the same one."""
+    """Note the id that a broker has read from its remote store. Tiering begins when all brokers report the same."""
     image, requester = context.image, context.requester
     if requester is None:
         return refuse("INVALID_REQUEST", "only a broker reports a store")
@@ -63,7 +63,7 @@ def report_store(context: DecisionContext, body: ReportRemoteStore) -> Decision:
 
 
 def update_pointers(context: DecisionContext, body: UpdateRemotePointers) -> Decision:
-    """Apply the updates in order. A refusal of one does not affect the others."""
+    """Apply the leader's updates of remote pointers in order. A refusal of one does not affect the others."""
     image = context.image
     changed: dict[tuple[TopicId, int], RemotePointer] = {}
     failed: list[PartitionRefusal] = []
@@ -193,7 +193,7 @@ def _is_disabled(image: MetadataImage, configs: Mapping[str, str]) -> bool:
 
 
 def default_policy_error(image: MetadataImage, broker: str, configs: Mapping[str, str]) -> str | None:
-    """Return why a broker, or ALL_BROKERS, cannot have these configs: they would compact a tiered topic. Or None."""
+    """Return an error if these configs of a broker, or ALL_BROKERS, would compact a tiered topic, or else None."""
     if configs.get(DEFAULT_POLICY) == image.broker_configs.get(broker, {}).get(DEFAULT_POLICY):
         return None
     after = replace(image, broker_configs={**image.broker_configs, broker: configs})

@@ -233,7 +233,7 @@ class _Delta:
         self._topics[topic.name] = replace(topic, configs=event.configs)
 
     def _topic(self, topic_id: TopicId) -> Topic:
-        """Return a topic with its changed partitions, which leave ``states``. So the caller must store the topic."""
+        """Return a topic with its pending partition changes, taken out of ``states``. The caller must store it."""
         name = self._topic_names.get(topic_id) or self._base.topic_names[topic_id]
         topic = self._topics.get(name) or self._base.topics[name]
         if (states := self.states.pop(topic_id, None)) is None:

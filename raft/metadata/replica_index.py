@@ -17,7 +17,7 @@ _Key = tuple[TopicId, int]
 
 
 class ReplicaIndex:
-    """The load and the topics of each broker, and the partitions in unusual states. ``replay`` follows the image."""
+    """Each broker's load and partitions, and the leaderless or moving partitions. ``replay`` keeps it up to date."""
 
     def __init__(self, topics: Mapping[str, Topic]) -> None:
         self.topics = topics  # what is counted here: the topics of one image
@@ -38,7 +38,7 @@ class ReplicaIndex:
         return ((self.topics[name], numbers[name]) for name in sorted(numbers))
 
     def replay(self, before: MetadataImage, events: Iterable[Event], after: MetadataImage) -> None:
-        """Follow one command's events from the image ``before``, which is counted here, to the image ``after``.
+        """Update this index of the image ``before`` with one command's events, so that it matches ``after``.
 
         A command changes each partition at most once.
         """

@@ -50,7 +50,7 @@ class PartitionAltered(msgspec.Struct, frozen=True, tag="PartitionAltered"):
 
 
 class PartitionsAltered(msgspec.Struct, frozen=True, tag="PartitionsAltered"):
-    """All changes of an AlterPartitions were made, except the ``refused``: their positions, by Kafka's error name.
+    """The result of AlterPartitions. ``refused`` maps Kafka's error names to the positions of the refused changes.
 
     It has no messages, because every node keeps the latest results of every broker.
     """
@@ -72,7 +72,7 @@ class ProducerIdBlock(msgspec.Struct, frozen=True, tag="ProducerIdBlock"):
 
 
 class PartitionRefusal(msgspec.Struct, frozen=True):
-    """A partition that was not changed, with the name of Kafka's error and a sentence."""
+    """A partition that was not changed, with the name of Kafka's error and a message."""
 
     topic_id: TopicId
     partition: int
@@ -88,7 +88,7 @@ class PartitionsChanged(msgspec.Struct, frozen=True, tag="PartitionsChanged"):
 
 
 class UserRefusal(msgspec.Struct, frozen=True):
-    """A user who was not changed, with the name of Kafka's error and a sentence."""
+    """A user who was not changed, with the name of Kafka's error and a message."""
 
     name: str
     code: str
@@ -102,14 +102,14 @@ class UsersAltered(msgspec.Struct, frozen=True, tag="UsersAltered"):
 
 
 class AclsDeleted(msgspec.Struct, frozen=True, tag="AclsDeleted"):
-    """The entries that were removed. If ``more`` is true, there are others to remove."""
+    """The ACL entries that were removed. ``more`` is true if the filters match further entries."""
 
     entries: tuple[AclEntry, ...]
     more: bool
 
 
 class QuotaRefusal(msgspec.Struct, frozen=True):
-    """A change of quotas that was not made, by its number in the command."""
+    """A quota change that was refused. ``number`` is its position in the command."""
 
     number: int
     code: str

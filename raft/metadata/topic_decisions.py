@@ -122,7 +122,7 @@ class PlacementTask(NamedTuple):
 def placement_of(
     image: MetadataImage, index: ReplicaIndex, body: CreateTopic5 | CreatePartitions4
 ) -> PlacementTask | None:
-    """Return the placement that a command would need now, or None if it has assignments, fails or adds nothing."""
+    """Return the placement task for a command, or None if it has assignments, would be refused or adds nothing."""
     if isinstance(body, CreateTopic5):
         is_needed = body.assignments is None and body.name not in image.topics
         placement = _placement(image, index, body) if is_needed else None

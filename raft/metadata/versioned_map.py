@@ -76,7 +76,7 @@ class VersionedMap(Mapping[K, V]):
         return repr(self._merged())
 
     def _merged(self) -> dict[K, V]:
-        """Return all entries. They become the base, since the caller reads all of them anyway."""
+        """Return all entries as one dict. It becomes the new base, since the caller reads all of it anyway."""
         base, recent = self._layers
         if recent:
             merged: dict[K, Any] = base.copy()

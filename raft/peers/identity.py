@@ -47,7 +47,7 @@ class Generation(NamedTuple):
         return f"raft-{self}" if self.number else "raft"
 
     def name_of(self, cluster_id: str) -> str:
-        """Return the name by which nodes of this generation call their cluster."""
+        """Return the cluster id with this generation appended, or the plain id for the first generation."""
         return f"{cluster_id}.{self}" if self.number else cluster_id
 
 

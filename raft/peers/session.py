@@ -53,7 +53,7 @@ def prove_tls(secret: bytes | None, nonce: str) -> str:
 
 
 def is_relayed(secret: bytes | None, nonce: str, shown: str, *, has_tls: bool) -> bool:
-    """Return whether a request came by TLS, but was not sent by TLS: there is a man in the middle."""
+    """Return whether a request arrived by TLS without proof that it was sent by TLS, as from a man in the middle."""
     return has_tls and not proves(shown, secret, "sent by TLS", nonce)
 
 

@@ -51,7 +51,7 @@ class RotatePassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True, ta
 
 
 class RemoveUser(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="RemoveUser/1"):
-    """Remove a user with all tokens. ACL entries that name the user remain."""
+    """Remove a user and all of the user's tokens. ACL entries that name the user remain."""
 
     name: UserName
 
@@ -63,13 +63,13 @@ class CreateAcls(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="C
 
 
 class DeleteAcls(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="DeleteAcls/1"):
-    """Remove the first entries that one of the filters selects. The result shows whether there are more."""
+    """Remove up to AT_ONCE ACL entries that match any of the filters. The result shows whether more match."""
 
     filters: Annotated[tuple[AclFilter, ...], msgspec.Meta(max_length=FILTERS_AT_ONCE)]
 
 
 class AddToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="AddToken/1"):
-    """Let a program log in as a user with a token. Expired tokens are removed on this occasion."""
+    """Add a token with which a program logs in as a user. This also removes all expired tokens."""
 
     digest: TokenDigest
     user: UserName

@@ -82,7 +82,7 @@ def delete_acls(context: DecisionContext, body: DeleteAcls) -> Decision:
 
 
 def set_mode(context: DecisionContext, body: SetMode) -> Decision:
-    """Set the mode. Mode ``on`` needs a super user, since otherwise no user could manage the cluster."""
+    """Set the security mode. ``on`` and ``on-tls`` need a super user, or no user could manage the cluster."""
     security = context.image.security
     if body.mode in ("on", "on-tls") and not any(user.is_super for user in security.users.values()):
         return refuse("INVALID_REQUEST", "there is no super user, who could manage the cluster in mode on")
@@ -93,7 +93,7 @@ def set_mode(context: DecisionContext, body: SetMode) -> Decision:
 
 
 def alter_quotas(context: DecisionContext, body: AlterQuotas) -> Decision:
-    """Decide the change to each entity by itself."""
+    """Apply each entity's quota change separately. A refusal of one does not affect the others."""
     quotas = dict(context.image.quotas)
     changed: dict[QuotaEntity, dict[str, float]] = {}
     failed: list[QuotaRefusal] = []
@@ -158,7 +158,7 @@ class _Illegal(Exception):
 
 
 def alter_users(context: DecisionContext, body: AlterUsers) -> Decision:
-    """Decide each change by itself. A user whose last credential is removed does not exist any more."""
+    """Apply or refuse each change separately. Removing a user's last credential deletes the user."""
     users = dict(context.image.security.users)
     changed: dict[str, User | None] = {}
     failed: list[UserRefusal] = []
@@ -243,7 +243,7 @@ def _check_keys(credential: Credential) -> None:
 
 
 def remove_user(context: DecisionContext, body: RemoveUser) -> Decision:
-    """Remove a user with all tokens."""
+    """Remove a user and all of the user's tokens."""
     if body.name not in context.image.security.users:
         return refuse("RESOURCE_NOT_FOUND", f"there is no user {body.name}")
     tokens = _without_tokens(context.image.security, {body.name})

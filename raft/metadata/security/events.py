@@ -27,13 +27,13 @@ class TokensChanged(msgspec.Struct, frozen=True, tag="TokensChanged/1"):
 
 
 class ModeChanged(msgspec.Struct, frozen=True, tag="ModeChanged/1"):
-    """The cluster's new mode."""
+    """The cluster's new security mode."""
 
     mode: Mode
 
 
 class QuotasChanged(msgspec.Struct, frozen=True, tag="QuotasChanged/1"):
-    """All limits that entities have now. Those without any are removed."""
+    """The complete new quotas of the entities that have changed. An entity without limits is removed."""
 
     quotas: tuple[tuple[QuotaEntity, dict[str, float]], ...]
 
@@ -47,7 +47,7 @@ def replay_quotas(before: Quotas, event: QuotasChanged) -> Quotas:
 
 
 def replay_security(before: Security, event: SecurityEvent) -> Security:
-    """Return the state after an event."""
+    """Return the users, ACLs, tokens and security mode after an event."""
     match event:
         case UsersChanged(users=users):
             return replace(before, users=updated(before.users, users))
