@@ -1,4 +1,4 @@
-"""The configuration of connectors: a TOML file with a table for each."""
+"""The configuration of connectors: a TOML file with one table of settings for each connector."""
 
 import difflib
 import importlib
@@ -215,7 +215,7 @@ def _transforms(given: Mapping[str, Any]) -> list[Callable[[Any], Any]]:
 
 
 def installed_connectors() -> dict[str, str]:
-    """Return the reference, ``module:Class``, of each named connector."""
+    """Return the ``module:Class`` of each built-in connector and each entry point, by the connector's short name."""
     return {entry.name: entry.value for entry in entry_points(group=ENTRY_POINTS)} | BUILT_IN
 
 

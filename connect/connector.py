@@ -30,7 +30,7 @@ class Connector:
         """Raise ConfigError if the settings contradict each other. References to secrets may be unresolved."""
 
     def implementation(self) -> "Connector":
-        """Return the connector that runs with these settings. It is another one if a setting selects its class."""
+        """Return the instance to run: this one, or one of another class if a setting selects that class."""
         return self
 
     def attach(self, client: Client) -> None:
@@ -85,13 +85,13 @@ class Source(Connector):
     async def remove(self) -> bool:
         """Remove what the other system keeps for this source, such as a replication slot.
 
-        Called without ``open``, after the connector was removed from the workers. Return True if its positions are of
-        no use without this. It is not called for a source that has never stored a position in its worker group.
+        Called without ``open``, after the connector was removed from the workers. Return True to have its stored
+        positions deleted, too. It is not called for a source that has never stored a position in its worker group.
         """
         return False
 
     def shares_resources(self, position: Any) -> bool:
-        """Return whether ``remove`` may harm a source of the same name that has this position in another group."""
+        """Return whether ``remove`` may harm a source of the same name with ``position`` in another worker group."""
         return True
 
     async def describe_resources(self) -> str | None:
@@ -141,15 +141,15 @@ class Sink(Connector):
     """Whether no record ever replaces an earlier one in the destination."""
 
     def waiting_for(self) -> str:
-        """Return why readers do not see the written records yet, for the task's status. It must not block."""
+        """Return why readers do not see the written records yet, or "", for the task's status. It must not block."""
         return ""
 
     def copies_empty_tables(self) -> bool:
-        """Whether ``copy_empty_table`` is to be called. It never is for a sink with transforms."""
+        """Whether the task should call ``copy_empty_table``. For a sink with transforms, it never does."""
         return False
 
     async def copy_empty_table(self, table: CapturedTable) -> None:
-        """Create the copy of a captured table whose topic is empty. Called at each start, and if the table changes."""
+        """Create the destination table of a CDC table with an empty topic. Called at each start, and if it changes."""
 
     def identity_fields(self, record: Record) -> Sequence[str] | None:
         """Return the fields of the value by which a record replaces earlier ones, or None if they are not known.

@@ -69,7 +69,7 @@ class DeadLetter(NamedTuple):
 
     @property
     def is_whole(self) -> bool:
-        """Whether the dead letter has the whole value. Earlier releases truncated large ones."""
+        """Whether the dead letter has its record's whole value. Earlier releases truncated large values."""
         return all(name != SIZE for name, _ in self.record.headers)
 
     def number(self, name: str) -> int | None:
@@ -261,7 +261,7 @@ class _History:
                 self._truncated_ms = max(record.timestamp_ms, self._truncated_ms or 0)
 
     def original(self, dead_letter: DeadLetter) -> StoredDeadLetter | None:
-        """Return the record of a sink's dead letter as the topic has it, or None."""
+        """Return the original record of a sink's dead letter, as read from its topic, or None if it was not found."""
         return self._originals.get((dead_letter.number("partition"), dead_letter.number("offset")))
 
     def skip_reason(self, dead_letter: DeadLetter) -> str | None:

@@ -41,7 +41,7 @@ async def follow_overview(follow: FollowTopic, client: Callable[[], Awaitable[Cl
 
 
 def worker_groups(topics: Collection[str]) -> list[str]:
-    """Return the groups of workers whose topics have the default names."""
+    """Return the names of the worker groups that have both ``NAME-work`` and ``NAME-configs`` among ``topics``."""
     names = (name.removesuffix(WORK) for name in topics if name.endswith(WORK))
     return sorted(name for name in names if f"{name}-configs" in topics)
 
@@ -57,7 +57,7 @@ def shown_config(connector: ConnectorOverview) -> dict[str, str]:
 
 
 async def source_positions(client: Client, group: str, name: str) -> list[tuple[str, str]]:
-    """Return each unit of a source with its position, as `ottla connect offsets` shows them."""
+    """Return each source partition of a source with its source offset, as `ottla connect offsets` shows them."""
     positions = await positions_if_any(client, name, group_of(group).offsets, waits=False)
     return [(position_text(unit), position_text(position)) for unit, position in positions]
 

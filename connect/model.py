@@ -33,7 +33,7 @@ class Record:
 
     @property
     def coordinates(self) -> "Origin":
-        """The topic, partition and offset at which a sink read it. Unique, even if transforms route or split it."""
+        """The topic, partition and offset at which a sink read the record. Unique, even after routing or splitting."""
         return self.origin or Origin(self.topic, self.partition or 0, self.offset or 0)
 
     @property
@@ -56,7 +56,7 @@ class Origin(NamedTuple):
 
 @dataclass(slots=True)
 class Records:
-    """Many records of a source for one topic. They cost a fraction of single ones, unless there are transforms.
+    """Many records of a source for one topic, as lists. Without transforms, this is much faster than single Records.
 
     ``position`` is where the source resumes after the last one. All have the same ``headers``.
     """
@@ -78,7 +78,7 @@ class Records:
 class SplitPosition(dict[str, Any]):
     """A position whose large, rarely changing ``parts`` are stored separately, and only when they change.
 
-    Each part is stored as the position of a unit of its own, in the same transaction. Parts are compared by identity,
+    Each part is stored under a source partition of its own, in the same transaction. Parts are compared by identity,
     so a source must reuse the object of an unchanged one. It gets them back in ``stored_positions``.
     """
 
@@ -127,7 +127,7 @@ class Batch(Sequence[Record]):
 
     @classmethod
     def of(cls, columns: Sequence[Columns]) -> "Batch":
-        """Return consumed records as a sink gets them. There is one item for each partition."""
+        """Create a batch from consumed records. ``columns`` has one item for each partition."""
         batch = cls()
         batch._records, batch._columns = None, columns
         return batch
@@ -143,7 +143,7 @@ class Batch(Sequence[Record]):
     def ends(self) -> dict[tuple[str, int], int]:
         """The offset after the last record of each partition.
 
-        A sink that stores it with the records writes exactly once.
+        A sink that stores these offsets atomically with the records writes exactly once.
         """
         if self.read is not None:
             return self.read.ends

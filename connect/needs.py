@@ -47,7 +47,7 @@ async def check_connectors(client: Client, connectors: Sequence[tuple[Configured
 
 
 async def check_may_reset(client: Client, name: str, *groups: WorkerGroup) -> None:
-    """Raise NotAuthorized if the client cannot change the positions of a connector in these groups."""
+    """Raise NotAuthorized if the client cannot change a connector's source offsets in these worker groups."""
     needs: list[Need] = []
     for group in groups:
         offsets = await topic_to_write(client, name, group.offsets)
@@ -58,7 +58,7 @@ async def check_may_reset(client: Client, name: str, *groups: WorkerGroup) -> No
 
 
 def connector_needs(each: Configured, offsets: str, transactional_id: str) -> Iterator[Need]:
-    """Yield the permissions of a connector whose positions are in ``offsets``."""
+    """Yield the permissions that a connector needs. ``offsets`` is the name of its offsets topic."""
     connector = each.unresolved or each.kind()
     if isinstance(connector, Source):
         yield from _topics_of_source(each, connector)

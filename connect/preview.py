@@ -23,7 +23,7 @@ QUIET_S = 5.0
 
 
 async def preview(connector: Configured, servers: str, count: int) -> list[str]:
-    """Return the first ``count`` records as text. Stored positions are neither read nor changed.
+    """Return lines that show a connector's first ``count`` records. Its stored offsets are neither read nor changed.
 
     Raises OttlaError if the connector fails, for example since its system does not respond.
     """

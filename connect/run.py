@@ -71,7 +71,7 @@ async def _check_permissions(client: Client, connectors: Sequence[tuple[Configur
 
 
 class _Run:
-    """One connector with all its attempts."""
+    """Runs one connector under a Supervisor, and sums its metrics across restarts."""
 
     def __init__(self, client: Client, connector: Configured, group: WorkerGroup | None = None) -> None:
         group = group or group_of()

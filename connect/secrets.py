@@ -34,7 +34,7 @@ class Secret:
         return self._text
 
     def reread(self) -> str:
-        """Return the text with the present values of its references. Raises ConfigError."""
+        """Resolve the secret's references again, as after a rotation, and return its plain text. Raises ConfigError."""
         return self._text if self._source is None else resolve(*self._source)
 
     def __repr__(self) -> str:
@@ -118,7 +118,7 @@ def log_to_stderr(title: str = "") -> None:
 
 
 def check_reference(setting: str, text: str, *, may_be_path: bool = False) -> None:
-    """Check that a secret setting names its password instead of containing it. Raises ConfigError."""
+    """Raise ConfigError unless a secret setting has a reference, or is a URL or an allowed path without a password."""
     if not text or REFERENCE.search(text):
         return
     try:
@@ -256,7 +256,7 @@ _HOST_AND_PORT = re.compile(r"(\[.*\]|[^:]*)(:\d*)?")
 
 
 def check_url_login(setting: str, text: str) -> None:
-    """Check that the values of references leave the login of a URL intact. Raises ConfigError, which shows no value."""
+    """Check that resolved references do not break a URL's user and password. Raises ConfigError, without secrets."""
     url = resolve(setting, text)
     scheme, is_url, rest = url.partition("://")
     scheme = scheme.partition("+")[0]  # SQLAlchemy adds the driver

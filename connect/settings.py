@@ -40,7 +40,7 @@ def settings_of(kind: type[Connector]) -> dict[str, ConnectorSetting]:
 
 
 def normal_name(name: str) -> str:
-    """Return a setting's name as a Python field has it. Kafka's names have dots."""
+    """Return a setting's name as a Python field name, with underscores for the dots and hyphens of Kafka's style."""
     return name.replace(".", "_").replace("-", "_")
 
 

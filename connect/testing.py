@@ -116,7 +116,7 @@ def _source_task(source: Source, offset_store: MemoryOffsetStore, transform: Tra
 
 
 async def _until_idle(task: SourceTask, interrupt_at: int | None = None) -> bool:
-    """Run a task until it is idle, or for ``interrupt_at`` turns of the event loop. Returns whether it ended early."""
+    """Run a task until it is idle, or for ``interrupt_at`` loop iterations. Returns True if it was not idle yet."""
     running = asyncio.create_task(task.run())
     turns = quiet = 0
     while quiet < IDLE_TURNS:
@@ -234,7 +234,7 @@ class _MemoryInputs:
         self.is_cut = False
 
     async def begin(self, sink: Sink) -> None:
-        """Skip what is committed, or what the destination has."""
+        """Skip the records before the destination's offsets, or else the committed ones, as a sink's start does."""
         cluster = self._cluster
         partitions = {_topic_partition(record): 0 for record in self._records}
         sink.topic_ids = {topic: cluster.topic_id for topic, _ in partitions}
@@ -264,7 +264,7 @@ class _MemoryInputs:
         self._cluster.dead_letters |= {(_topic_partition(each.record), each.record.offset): str(each) for each in bad}
 
     def _check_alive(self) -> None:
-        """Raise _Killed. Until its cancellation arrives, the task would otherwise write on as if this were stored."""
+        """Raise _Killed if ``is_cut`` is set. Otherwise the task would keep writing until its cancellation arrives."""
         if self.is_cut:
             raise _Killed("killed")
 
@@ -407,7 +407,7 @@ async def _write(
     interrupt_at: int | None,
     before_close: Callable[[], Awaitable[None]] | None = None,
 ) -> bool:
-    """Let a sink write all records. Returns False if it was killed before."""
+    """Run a sink until it has written all records. Returns False if it was killed before that."""
 
     @asynccontextmanager
     async def join(opened: Sink) -> AsyncIterator[_MemoryInputs]:

@@ -52,7 +52,7 @@ class TopicSelection:
         return [name for name in self._names if name not in present] + unmatched
 
     async def existing(self, client: Client, known: Collection[str] = ()) -> list[str]:
-        """Return the topics that exist, except those ``known``. Raises OttlaError, such as for an invalid name."""
+        """Return the selected topics that exist and are not in ``known``. Raises OttlaError, as for an invalid name."""
         present = []
         if names := [name for name in self._names if name not in known]:
             await client.cluster.refresh(names)

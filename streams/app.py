@@ -60,7 +60,7 @@ class App(Queries):
     """An application with a name, which is also its consumer group.
 
     ``on_error`` determines what happens to a record for which a function raises an error: "stop" the worker, "skip" it,
-    or send it to the topic ``dlq.streams-NAME`` ("dead_letter"). A function may choose one of these.
+    or send it to the topic ``dlq.streams-NAME`` ("dead_letter"). It may also be a function that returns one of these.
 
     A window closes when the watermark passes its end. If an input partition with live data is silent for ten seconds,
     its watermark follows the wall clock. That of a partition with historical data stands still. With ``idle``, any
@@ -159,7 +159,7 @@ class App(Queries):
         """Read a topic. ``key`` and ``value`` are types or codecs, as those of a consumer. Raises ConfigError.
 
         ``time`` returns the event time of a value, as a datetime or in milliseconds since 1970. Without it, the
-        record's timestamp counts. Times may be up to ``disorder`` before those of earlier records.
+        record's timestamp is used. Event times may be out of order by up to ``disorder``, which delays the watermark.
 
         Example:
 
@@ -188,7 +188,7 @@ class App(Queries):
     ) -> Table[K, V]:
         """Read a topic as a table: the newest value of each key. Raises ConfigError.
 
-        With ``history``, such as "1d", a stream finds the value of the time of its records, even if these are late.
+        With ``history``, such as "1d", the table is versioned: a join finds the value as of each stream record's time.
         With ``global_table``, each worker reads all partitions, as for a GlobalKTable, so that a record can be joined
         by any key. ``everywhere`` is an alias of it. With ``ttl``, a key is removed so long after its last record, in
         event time.

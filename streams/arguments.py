@@ -10,7 +10,7 @@ _NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
 
 def check_name(what: str, given: object) -> None:
-    """Check that this is a valid topic name, or a valid part of one. Raises ConfigError."""
+    """Check that ``given`` is valid as a topic name or a part of one. Raises ConfigError, which names ``what``."""
     if not isinstance(given, str) or not _NAME.fullmatch(given) or given in (".", ".."):
         raise ConfigError(f"{what} is {given!r:.100}.", hint="Use letters of ASCII, digits, '.', '_' and '-'.")
 

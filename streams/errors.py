@@ -28,7 +28,7 @@ class ProgramError(TypeError):
 
 
 class StepFailed(OttlaError):
-    """A step cannot handle a record, so the worker stopped. All records before it are handled and committed.
+    """A step failed, so the worker stopped. Earlier records are committed, except those of an open transaction.
 
     ``topic``, ``partition`` and ``offset`` identify the input record. ``__cause__`` is the function's exception.
     """

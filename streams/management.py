@@ -1,4 +1,4 @@
-"""The interface through which nodes show applications, for their REST API and the console.
+"""The interface through which cluster nodes list stream applications, for their REST API and the console.
 
 The workers of an application describe themselves in a topic. ``WorkerRegistry.take`` applies its records.
 """
@@ -10,7 +10,7 @@ from .registry.reader import WorkerRegistry as WorkerRegistry
 
 
 def application_names(topics: Iterable[str]) -> list[str]:
-    """Return the applications whose registries are among these topics."""
+    """Return the names of the applications whose worker registry topics are among ``topics``."""
     return [topic.removesuffix(SUFFIX) for topic in topics if topic.endswith(SUFFIX)]
 
 

@@ -64,7 +64,7 @@ class Record(NamedTuple, Generic[K, V]):
 
 
 class Timer(NamedTuple):
-    """A request to get a record again. See ``Record.at``."""
+    """A request to pass ``record`` to ``on_time`` after ``after_ms``, or with None to cancel. See ``Record.at``."""
 
     record: Record[Any, Any]
     after_ms: int | None
@@ -88,7 +88,7 @@ class InputBatch(NamedTuple):
         return self.topic, self.partition
 
     def part(self, begin: int, end: int | None = None) -> "InputBatch":
-        """Return the records from one index to another."""
+        """Return the records from index ``begin`` up to, but not including, ``end``."""
         return InputBatch._make((self.topic, self.partition, *(column[begin:end] for column in self[2:])))
 
     def split(self, count: int) -> "tuple[InputBatch, InputBatch]":
@@ -116,7 +116,7 @@ class TimedBatch(InputBatch):
     def of(
         cls, batch: InputBatch, watermarks: Sequence[int], own: Sequence[int], written: Sequence[int]
     ) -> "TimedBatch":
-        """Return a batch with these further columns."""
+        """Return ``batch`` as a TimedBatch with the three added columns."""
         timed = cls._make(batch)
         timed.watermarks, timed.own, timed.written = watermarks, own, written
         return timed
@@ -148,7 +148,7 @@ class Rows(NamedTuple):
         return Rows._make((*(column[:count] for column in self[:5]), self.batch))
 
     def part(self, begin: int, end: int) -> "Rows":
-        """Return the rows from one position to another."""
+        """Return the rows from position ``begin`` up to, but not including, ``end``."""
         keys, values, times, headers, indices, batch = self
         return Rows(keys[begin:end], values[begin:end], times[begin:end], headers[begin:end], indices[begin:end], batch)
 

@@ -147,7 +147,7 @@ class World:
         return f"The test's clock is at {now:%Y-%m-%dT%H:%M:%SZ}. Use world.now_ms, or app.test(start={time_ms})."
 
     def advance(self, duration: Duration) -> None:
-        """Let time pass."""
+        """Advance the virtual clock by ``duration``, and run the workers until they have handled all input."""
         self._ensure_started()
         self._loop.run_until_complete(asyncio.sleep(seconds_of("duration", duration)))
         self._run_until_idle()

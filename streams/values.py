@@ -48,7 +48,7 @@ def is_immutable(value: Any) -> bool:
 
 
 def copied(value: Any) -> Any:
-    """Return a value that shares no mutable part with this one. Parts that cannot be copied, such as locks, stay."""
+    """Return a copy that shares no mutable part with ``value``, except parts that cannot be copied, such as locks."""
     if type(value) in IMMUTABLE:
         return value
     try:

@@ -1,4 +1,4 @@
-"""Reads and writes the descriptions of captured tables. See ``client.captured_tables``."""
+"""Reads and writes the descriptions of the tables that CDC sources capture. See ``client.captured_tables``."""
 
 import logging
 from collections import defaultdict
@@ -46,7 +46,7 @@ class TableRegistry:
         self.written_ms: dict[tuple[str, ...], int] = {}  # the timestamp of each description, by topic and origin
 
     def tables(self, topic: str, topic_id: str) -> list[CapturedTable]:
-        """Return the tables of a topic, in the order in which they have claimed it."""
+        """Return the tables that sources write to a topic, in the order in which they were registered for it."""
         ids = {topic_id, self._inherited_ids.get(topic_id, "")} - {""}
         return [replace(it, topic_id=topic_id) for it in self._by_topic.get(topic, {}).values() if it.topic_id in ids]
 

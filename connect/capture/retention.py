@@ -1,4 +1,4 @@
-"""The topic configs with which a captured table does not expire. Pure functions.
+"""Computes the topic configs that keep retention from deleting the rows of a table captured by CDC. Pure functions.
 
 Compaction keeps the newest record of each key, and its lag keeps all changes for the time of the retention. Tombstones
 must not expire: a slow sink would miss deletes without noticing, and the rows before a TRUNCATE would be current again

@@ -101,7 +101,7 @@ class CaptureTopics:
         future.result(timeout=0)
 
     async def route(self, record: Record, transformed: Record) -> None:
-        """Prepare the topic to which transforms send a record of a declared table. Raises ConfigError."""
+        """Create and claim the topic to which transforms route a record of a declared table. Raises ConfigError."""
         if record.topic not in self._declared or transformed.topic in self._routes.get(record.topic, ()):
             return
         for table in list(self._declared[record.topic].values()):

@@ -58,7 +58,7 @@ PREDICATES: dict[str, Callable[[TransformOptions], ChainLink]] = {
 
 
 def chosen_transforms(names: Sequence[str], settings: Mapping[str, str]) -> list[ChainLink]:
-    """Return the transforms with these names. Raises ConfigError."""
+    """Build the transforms with these aliases from the settings ``transforms.ALIAS.*``. Raises ConfigError."""
     return [_transform(name, settings) for name in names]
 
 

@@ -43,7 +43,7 @@ class TransformOptions:
         return [part.strip() for part in self.text(name, default).split(",") if part.strip()]
 
     def flag(self, name: str) -> bool:
-        """Return a setting that is false unless it is given."""
+        """Return a boolean setting, which defaults to false. Raises ConfigError unless it is "true" or "false"."""
         found = self.text(name, "false").lower()
         if found not in ("true", "false"):
             raise ConfigError(f"{self.name}.{name} is {found!r:.50}.", hint="Give true or false.")
@@ -66,7 +66,7 @@ ChangeValue = Callable[[Any, Record], Any]
 
 
 class KeyOrValue:
-    """The key or the value of records. JSON is decoded, and all other text stays text."""
+    """Accesses the part of records that ``name`` says: "key" or "value". It is decoded as JSON, or else as text."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -153,7 +153,7 @@ class TimeFormat:
         return "".join(f"{time_ms % 1000:03}" if part is MILLISECONDS else time.strftime(part) for part in self._parts)
 
     def read(self, text: str) -> int:
-        """Return a time in milliseconds. Raises ValueError."""
+        """Parse a time by the pattern, and return it in milliseconds since 1970. Raises ValueError."""
         time = datetime.strptime(text, "".join("%f" if part is MILLISECONDS else part for part in self._parts))
         return round((time if time.tzinfo else time.replace(tzinfo=UTC)).timestamp() * 1000)
 
@@ -385,12 +385,12 @@ def timestamp_router(options: TransformOptions) -> RecordTransform:
 
 
 def filter_out(options: TransformOptions) -> RecordTransform:
-    """Leave out all records, or those that its predicate chooses."""
+    """Return Kafka's Filter, which drops every record that it gets. A predicate in the settings limits it to some."""
     return lambda _: None
 
 
 def set_schema_metadata(options: TransformOptions) -> RecordTransform:
-    """Do nothing: JSON has no schema."""
+    """Return Kafka's SetSchemaMetadata, which leaves records unchanged here, because JSON has no schema."""
     options.text("schema.name", "")
     options.text("schema.version", "")
     options.text("replace.null.with.default", "true")

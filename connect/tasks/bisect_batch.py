@@ -36,7 +36,7 @@ DROPPED_MAX = 5
 
 
 class WriteResult(NamedTuple):
-    """The result of writing a batch: the number of its first records that are done, and the bad ones among them.
+    """The result of writing a batch. Its first ``done`` records are either written or listed in ``bad``.
 
     ``error`` is set unless the whole batch is done. The rest must be redelivered.
     """
@@ -210,7 +210,7 @@ class _Bisection:
 
 
 def index_of(record: Record, part: Batch) -> int | None:
-    """Find a record in a batch by identity, or else by offset: a sink that reads columns makes its own objects."""
+    """Return a record's index in ``part``, or None. A sink may rebuild records, so equal offsets also match."""
     found = next((index for index, each in enumerate(part) if each is record), None)
     if found is None and record.offset is not None:
         coordinates = record.topic, record.partition, record.offset

@@ -88,7 +88,7 @@ async def iterate(
 
 
 def _advance(items: Iterator[Any], ready: deque[Any], stop: threading.Event) -> bool:
-    """Move the next items to ``ready``, in a thread. Returns False at the end."""
+    """Move the generator's next items to ``ready``. This runs in a thread. Returns False once it is exhausted."""
     size = 0
     for count, item in enumerate(items, 1):
         size += size_of(item)

@@ -1,4 +1,4 @@
-"""Tells a sink when it has all records of a new copy of a table, so that it can show the copy to readers.
+"""Tells a sink when it has all records of a new snapshot (a *copy*) of a captured table, and may show it to readers.
 
 A source stores the end offsets of a copy in the table's description, after the copy's last transaction (see
 ``CaptureTopics.report_copy``). A sink has the copy if it has passed these offsets in all partitions. Its destination
@@ -41,7 +41,7 @@ class _AssumedEnd(NamedTuple):
 
 
 class CopyEnds:
-    """The ends of the copies for which the sink ``name`` waits."""
+    """Decides whether the sink ``name`` has written all records of the table snapshots for which it waits."""
 
     def __init__(self, client: Client, name: str, now_s: Callable[[], float] = time.monotonic) -> None:
         self._client, self._name, self._now_s = client, name, now_s
@@ -51,7 +51,7 @@ class CopyEnds:
     async def is_copy_complete(
         self, topic: str, topic_id: str, origin: tuple[str, str, str], generation: int, offsets: Mapping[int, int]
     ) -> bool:
-        """Whether a destination with these offsets has all rows of the copy that began a generation."""
+        """Whether a destination at ``offsets`` has the whole snapshot that began a table's ``generation``."""
         try:
             await self._registry.refresh([topic])
             if all(table.origin != origin for table in await self._registry.current_tables(topic, topic_id)):

@@ -115,7 +115,7 @@ def write_dead_letter_in_transaction(name: str, outputs: SourceOutputs, bad: Bad
 
 
 async def write_dead_letters(client: Client, name: str, bad: list[Bad]) -> None:
-    """Write dead letters, and wait until they are stored. Raises ConfigError if one is too large, or is denied."""
+    """Write dead letters, and wait for their acks. Raises ConfigError if one is too large, or permission is missing."""
     try:
         await _write_dead_letters(client, name, bad)
     except NotAuthorized as error:  # each restart would write the good records of the batch again

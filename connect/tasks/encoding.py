@@ -1,4 +1,4 @@
-"""Serializes the keys, values and positions of sources, optionally with the schemas of their topics."""
+"""Serializes the keys, values and source offsets (*positions*) of sources, optionally with their topics' schemas."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -97,7 +97,7 @@ def _encoded_size(given: Any) -> int:
 
 
 def unit_key(connector: str, unit: Any) -> bytes:
-    """Return the key of a unit's position, as Kafka Connect has it: the connector's name and an object."""
+    """Return the offsets topic's key for a source partition (``unit``), in Kafka Connect's format: [name, object]."""
     partition = unit if isinstance(unit, dict) else {"unit": unit}
     try:
         return msgspec.json.encode([connector, partition], order="deterministic")
@@ -106,7 +106,7 @@ def unit_key(connector: str, unit: Any) -> bytes:
 
 
 def position_value(position: Any) -> bytes:
-    """Return a position as it is stored: an object, as Kafka Connect needs."""
+    """Encode a source offset for the offsets topic. Kafka Connect needs a JSON object, so other values are wrapped."""
     return msgspec.json.encode(position if isinstance(position, dict) else {"position": position})
 
 
@@ -135,7 +135,7 @@ class _Known(NamedTuple):
 
 
 class SchemaForm:
-    """Serializes records with the latest schema of their topic, which it caches. ``written`` is a Form."""
+    """Serializes the values of records with the latest schema of their topic, which it caches."""
 
     def __init__(self, client: Client, refresh_s: float = REFRESH_S) -> None:
         self._cluster = client.cluster
@@ -143,7 +143,7 @@ class SchemaForm:
         self._known: dict[str, _Known] = {}
 
     async def written(self, record: Record) -> Record:
-        """Serialize the record's JSON value with its topic's latest schema. See Form."""
+        """Return the record with its JSON value serialized by its topic's latest schema. Raises Bad and NoSchema."""
         if record.value is None:
             return record
         known = self._known.get(record.topic)

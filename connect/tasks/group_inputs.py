@@ -143,7 +143,7 @@ class SinkGroupInputs:
             await self._begin(topic_partitions)
 
     async def _begin(self, topic_partitions: Collection[TopicPartitionKey], *, again: bool = False) -> None:
-        """Move partitions to their first offsets, and pause those of held topics."""
+        """Seek partitions to the offsets at which the sink resumes, and pause those of held topics instead."""
         self._begun.difference_update(topic_partitions)
         self._reader.discard(topic_partitions)
         self._pause([each for each in topic_partitions if self.held.is_paused(each[0])])
@@ -197,7 +197,7 @@ class SinkGroupInputs:
             self.consumer.resume(*owned)
 
     def _has_unwritten(self, topic: str) -> bool:
-        """Whether the records whose write has failed are still this task's to write."""
+        """Whether this task still owns a partition of ``topic`` that has unwritten records of the failed write."""
         unwritten = self.held.unwritten(topic)
         return any(
             self._positions.first_offsets.get((topic, number), 0) <= unwritten[number]
@@ -288,7 +288,7 @@ async def group_inputs(
     *,
     has_transforms: bool = False,
 ) -> AsyncIterator[SinkInputs]:
-    """Join the sink's group for the topics that exist, or wait for the first."""
+    """Join the sink's consumer group with those of its topics that exist. If none does, wait until one is created."""
     progress = progress or TaskProgress(name)
     present = await subscription.renew(sink, progress, CHECK_INTERVAL_S / 4)
     ids = TopicIds(client, name, sink, offsets, may_route=has_transforms)
@@ -328,7 +328,7 @@ async def _write_dead_letters(client: Client, name: str, progress: TaskProgress,
 
 
 def _cut(found: Sequence[Columns], bytes_max: int) -> tuple[list[Columns], list[Columns]]:
-    """Split off the first records, up to a size in bytes but at least one. Returns them and the rest."""
+    """Split records into a prefix whose values fit into ``bytes_max``, with at least one record, and the rest."""
     some: list[Columns] = []
     for index, columns in enumerate(found):
         size = sum(map(len, filter(None, columns.values)))

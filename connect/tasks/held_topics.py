@@ -1,4 +1,4 @@
-"""The topics that a sink task does not write for now, because their tables have a fault. See ``model.blaming``.
+"""Held topics: those that a sink task pauses because of an error that concerns only them. See ``model.blaming``.
 
 The partitions of a held topic stay assigned, so nothing is rebalanced. They are paused, and their offsets are not
 committed. After a backoff they begin again at the destination's offsets, as after an assignment. The topic is reported

@@ -1,4 +1,4 @@
-"""What a sink does with the positions that it has stored for the origin of a restored or promoted topic.
+"""Handles the offsets (*positions*) that a sink stored for an *origin*: a topic that was since restored or promoted.
 
 The *fork offset* is where the topic's history leaves that of its origin: see ``client/origins.py``. A position up to
 that offset is still valid. A later one stops the sink, until the user has
@@ -94,7 +94,7 @@ class SinkCommit(NamedTuple):
 
 
 class ForkConflict(NamedTuple):
-    """Why a sink cannot continue in a topic. ``problem`` and ``remedy`` have ``{}`` for their lists."""
+    """Why a sink cannot resume. ``places`` replace ``{}`` in ``problem``, and ``arguments`` do so in ``remedy``."""
 
     problem: str
     places: Sequence[str]
@@ -167,7 +167,7 @@ async def adopted_offsets(
     former: tuple[str, Offsets],
     commits: Mapping[int, SinkCommit],
 ) -> Offsets | ForkConflict:
-    """Return where a sink continues, given its former id and positions, or the conflict until the user confirms."""
+    """Return the offsets at which a sink resumes, or an unconfirmed conflict. ``former`` is (old topic id, offsets)."""
     topic_id, offsets = former
     if not (beyond := _beyond(origin, topic_id, offsets)):
         return offsets

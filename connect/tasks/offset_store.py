@@ -325,7 +325,7 @@ async def begin_anew(client: Client, name: str, group: str, topic: str) -> None:
 
 
 async def records_in_group(client: Client, name: str, topic: str) -> Copies:
-    """Return the last records of a source in a group, including tombstones. They show that it has run there."""
+    """Return a source's last records in a group's offsets topic, with tombstones. They show that it has run there."""
     try:
         copies = await read_copies(client, name, await topic_to_write(client, name, topic))
     except TopicNotFound:
@@ -335,7 +335,7 @@ async def records_in_group(client: Client, name: str, topic: str) -> Copies:
 
 
 async def move_to_group(client: Client, name: str, old: tuple[str, str], new: tuple[str, str]) -> int:
-    """Move the positions of a source in one transaction, and return their number. It is fenced in both groups.
+    """Move a source's positions to another worker group atomically, and return their number. Fences it in both.
 
     ``old`` and ``new`` are the name and the offsets topic of a worker group. Raises ConfigError.
     """

@@ -1,4 +1,4 @@
-"""Which topic has the positions of a connector, and how they are read.
+"""Which topic has a connector's source offsets (*positions*) of its source partitions (*units*), and how to read it.
 
 A worker group has an offsets topic. The default one, ``connect-offsets``, is shared by the connectors of all teams. So
 a connector whose user may not read and write it gets a topic of its own, ``connect-offsets.NAME``, like one with

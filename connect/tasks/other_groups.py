@@ -1,6 +1,6 @@
 """Keeps a source from writing everything again only because it is started in another worker group.
 
-Groups have separate positions, and may have unrelated connectors of the same name. So positions move only on request.
+Each group has its own source offsets (*positions*), and may reuse a connector's name. So they move only on request.
 A start is refused if the source is new in its group, has positions in another, and its topics have records.
 It is also refused in a group from which its positions were moved.
 """
@@ -25,7 +25,7 @@ LEFT = {"moved": "to another group"}
 
 
 def has_left(name: str, copies: Copies) -> bool:
-    """Return whether a source was moved away from the group that has these records."""
+    """Return whether ``copies``, a source's records in a group's offsets topic, mark it as moved to another group."""
     return unit_key(name, LEFT) in newest(copies)
 
 

@@ -57,7 +57,7 @@ class TaskProgress:
         self.held_code: str | None = None  # the destination's code for that
 
     def complete(self, as_of_s: float) -> None:
-        """Note that the task has stored everything that its origin had at the time ``as_of_s``."""
+        """Note that the task was caught up at the time ``as_of_s``: it has stored all the input that existed then."""
         if as_of_s >= self._complete_s:
             self._complete_s, self.was_complete = as_of_s, True
 
@@ -73,7 +73,7 @@ class TaskProgress:
         return self.now_s() - self._complete_s
 
     def wait_for(self, key: Hashable, reason: str) -> None:
-        """Set the reason for which a part of the task waits. An empty one removes it."""
+        """Set the reason for which the part ``key`` of the task waits. An empty reason removes the entry."""
         if reason:
             self._reasons[key] = hide(reason)[:REASON_MAX]
         else:
@@ -84,7 +84,7 @@ class TaskProgress:
         self._reasons.clear()
 
     def is_waiting(self, key: Hashable) -> bool:
-        """Whether ``wait_for`` has set a reason for this part."""
+        """Whether ``wait_for`` has set a reason for ``key``."""
         return key in self._reasons
 
     @contextmanager
@@ -203,7 +203,7 @@ def name_of(record: Record) -> str:
 
 
 def origin_of(bad: Bad) -> str:
-    """Return how messages name a bad record, with its unit and position in the source."""
+    """Return how messages name a bad record, with its source partition and the source offset before it, if known."""
     unit = "" if bad.unit in (None, "") else f" from {bad.unit!s:.200}"
     position = "" if bad.position is None else f" after position {bad.position!s:.200}"
     return name_of(bad.record) + unit + position

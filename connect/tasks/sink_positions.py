@@ -132,7 +132,7 @@ def first_offset(
 
 
 def finished_offset(stored: int | None, commit: tuple[int, str] | None) -> int:
-    """Return the offset before which a destination lacks no record, given its own offset and the group's commit."""
+    """Return the offset up to which a destination is complete, given its own and the group's (offset, metadata)."""
     if commit is None:
         return stored or 0
     written = _note(commit[1]).written
@@ -270,7 +270,7 @@ class SinkPositions:
         *,
         again: bool = False,
     ) -> None:
-        """Move partitions to their first offsets. They are newly assigned, unless ``again``. Raises ConfigError."""
+        """Seek partitions to where the sink resumes. They are newly assigned, unless ``again``. Raises ConfigError."""
         sink = self._sink
         ids = {topic: topic_id_of(consumer, topic, partition) for topic, partition in topic_partitions}
         for topic in sorted(topic for topic in ids if sink.topic_ids.get(topic, ids[topic]) != ids[topic]):
@@ -344,7 +344,7 @@ class SinkPositions:
     async def _adopt(
         self, consumer: GroupConsumer[bytes, bytes], sink: AdoptsPositions, topic: str, topic_id: str
     ) -> ForkConflict | None:
-        """Give the positions that the destination has for a topic's origin to the topic, or return why not."""
+        """Move the destination's offsets from a topic's origin to the topic. Returns a conflict that prevents it."""
         client = self._client
         if not await call(sink.foreign_positions, topic):
             return None
@@ -402,7 +402,7 @@ class SinkPositions:
         return known
 
     async def _dead_letter_passed_suspects(self, topic_partition: TopicPartitionKey, begin: int, end: int) -> None:
-        """Make dead letters of suspects that the destination had passed when the sink was interrupted."""
+        """Make dead letters of the failed records from ``begin`` to ``end``, which an interrupted task had skipped."""
         bad = []
         async with self._client.consumer(topic_partition[0], partitions=[topic_partition[1]], start=begin) as consumer:
             async for found in consumer.read_to_end():

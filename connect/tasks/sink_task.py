@@ -76,7 +76,7 @@ class TrackedInputs(Protocol):
     """Inputs that also know the backlog, and note the destination's own offsets in the group's commits."""
 
     def is_behind(self) -> bool:
-        """Whether the topics have records that ``read`` has not returned, or that is not known yet."""
+        """Whether the topics have records that ``read`` has not returned yet. Also True while that is unknown."""
 
     def wrote(self, ends: Mapping[TopicPartitionKey, int]) -> None:
         """Note the offsets that the destination has stored."""
@@ -103,7 +103,7 @@ class HoldingInputs(Protocol):
 
 @runtime_checkable
 class ChecksDestination(Protocol):
-    """A sink that has work without new records, such as noticing a rollback.
+    """A sink that checks its destination periodically, even without new records, for example to notice a rollback.
 
     ``check_destination`` is never called during a write. An attribute ``check_every_s`` may set its interval.
     """
@@ -130,7 +130,7 @@ def stores_offsets(sink: Sink) -> bool:
 
 
 def stops_at_recreated_topic(sink: Sink) -> bool:
-    """Whether a sink would take the records of a recreated topic, whose offsets restart, for ones it has written."""
+    """Whether a recreated topic must stop a sink, which would mistake its reused offsets for written records."""
     return sink.identifies_by_offset or (stores_offsets(sink) and not sink.checks_topic_ids)
 
 
@@ -171,7 +171,7 @@ class SinkTask(BaseTask):
 
     @property
     def is_idle(self) -> bool:
-        """Whether it has written everything, and waits for records."""
+        """Whether the task has written everything, and waits for new records."""
         return self._is_reading and not (self._is_behind() or self._sink.waiting_for())
 
     def _sample(self) -> bool:
@@ -290,7 +290,7 @@ class SinkTask(BaseTask):
         return True
 
     def _transformed(self, part: Batch, refused: list[Bad] | None = None) -> tuple[Batch, list[Record]]:
-        """Return the transformed records, and the origin of each. Raises Bad, or adds it to ``refused``."""
+        """Return the transformed records and the input of each. A Bad goes to ``refused`` if given, or is raised."""
         records: list[Record] = []
         origins: list[Record] = []
         for origin in part:
@@ -415,7 +415,7 @@ class SinkTask(BaseTask):
                 raise error
 
     async def _write_prefix(self, inputs: SinkInputs, batch: Batch) -> tuple[int, Exception | None]:
-        """Write and commit records. Returns how many are done, and the error that has stopped the others."""
+        """Write and commit a prefix of the batch. Returns its length, and the error that stopped the rest, if any."""
         self._ahead, self._suspects = {}, []
         if isinstance(self._sink, TypedSink):
             try:
@@ -456,7 +456,7 @@ class SinkTask(BaseTask):
         return WriteResult(len(rest) + len(bad), bad, error)
 
     async def _write_or_refuse(self, part: Batch) -> Sequence[Bad]:
-        """Write all records, or none. Returns the bad ones, as they were read."""
+        """Transform and write all records, or none. Returns the bad ones, as they were before the transforms."""
         refused: list[Bad] = []
         transformed, origins = (part, None) if self._transform is UNCHANGED else self._transformed(part, refused)
         if refused or not transformed:

@@ -13,7 +13,7 @@ from .progress import TaskProgress
 
 
 class SinkSubscription:
-    """The topics with which a sink joins its group. With ``copies_empty_tables`` it is told about empty tables."""
+    """Tracks the topics to which a sink subscribes. With ``copies_empty_tables`` the sink also creates empty tables."""
 
     def __init__(
         self, client: Client, name: str, selection: TopicSelection, *, copies_empty_tables: bool = False
@@ -24,7 +24,7 @@ class SinkSubscription:
         self._topics: list[str] = []
 
     async def renew(self, sink: Sink, progress: TaskProgress, interval_s: float) -> list[str]:
-        """Return the topics that exist, or wait for the first. The sink must not be writing."""
+        """Return the existing topics, once there is one, and create empty tables. The sink must not be writing."""
         while True:
             self._topics = progress.topics = await self._selection.existing(self._client)
             missing = self._selection.missing(self._topics)

@@ -91,9 +91,9 @@ def code_of(error: BaseException) -> str:
 
 
 def has_recovered(records: int, is_idle: bool) -> bool:
-    """Whether an attempt has overcome the failure of the previous one.
+    """Whether a restarted task has recovered from its last failure: it has written a record, or is caught up.
 
-    That it runs is not enough: a sink may collect a batch for minutes before its next write fails.
+    Running is not enough: a sink may collect a batch for minutes before its next write fails.
     """
     return records > 0 or is_idle
 

@@ -36,7 +36,7 @@ def UNCHANGED(record: Record) -> Iterable[Record]:
 
 
 def chain(functions: Sequence[Callable[[Any], Any]]) -> Transform:
-    """Return a function that applies all of these, one after the other.
+    """Return one transform that applies ``functions`` in order, and then corrects the headers that describe a row.
 
     A function that always renames certain fields of the value may have their new names in the attribute ``renames``.
     """

@@ -32,14 +32,14 @@ STATES = {
 
 
 class Restart(NamedTuple):
-    """The last request to restart a connector, by its offset."""
+    """The last request to restart a connector or task. ``offset`` is that of its record in the config topic."""
 
     offset: int
     only_failed: bool
 
 
 class Configs:
-    """The desired state of all connectors. ``replay`` is the only method that changes them.
+    """The desired state of all connectors. ``replay`` is the only method that changes this state.
 
     ``changed`` has the offset of each connector's settings, and ``end`` is the offset after the last record.
     ``removed`` has the sources that have not yet released their resources in other systems.
@@ -90,7 +90,7 @@ class Configs:
         return self.targets.get(name, TargetState.STARTED)
 
     def tasks(self) -> list[ConnectorTaskId]:
-        """Return the tasks that need a slot. A stopped connector has none, and a paused one gets no new ones."""
+        """Return the tasks to assign to workers. A stopped connector has none, and a paused one gets no new ones."""
         found: list[ConnectorTaskId] = []
         for name, properties in self.connectors.items():
             target, count = self.target(name), task_count(properties)
@@ -100,7 +100,7 @@ class Configs:
         return found
 
     def assignment(self) -> dict[ConnectorTaskId, int]:
-        """Return the slot of each task that has one."""
+        """Return the slot of each assigned task: the partition of the work topic whose consumer runs the task."""
         return {(name, number): slot for name, slots in self.slots.items() for number, slot in enumerate(slots)}
 
     def restart(self, task: ConnectorTaskId) -> Restart:
@@ -137,7 +137,7 @@ def restarted_task(task: ConnectorTaskId) -> ConfigRecords:
 
 
 def moved(before: Configs, assignment: Mapping[ConnectorTaskId, int]) -> ConfigRecords:
-    """Return the records for tasks whose slot has changed."""
+    """Return config records with the new slots of each connector for which ``assignment`` differs from ``before``."""
     slots: dict[str, list[int]] = {name: [] for name in before.slots if name in before.connectors}
     for (name, _), slot in sorted(assignment.items()):
         slots.setdefault(name, []).append(slot)

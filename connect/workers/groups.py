@@ -98,7 +98,7 @@ def grant_warning(group: WorkerGroup) -> str:
 
 
 async def require_for_group(client: Client, group: WorkerGroup, purpose: str, needs: Iterable[Need]) -> None:
-    """Raise NotAuthorized if the client lacks a permission on a group. The group's name completes ``purpose``."""
+    """Raise NotAuthorized if the client lacks one of ``needs``. The message has ``purpose`` and the group's name."""
     try:
         await require_all(client.cluster, f"{purpose} {group.name}", needs)
     except NotAuthorized as error:

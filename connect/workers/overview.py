@@ -151,7 +151,7 @@ def encoded(value: Any) -> bytes | None:
 
 
 async def change(servers: str, group: WorkerGroup, decide: DecideConfigChange) -> int:
-    """Read the config topic, and append what ``decide`` returns for it. Returns the last offset, or -1 if nothing."""
+    """Read the config topic, and append the records that ``decide`` returns. Returns the last offset, or -1 if none."""
     return await change_through(lambda: connect(servers), group, decide)
 
 

@@ -64,7 +64,7 @@ def task_count(properties: Properties) -> int:
 
 
 def checked(name: str, properties: Properties) -> Configured:
-    """Check the settings of a connector, and return it. Raises ConfigError."""
+    """Check the properties of a connector, and return its validated configuration. Raises ConfigError."""
     return check_connector(name, _given(name, properties))
 
 

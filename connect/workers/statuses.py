@@ -50,7 +50,7 @@ class Status(NamedTuple):
 
 
 class Claim(NamedTuple):
-    """The slots that a worker has reported as its own, and when.
+    """The slots (partitions of the work topic, each with tasks) that a worker has reported as its own, and when.
 
     The claim of a crashed worker stays in the topic, so for each slot the latest claim counts.
     """
@@ -60,7 +60,7 @@ class Claim(NamedTuple):
 
 
 class Statuses:
-    """The reports of all workers. ``replay`` is the only method that changes it.
+    """The statuses that all workers have reported. ``replay`` is the only method that changes them.
 
     ``owners`` has the worker of each slot: the last one that has claimed it.
     """

@@ -1,4 +1,4 @@
-"""Calls functions that import the code of connectors, which a worker itself never does."""
+"""Runs functions that import the code of connectors in subprocesses, so that the worker's process never imports it."""
 
 import asyncio
 from collections.abc import Callable
@@ -38,7 +38,7 @@ async def separately(function: Callable[P, T], *arguments: P.args, **named: P.kw
 
 
 def _call(responses: Connection, function: Callable[..., Any], arguments: Any, named: Any) -> None:
-    """Send the result, or a ConfigError as its message and hint, since errors with a hint do not pass as objects."""
+    """Call the function, and send (result, None), or (None, (message, hint)) for a ConfigError, through the pipe."""
     try:
         responses.send((function(*arguments, **named), None))
     except ConfigError as error:

@@ -90,7 +90,7 @@ class TaskFailed(Exception):
 
 
 class TaskProcess:
-    """Runs a task in a process of its own, and starts it again whenever it fails.
+    """Runs a task in a process of its own, and restarts it after each failure, except one that a restart cannot fix.
 
     ``changed`` is called when its state changes.
     """
@@ -112,7 +112,7 @@ class TaskProcess:
 
     @property
     def restarts(self) -> int:
-        """How often it has failed, and was started again."""
+        """The number of times that the task was restarted after a failure."""
         return self._supervisor.restarts
 
     @property
@@ -123,7 +123,7 @@ class TaskProcess:
 
     @property
     def waiting(self) -> str:
-        """What it waits for, or an empty text."""
+        """What the task waits for, or an empty string."""
         return self.report.waiting
 
     def memory_bytes(self) -> int:

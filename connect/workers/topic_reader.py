@@ -63,7 +63,7 @@ class TopicReader:
         self._changed()
 
     async def reached(self, partition: int, offset: int) -> None:
-        """Wait until a record was replayed."""
+        """Wait until the record at ``offset`` of ``partition`` was replayed."""
         while self._ends.get(partition, 0) <= offset:
             await self._moved.wait()
 

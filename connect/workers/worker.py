@@ -113,7 +113,7 @@ class ConnectWorker:
 
     @property
     def is_ready(self) -> bool:
-        """Whether it has replayed the config topic and the status topic."""
+        """Whether the worker has replayed the config topic and the status topic to their ends."""
         return self.config_reader.is_ready and self._status_reader.is_ready
 
     def _wake(self) -> None:

@@ -272,12 +272,12 @@ def _positions(values: Iterable[Any]) -> dict[Any, int]:
 
 
 def _distinct(value: Any) -> Any:
-    """Return the same object for each NaN, which a dictionary finds only by its identity."""
+    """Return ``math.nan`` for any float NaN, since a dictionary finds NaN only by identity. Other values stay."""
     return math.nan if type(value) is float and math.isnan(value) else value
 
 
 def _stored_distinct(value: Any) -> Any:
-    """Return a stored value of Distinct. Earlier releases wrote a tuple as a list."""
+    """Restore one value of Distinct's stored state. Lists become tuples, as earlier releases wrote tuples as lists."""
     return tuple(map(_stored_distinct, value)) if type(value) is list else _distinct(value)
 
 
@@ -355,7 +355,7 @@ class Top(Aggregate):
         self._ties = ties
 
     def largest(self, ranked: Sequence[tuple[Any, Any]]) -> tuple[tuple[Any, Any], ...]:
-        """Return those pairs of rank and value that the aggregate keeps. A rank of None is left out."""
+        """Return the ``n`` (rank, value) pairs with the largest ranks, and any kept ties. Ranks of None are skipped."""
         pairs = [pair for pair in ranked if pair[0] is not None]
         pairs.sort(key=lambda pair: _rank(pair[0]), reverse=True)  # keeps the order of equal ones
         rest = pairs[self._n :] if self._ties else []
@@ -374,7 +374,7 @@ class Top(Aggregate):
 
 
 def aggregates_fold(aggregates: Mapping[str, Aggregate]) -> Fold:
-    """Return the fold whose results are dictionaries with these aggregates. Raises ConfigError."""
+    """Combine named aggregates into one Fold, whose result is a dictionary with the same names. Raises ConfigError."""
     for name, aggregate in aggregates.items():
         if not isinstance(aggregate, Aggregate):
             raise ConfigError(f"{name} is {aggregate!r:.100}.", hint=f"Write {name}=Count(), for example.")

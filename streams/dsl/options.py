@@ -39,7 +39,7 @@ class StepOptions(TypedDict, total=False):
 
 
 def step_name(operation: StepOperation, function: Any, options: StepOptions) -> str:
-    """Return the name of a step with this function."""
+    """Return a step's name: the option ``name``, or else the operation followed by the name of its function."""
     given = options.get("name")
     if given is not None:
         return str(given)
@@ -121,13 +121,13 @@ class StreamTypes(NamedTuple):
 
 
 class Inferred(NamedTuple):
-    """The codec of a fold's results, which is inferred and not declared by the program."""
+    """The codec of an aggregation's results, which is inferred and not declared by the program."""
 
     encode: Callable[[Any], bytes]
     decode: Callable[[bytes], Any]
 
 
 def inferred(fold: Fold) -> Codec[Any]:
-    """Return the codec of a fold's results, so that the program need not declare their type for later stores."""
+    """Return the codec of an aggregation's results, so that the program need not declare it for later stores."""
     codec = fold.result_codec or fold.codec or BYTES
     return Inferred(codec.encode, codec.decode)

@@ -79,7 +79,7 @@ U = TypeVar("U")
 
 
 class StoreOf(NamedTuple, Generic[K, V]):
-    """A typed reference to a store of the topology. Functions get a Store with its types."""
+    """A typed reference to a store of the topology. A function of ``process`` gets a Store with the same types."""
 
     spec: StoreSpec
 
@@ -144,7 +144,7 @@ class Stream(Generic[K, V]):
     ) -> "Stream[L, V]":
         """Replace each key by the function's result.
 
-        A store behind this step needs the types or codecs of the new keys and, except for ``count``, of the values. The
+        A downstream store needs the types or codecs of the new keys and, except for ``count``, of the values. The
         records then pass a repartition topic, so that all records of a key reach one worker.
 
         Example:
@@ -171,7 +171,7 @@ class Stream(Generic[K, V]):
     ) -> "Stream[Any, Any]":
         """Call the function with each whole record, and forward everything that it yields or returns.
 
-        A value keeps the record's key, time and headers. A Record replaces them: ``record._replace(value=...)``. The
+        A result keeps the input's key, time and headers, unless it is a Record: ``record._replace(key=...)``. The
         function also gets a Store for each of ``stores``, which ``App.store`` describes. It must be synchronous then.
 
         If the function yields ``record.at("5m")``, the function ``on_time`` gets the record five minutes later.
@@ -387,7 +387,7 @@ class Stream(Generic[K, V]):
     def agg(self, store: str, /, **figures: Aggregate | Duration | None) -> "Stream[K, dict[str, Any]]":
         """Aggregate all values of each key: ``agg("sales", n=Count(), most=Max("amount"))``.
 
-        ``ttl="1d"`` is the option of ``count``. With an aggregate as its value, ``ttl`` is a name like any other.
+        ``ttl="1d"`` works as in ``count``. If an aggregate is given as ``ttl``, it is just a result with that name.
 
         Example:
 
@@ -470,9 +470,9 @@ class Stream(Generic[K, V]):
     def _partitioned(
         self, specs: Sequence[StoreSpec], *, without_values: bool = False, commutes: bool = False
     ) -> "Stream[Any, Any]":
-        """Return a stream that is partitioned by key, repartitioning it if needed, and connect these stores.
+        """Return this stream partitioned by key, repartitioning it if needed, and add ``specs`` to its subtopology.
 
-        With ``commutes``, the step's results are the same in any order of the records.
+        ``commutes`` means that the order of records does not affect the results. ``without_values`` sends only keys.
         """
         self._graph.order_before(self._node)
         partitioned: Stream[Any, Any] = self
@@ -557,7 +557,7 @@ class Table(Generic[K, V]):
         self.global_topic = global_topic
 
     def changes(self) -> "Stream[K, V | None]":
-        """Return the new value of each key that changes, or None if it was removed."""
+        """Return the table's changes as a stream: each record has a key's new value, or None if it was removed."""
         make = partial(
             PlainStep, operation=FLAT_MAP, function=lambda change: [] if change.is_repeat else [change.after]
         )
@@ -725,7 +725,7 @@ class Table(Generic[K, V]):
 
 
 def keep_table(stream: "Stream[Any, Any]", name: str, history_ms: int, ttl: Duration | None = None) -> Table[Any, Any]:
-    """Keep the newest value of each key of a stream, or all values of the last ``history_ms``."""
+    """Materialize a stream as a table in the store ``name``. With ``history_ms``, old versions are kept that long."""
     if history_ms and ttl is not None:
         raise ConfigError("a table with history has no ttl.", hint="Leave out one of the two options.")
     graph = stream._graph
@@ -772,7 +772,7 @@ def read_global_table(graph: Topology, spec: GlobalTableSpec) -> Table[Any, Any]
 
 
 def check_partner(graph: Topology, other: object, on: object) -> None:
-    """Check the table to join with. Raises ConfigError."""
+    """Check that ``other`` is a table of this topology, and a global one if ``on`` is given. Raises ConfigError."""
     if not isinstance(other, Table) or other.graph is not graph:
         raise ConfigError(f"{other!r:.100} is not a table of this application.", hint="Create one with app.table.")
     if on is not None and not callable(on):
@@ -991,7 +991,7 @@ def _with_stream(
 
 
 def _reach(given: JoinOptions, keeps: tuple[bool, bool]) -> tuple[int | FixedKind | Calendar | None, int]:
-    """Return the join window of two streams, as JoinSpec has it, and the grace period. Raises ConfigError."""
+    """Return the window of a stream-stream join (see ``JoinSpec.reach``) and its grace in ms. Raises ConfigError."""
     window, grace_ms = given.window, duration_or_zero_ms("grace", given.grace)
     if window is not None:
         if given.within is not None:
@@ -1060,7 +1060,7 @@ class Results(Generic[K, V, W]):
         source._node.outputs.append(self._window)
 
     def final(self) -> "Stream[K, W]":
-        """Return each result once, when its window closes. Its timestamp is the last millisecond of the window."""
+        """Emit each result once, when its window closes. Its timestamp is the last millisecond of the window."""
         return self._port("final", FinalOutput)
 
     def changes(self, *, every: Duration = 0) -> "Stream[K, W]":
@@ -1096,8 +1096,8 @@ class Results(Generic[K, V, W]):
     ) -> "Results[str, Any, list[tuple[K, W]]]":
         """Rank the final results of all keys: for each window, the ``n`` largest as pairs of key and result.
 
-        ``by`` is a field or a function of a result. Equal ones are in the order of their encoded keys, and ``ties``
-        keeps all that equal the last one. The ranking has the key "all".
+        ``by`` is a field or a function of a result. Equal results are ordered by their encoded keys, and ``ties``
+        also keeps all results that equal the ``n``-th. The ranking has the key "all".
         """
         kind, key = self._kind, self._spec.key or BYTES
         if not isinstance(kind, FixedKind | Calendar):

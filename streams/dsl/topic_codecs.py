@@ -35,7 +35,7 @@ class TopicCodec:
         self._bound: ClusterCodec[Any] | None = None
 
     def open(self, client: Client) -> None:
-        """Use the registry of a cluster from now on."""
+        """Bind the codec to the schema registry of the client's cluster. Until then it uses ``plain``."""
         self._bound = self._kind.bound(client.cluster, self.what)
 
     async def learn(self, contents: Iterable[bytes | None]) -> None:
@@ -69,7 +69,7 @@ def codec_of_topic(given: Any, topic: str, what: str) -> Codec[Any] | None:
 
 
 def without_schema(codec: Codec[Any] | None) -> Codec[Any] | None:
-    """Return the codec of the same objects that needs no registry."""
+    """Return the ``plain`` codec of a TopicCodec, which needs no schema registry. Other codecs stay as they are."""
     return codec.plain if isinstance(codec, TopicCodec) else codec
 
 

@@ -155,7 +155,7 @@ class Topology:
             self.connect_store(self.ordered[topic], topic)
 
     def order_before(self, node: TopologyNode) -> None:
-        """Call ``order`` for each repartition topic that feeds a step whose results depend on the order of records."""
+        """Call ``order`` for each repartition topic that feeds ``node``, whose results depend on the record order."""
         for source in list(self.sources):
             if source.topic in self.repartition_topics and node in _behind(source):
                 self.order(source.topic)
@@ -267,9 +267,9 @@ class Topology:
     def steps_for(
         self, subtopology: str, context: TaskContext, only: str | None = None
     ) -> tuple[dict[str, list[SourceStep]], list[Step]]:
-        """Create the steps of a subtopology for one task. Returns the first steps by topic, and all of them.
+        """Create the steps of a subtopology for one task. Returns the source steps by topic, and a list of all steps.
 
-        With the name of a step as ``only``, records reach that step and those behind it, but no other branches.
+        If ``only`` names a step, only the paths to it and the steps downstream of it are created.
         """
         steps_by_node: dict[TopologyNode, Step] = {}
 

@@ -23,7 +23,7 @@ class GlobalTableSpec(NamedTuple):
 
 
 class GlobalTable:
-    """The newest value of each key of a topic. ``number`` rises with each change."""
+    """A worker's in-memory copy of a global table. ``number`` counts the changes that were applied to it."""
 
     def __init__(self, spec: GlobalTableSpec) -> None:
         self._spec = spec
@@ -49,7 +49,7 @@ class GlobalTable:
             raise StateRefused(f"the table {self._spec.topic} cannot have the key {key!r:.100}: {error}") from error
 
     def get(self, key: Any, time_ms: int = 0) -> Any:
-        """See TableView.get. A global table has no history, so the time is ignored."""
+        """Return a copy of a key's value, or None. A global table has no history, so ``time_ms`` is ignored."""
         return copied(self._data.get(self.index_of(key)))
 
     def put(self, batches: Iterable[InputBatch]) -> None:

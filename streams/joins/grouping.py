@@ -67,7 +67,7 @@ def _term(value: Any) -> tuple[int | Fraction, str]:
 
 
 def _type_of(kinds: dict[str, int]) -> str:
-    """Return the type of a sum. Raises TypeError for types that Python does not add."""
+    """Return the name of the type of a sum of values of these kinds. Raises TypeError if Python cannot add them."""
     types = {kind.partition(" ")[0] for kind in kinds}
     for widest, others in (("int", ()), ("Fraction", ("int",)), ("float", ("int", "Fraction")), ("Decimal", ("int",))):
         if types <= {widest, *others}:

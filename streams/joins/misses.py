@@ -23,7 +23,7 @@ SAMPLE = 20
 
 
 def misses_of(context: TaskContext, spec: StoreSpec) -> "list[Misses]":
-    """Return the misses of all joins that read a task's partition of a table."""
+    """Return a task's shared list with the ``Misses`` of each join that reads the table's store ``spec``."""
     found: list[Misses] = context.shared.setdefault(f"misses of {spec.name}", [])
     return found
 
@@ -65,7 +65,7 @@ class Misses:
     def note_changes(self, changes: Rows) -> None:
         """Warn if the table gets the first row of a missed key, and that row existed at the time of the miss.
 
-        A row that was written later is ordinary, unless the join has not had a single match.
+        A row that was written after the miss causes no warning, unless the join has not had a single match.
         """
         if not self._missed:
             return

@@ -84,7 +84,7 @@ def with_values(step: Step, rows: Rows) -> Rows:
 
 
 def newest_changes(rows: Rows) -> Rows:
-    """Return the changes that give their keys a new current value."""
+    """Return the table changes that set their keys' current values, leaving out updates of older versions."""
     return rows.only([change.is_newest for change in rows.values])
 
 
@@ -116,7 +116,7 @@ class TableStep(PlainStep):
 
 
 class VersionedTableStep(TableStep):
-    """Keeps each key's values since the Horizon, which is at least ``history_ms`` before the watermark."""
+    """Keeps a versioned table. Each key's versions stay until at least ``history_ms`` behind the watermark."""
 
     def __init__(self, name: str, context: TaskContext, spec: StoreSpec, history_ms: int) -> None:
         super().__init__(name, context, spec)
@@ -211,7 +211,7 @@ class TableMapStep(PlainStep):
 
 
 class _Unmatched(list[Any]):
-    """The results of a record that has found no row."""
+    """The list of a stream record's join results. This subclass marks that the table had no row for the record."""
 
 
 class LookupJoinStep(PlainStep):
@@ -357,7 +357,7 @@ class TableJoinStep(PlainStep):
 class ForeignKeyStep(PlainStep):
     """A foreign-key join of a table with the global table of ``global_topic``. Forwards changes caused by either.
 
-    The store has the matched value of each key as it was joined last. So nothing is missed or repeated, even if the
+    The store ``partners`` has each key's last match in the global table. So nothing is missed or repeated, even if the
     global table has changed while no worker ran.
     """
 
@@ -424,7 +424,7 @@ class ForeignKeyStep(PlainStep):
             self._join(rows, is_record=False)
 
     def _if_affected(self, key: Any, changed: set[Any] | None) -> Any:
-        """Return the value of a key if its match may be among the changed keys of the global table, or None."""
+        """Return a key's value if its foreign key is in ``changed`` (None means all keys), and otherwise None."""
         on = self._view.on
         try:
             value = self._view.first.get(key, END_OF_TIME)

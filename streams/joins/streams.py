@@ -77,18 +77,18 @@ class JoinBuffer:
             insort(self._timestamps[self._encoded(key)], time_ms)
 
     def between(self, key: Any, begin_ms: int, end_ms: int) -> list[int]:
-        """Return the timestamps of a key from one time (inclusive) to another (exclusive)."""
+        """Return the timestamps of a key's buffered records from ``begin_ms`` (inclusive) to ``end_ms`` (exclusive)."""
         timestamps = self._timestamps.get(self._encoded(key), [])
         return timestamps[bisect_left(timestamps, begin_ms) : bisect_left(timestamps, end_ms)]
 
     def match(self, time_ms: int, key: Any) -> None:
-        """Note that the records of a timestamp have found a match."""
+        """Mark the buffered records with this timestamp and key as matched."""
         found = self.store[time_ms, key]
         if not all(waiting.is_matched for waiting in found):
             self.store[time_ms, key] = tuple(BufferedRecord(waiting.value, True) for waiting in found)
 
     def remove(self, time_ms: int, key: Any) -> tuple[BufferedRecord, ...]:
-        """Forget a timestamp, and return its records."""
+        """Remove the buffered records with this timestamp and key, and return them."""
         found = self.store[time_ms, key]
         del self.store[time_ms, key]
         encoded = self._encoded(key)
@@ -99,7 +99,7 @@ class JoinBuffer:
 
 
 class StreamSide(Step):
-    """Forwards the records of one of the two streams."""
+    """Feeds one of the two joined streams to the StreamJoinStep. ``side`` is 0 for the left and 1 for the right."""
 
     def __init__(self, name: str, context: TaskContext, side: int) -> None:
         super().__init__(name, context)

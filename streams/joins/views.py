@@ -24,7 +24,7 @@ class VersionExpired(Exception):
 
 
 class Horizon:
-    """The time from which on a table keeps all versions of one partition.
+    """The event time since which one partition of a versioned table keeps all versions of its keys.
 
     That is ``history_ms`` before the watermark of the table, but never later than the watermark of a step that looks up
     values in it. So a stream that is behind, for example after a window, still finds the versions of its time.
@@ -72,7 +72,7 @@ class LatestView:
 class VersionedView:
     """A table in a store, whose values are the versions of each key in the order of their times.
 
-    Of the versions before the horizon, one remains.
+    Of a key's versions up to the horizon, only the newest is kept.
     """
 
     def __init__(self, store: Store[Any, Any], horizon: Horizon) -> None:
@@ -102,7 +102,7 @@ class VersionedView:
         self._store[key] = versions[max(0, _behind(versions, self._horizon.time_ms) - 1) :]
 
     def forget(self, key: Any) -> None:
-        """Remove a key that has had no value since the horizon."""
+        """Remove a key if its newest version is a tombstone at or before the horizon."""
         versions = self._store.get(key, ())
         if versions and versions[-1][1] is None and versions[-1][0] <= self._horizon.time_ms:
             del self._store[key]

@@ -27,7 +27,7 @@ CHANGES_AT_ONCE = 2_000
 
 
 def wants_events(request: web.Request) -> bool:
-    """Whether a client wants to follow changes."""
+    """Whether the request's ``accept`` header asks for server-sent events."""
     return EVENTS in request.headers.get("accept", "")
 
 
@@ -53,11 +53,11 @@ class _Reader:
             self._has_changes.set()
 
     def take_present(self, entries: Iterable[EntryChange]) -> None:
-        """Queue the result of a query, except for keys that have changed during it, since it may be older."""
+        """Queue the entries of the initial query, except for keys with a queued change, which may be newer."""
         self.take([(key, value) for key, value in entries if key not in self._changed])
 
     def end(self, error: OttlaError) -> None:
-        """End the stream, because there are no more changes."""
+        """End the event stream. ``error`` is reported to the client in the last event."""
         self.error = error
         self._has_changes.set()
 
@@ -129,7 +129,7 @@ class Events:
         spans: Sequence[Span],
         present: Callable[[], Awaitable[QueryResult]] | None = None,
     ) -> web.StreamResponse:
-        """Send changes until the client disconnects. ``present`` returns entries to send first."""
+        """Stream the changes of the keys in ``spans`` as events. ``present`` returns the entries to send first."""
         if sum(len(feed.readers) for feed in self._feeds.values()) >= STREAMS_MAX:
             raise OttlaError("this worker has reached its limit of event streams.", code="OTTLA-TOO-MANY-STREAMS")
         response = web.StreamResponse(headers=HEADERS)

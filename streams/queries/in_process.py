@@ -58,7 +58,7 @@ class Queries:
         return (await service.grouped(spec, _encoded(spec, key), span_of_time(service.now_ms(), at, begin, end)))[0]
 
     async def timers(self, store: str, key: Any) -> "Sequence[WaitingTimer]":
-        """Return the timers of a key that are not due yet. ``store`` is the first one of the step that has set them."""
+        """Return a key's timers that are not due yet. ``store`` is the first store given to their ``process`` step."""
         service, spec = self._service_and_spec("timers", store)
         return (await service.grouped(spec, _encoded(spec, key), ALWAYS))[0]
 
@@ -71,7 +71,7 @@ def _encoded(spec: StoreSpec, key: Any) -> bytes:
 
 
 def span_of_time(now_ms: int, at: QueryTime | None, begin: QueryTime | None, end: QueryTime | None) -> tuple[int, int]:
-    """Return a time range in milliseconds, with an exclusive end. Raises ConfigError."""
+    """Return a query's time range in ms, with an exclusive end. ``at`` gives a range of 1 ms. Raises ConfigError."""
     if at is not None:
         if (begin, end) != (None, None):
             raise ConfigError("a query has either one time, or a begin and an end.")

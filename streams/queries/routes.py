@@ -1,4 +1,4 @@
-"""The routes of a worker's HTTP port that show stores."""
+"""The HTTP routes of a worker for interactive queries of stores, windows and timers."""
 
 from collections.abc import Sequence
 from typing import Any

@@ -38,7 +38,7 @@ StoreEntry = tuple[bytes, bytes]
 
 
 class StoreQuery(msgspec.Struct, frozen=True):
-    """A query for the first entries of these partitions whose keys are in these spans.
+    """A query for up to ``limit`` entries of a store's ``partitions`` whose encoded keys are in the ranges ``spans``.
 
     With ``of_copies``, they are read from standby replicas, and may be stale.
     """
@@ -58,12 +58,12 @@ class QueryResult(msgspec.Struct, frozen=True):
 
 
 def span_of(key: bytes) -> Span:
-    """Return the span of a single key."""
+    """Return the key range that contains only ``key``."""
     return key, key + b"\0"
 
 
 def in_order(entries: Iterable[StoreEntry], spans: Sequence[Span], limit: int) -> list[StoreEntry]:
-    """Return the first entries in the order of the spans, and of the keys in each span."""
+    """Return the first ``limit`` entries within the key ranges ``spans``, ordered by range and then by key."""
     present, found = sorted(entries), list[StoreEntry]()
     for begin, end in spans:
         found += [entry for entry in present if begin <= entry[0] and (end is None or entry[0] < end)]
@@ -123,7 +123,7 @@ class QueryService:
         self._others = others
 
     def spec_of(self, store: str, what: str = "stores") -> StoreSpec:
-        """Return the description of a store, or of a store with "windows" or "timers". Raises OTTLA-NOT-FOUND."""
+        """Return a store's spec. ``what`` is its kind: "stores", "windows" or "timers". Raises OTTLA-NOT-FOUND."""
         known = {name: kind for name, spec in self._graph.stores.items() if (kind := self._kind(spec)) is not None}
         name = store + TIMERS if what == "timers" else store
         if known.get(name) != what:
@@ -149,7 +149,7 @@ class QueryService:
         return "stores" if spec.grouped is None else spec.grouped.what
 
     def decoded(self, spec: StoreSpec, entry: StoreEntry) -> tuple[Any, Any]:
-        """Return the key and value of an entry. The value may be None."""
+        """Decode an entry into its key and the value that queries show, which may be None."""
         return spec.read_key(entry[0]), spec.result(spec.read_value(*entry))
 
     async def value(self, spec: StoreSpec, key: bytes) -> Any:
@@ -158,7 +158,7 @@ class QueryService:
         return self.decoded(spec, entries[0])[1] if entries else None
 
     async def entry(self, spec: StoreSpec, key: bytes) -> QueryResult:
-        """Return the entry of an encoded key, or nothing. Raises OttlaError."""
+        """Look up an encoded key. The result has one entry, or none if the key is absent. Raises OttlaError."""
         result = await self.entries_of(spec, key, span_of(key), 1)
         if not result.entries and isinstance(spec.key, ExactCodec):
             # Try the key's other form: a URL gives only its plain JSON, and earlier releases stored only that.
@@ -177,7 +177,7 @@ class QueryService:
         return spec.grouped.shown(entries, *span_ms), result.lag_ms
 
     async def entries_of(self, spec: StoreSpec, key: bytes, span: Span, limit: int = ENTRIES_MAX) -> QueryResult:
-        """Return the entries of an encoded key in a span. Raises OttlaError.
+        """Return the entries in ``span``, a range of store keys that belongs to record key ``key``. Raises OttlaError.
 
         They are usually in the partition that the SDK chooses for the key. But other producers of an input topic may
         have chosen another one.
@@ -193,7 +193,7 @@ class QueryService:
         return found
 
     async def entries(self, spec: StoreSpec, spans: Sequence[Span], limit: int) -> QueryResult:
-        """Return the first entries in these spans, in order. Raises OttlaError."""
+        """Return the first ``limit`` entries of all partitions in the key ranges ``spans``. Raises OttlaError."""
         count = self._partitions[self._graph.changelogs[spec.changelog]]
         return await self._query(spec, StoreQuery(frozenset(range(count)), tuple(spans), limit))
 
@@ -298,7 +298,7 @@ class OtherWorkers:
         return {address: frozenset(numbers) for address, numbers in found.items()}
 
     def _copies(self, subtopology: str, query: StoreQuery) -> Mapping[str, frozenset[int]]:
-        """Return a standby for each partition. Among several the choice is random, as not all may be caught up."""
+        """Return the partitions to query at each standby's address. The choice is random, as some standbys may lag."""
         holders: defaultdict[int, list[str]] = defaultdict(list)
         for entry in self._registry.entries.values():
             for task in entry.tasks:
@@ -315,7 +315,7 @@ class OtherWorkers:
         return {address: frozenset(numbers) for address, numbers in found.items()}
 
     def unresponsive(self, subtopology: str, partitions: Iterable[int]) -> WorkerEntry | None:
-        """Return a worker that has one of these partitions, as far as is known, and is not restoring it."""
+        """Return a worker that the registry lists as running, and not restoring, one of these partitions, or None."""
         for number in partitions:
             owner = self._registry.owner(subtopology, number)
             if owner is not None and any(

@@ -33,7 +33,7 @@ def read_key(store: str, codec: Codec[Any] | None, text: bytes) -> bytes:
 
 
 def spans_between(spec: StoreSpec, begin: bytes | None, end: bytes | None) -> list[Span]:
-    """Return the spans of all keys between two texts, in their order. Raises ValueError."""
+    """Return the ranges of encoded keys from ``begin`` up to ``end``, which are keys as text. Raises ValueError."""
     if (begin, end) != (None, None) and spec.key not in SORTED:
         raise ValueError(f"the keys of the store {spec.name} have no order; leave out from and to")
     if spec.key is not codec_for(int):

@@ -50,7 +50,7 @@ async def create_registry(client: Client, topic: str) -> None:
 class Announcer:
     """Writes the entry that ``describe`` returns whenever it changes.
 
-    Set ``changed`` if the tasks may have changed. The topology, and what each of the ``stores`` means, is written once.
+    Set ``changed`` if the tasks may have changed. The topology and ``stores`` (name to meaning) are written at startup.
     ``time_updates`` returns the event-time progress of input topics that the other workers need.
     """
 
@@ -111,7 +111,7 @@ class Announcer:
 
 
 async def _remove_entry(producer: Producer[bytes, bytes], topic: str, worker: str) -> None:
-    """Write the tombstone, and close the producer without a flush. An entry that stays is like a killed worker's."""
+    """Try to write the tombstone of a worker's entry, and close the producer without a flush. Errors are ignored."""
     with contextlib.suppress(OttlaError, TimeoutError):
         async with asyncio.timeout(LEAVE_S):
             await producer.send(topic, None, key=worker.encode())
@@ -127,7 +127,7 @@ def _without_lag(entry: WorkerEntry) -> WorkerEntry:
 
 
 class Description:
-    """A worker's description of itself."""
+    """Builds a worker's entry for the worker registry from its topology, its consumer and its engine."""
 
     def __init__(
         self, graph: Topology, worker: str, consumer: GroupConsumer[bytes, bytes], address: str | None

@@ -44,7 +44,7 @@ class SubtopologyEntry(msgspec.Struct, frozen=True):
 
     @property
     def parts(self) -> frozenset[str]:
-        """Its elements as phrases for messages, without repartition topics."""
+        """Its inputs, stores and outputs as phrases such as "reads orders". Repartition topics are left out."""
         reads = {f"reads {topic}" for topic in self.topics if not topic.endswith(REPARTITION_SUFFIX)}
         return frozenset(
             reads | {f"has the store {store}" for store in self.stores} | {f"writes {topic}" for topic in self.outputs}
@@ -71,7 +71,7 @@ class WorkerEntry(msgspec.Struct, frozen=True):
 
 
 def reachable(address: str) -> str:
-    """Return the address under which others reach a port that is open here."""
+    """Return a listening address as others must use it: the host name replaces the wildcards 0.0.0.0 and ``::``."""
     host, _, port = address.rpartition(":")
     return f"{socket.gethostname()}:{port}" if host in ("0.0.0.0", "::") else address
 

@@ -21,13 +21,13 @@ WRITE_S = 5.0
 
 
 class FormatTaken(OttlaError):
-    """Another worker has registered a different output format first. This worker has sent nothing in its own."""
+    """Another worker has registered a different output format first. This one has sent no record in its own format."""
 
     code = StepFailed.code
 
 
 class FormatRecorder:
-    """Records the formats of one worker. ``known`` has those that the worker registry had at its start."""
+    """Writes a worker's output formats to the worker registry. ``known`` has those that were there at its start."""
 
     def __init__(self, client: Client, app: str, known: dict[str, str]) -> None:
         self.formats = OutputFormats(dict(known))
@@ -37,7 +37,7 @@ class FormatRecorder:
 
     @property
     def is_pending(self) -> bool:
-        """Whether records must wait for ``record``."""
+        """Whether a newly chosen format is not in the registry yet, so that outputs must wait for ``record``."""
         return bool(self.formats.unrecorded)
 
     async def record(self) -> None:

@@ -60,7 +60,7 @@ class WorkerRegistry:
             return
 
     def owner(self, topic: str, partition: int) -> WorkerEntry | None:
-        """Return the worker that has a task. If a dead one has left an entry, the newer entry counts."""
+        """Return the worker that owns a task, or None. If several list it, as after a crash, the newest entry wins."""
         for entry in reversed(self.entries.values()):
             for task in entry.tasks:
                 if (task.topic, task.partition) == (topic, partition) and task.state != STANDBY:
@@ -76,7 +76,7 @@ class WorkerRegistry:
     def time_updates(self, *, with_times: bool) -> dict[bytes, object]:
         """Return the entries about the progress of input topics that the worker registry does not have yet, by key.
 
-        Without ``with_times``, a topic's largest event time is written again only if its liveness has changed.
+        Without ``with_times``, a topic's largest event time is returned again only if its ``is_live`` has changed.
         """
         known = {topic: self.newest.get(topic) for topic in self.progress.newest}
         updates: dict[bytes, object] = {

@@ -60,7 +60,7 @@ def check_name(app: str, own: Program, other: Program) -> None:
 
 
 async def _running(client: Client, app: str, entries: Collection[WorkerEntry]) -> list[WorkerEntry]:
-    """Return those of the entries whose workers are members of the group. Raises OttlaError."""
+    """Return the entries whose workers are still members of the application's consumer group. Raises OttlaError."""
     if not entries:
         return []
     try:
@@ -79,7 +79,7 @@ async def running_programs(client: Client, app: str, registry: WorkerRegistry) -
 
 
 async def until_no_older_format(client: Client, graph: Topology) -> None:
-    """Wait until no running worker is too old to read this one's repartition records. Raises OttlaError."""
+    """Wait until no worker runs an Ottla release too old for this one's repartition records. Raises OttlaError."""
     has_logged = False
     while graph.repartition_topics:
         entries = (await read_snapshot(client, graph.app)).entries.values()

@@ -22,15 +22,15 @@ class AssignorMember(Protocol):
 
     @property
     def topics(self) -> Collection[str]:
-        """The topics that it reads."""
+        """The topics to which the member subscribes."""
 
     @property
     def owned(self) -> Iterable[TopicPartition]:
-        """Its partitions."""
+        """The partitions that the member owns now."""
 
     @property
     def generation(self) -> int | None:
-        """The generation in which it got them, or None for a new worker."""
+        """The group generation in which the member got its partitions, or None for a new worker."""
 
     @property
     def user_data(self) -> bytes:
@@ -227,7 +227,7 @@ def _balanced(
 def _move_one(
     given: Mapping[str, list[TaskKey]], copies: Mapping[TaskKey, Sequence[str]], eligible: EligibleWorkers
 ) -> bool:
-    """Move a task from a worker with many to one with few. Returns False if that makes nothing more even."""
+    """Move one task to an eligible worker that has at least two tasks fewer. Returns False if none can move."""
     order = sorted(given, key=lambda name: len(given[name]))
     for loaded in reversed(order):
         for least_loaded in order:

@@ -158,7 +158,7 @@ class ClusterTransactionOutputs(ProducerOutputs):
 
 
 class ClusterTransactionalIO(GroupInputs):
-    """Reads with a member of the group, whose positions are committed in transactions."""
+    """The exactly-once engine's IO: it reads with a group consumer, and commits the offsets in transactions."""
 
     def __init__(
         self,
@@ -193,7 +193,7 @@ class ClusterTransactionalIO(GroupInputs):
         return self.is_at_end(topic_partition) and self._consumer.position(*topic_partition) == start
 
     async def follow_starts(self) -> None:
-        """Look up regularly where the partitions begin, until cancelled."""
+        """Poll the log start offsets of the assigned partitions, for ``is_empty``, until cancelled."""
         while True:
             await asyncio.sleep(STARTS_S)
             with suppress(OttlaError):  # the next round tries again

@@ -21,7 +21,7 @@ BURST_SHARE = 0.2
 
 
 class CommitPacer:
-    """The credits of one worker. It does no I/O and reads no clock."""
+    """Counts the credits that let one worker's transactions skip their linger. It does no I/O and reads no clock."""
 
     def __init__(self, linger_s: float) -> None:
         self._linger_s = linger_s

@@ -1,4 +1,4 @@
-"""Notices inputs whose keys are not where a join or store needs them, from a sample of the keys that a worker reads.
+"""Detects input topics that are not co-partitioned as a join or store needs, from a sample of the keys that are read.
 
 The topics of a subtopology must have each key in the same partition. Java and Ottla place keys by murmur2, librdkafka
 by CRC-32, and a producer may have any other partitioner. Any is right if all inputs use it, so a key outside of its
@@ -59,7 +59,7 @@ class _Placement:
             self.fitting.discard(_crc32)
 
     def contradicts(self, other: "_Placement") -> bool:
-        """Return whether two topics have different partitioners."""
+        """Return whether the sampled keys give significant evidence that two topics have different partitioners."""
         bits = sum(placement.bits for placement in (self, other) if placement.fitting)
         return not self.fitting & other.fitting and bits >= EVIDENCE_BITS
 

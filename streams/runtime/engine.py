@@ -94,7 +94,7 @@ class Engine:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no record is in a step that waits."""
+        """Whether no record is waiting for an asynchronous call in any task."""
         return not any(task.is_busy for task in self.tasks.values())
 
     async def run(self) -> None:
@@ -202,7 +202,7 @@ class Engine:
                     task.committed = position
 
     async def revoke(self, topic_partitions: Collection[TopicPartitionKey], commit_s: float | None = None) -> None:
-        """Finish and commit the tasks of these partitions, because others get them or the worker stops.
+        """Finish, commit and drop the tasks of these partitions, because they are revoked or the worker stops.
 
         Raises TimeoutError if the commit takes longer than ``commit_s``.
         """

@@ -127,9 +127,9 @@ class Channel:
 
 
 class Channels:
-    """The channels of one partition. ``saved`` keeps their watermarks, and ``store`` the records that wait.
+    """The channels of one partition of a repartition topic. ``saved`` keeps their watermarks, ``store`` their records.
 
-    ``senders`` has the number of tasks of each subtopology before the topic. ``store`` is None if the order of
+    ``senders`` has the number of tasks of each subtopology that writes to the topic. ``store`` is None if the order of
     the records does not matter.
     """
 
@@ -213,7 +213,7 @@ class Channels:
         return InputBatch._make((*batch[:2], *([column[index] for index in kept] for column in batch[2:6]), headers))
 
     def add(self, batch: InputBatch, read_ms: int) -> bool:
-        """Put records into their channels. Returns whether a watermark record has ``has_sent`` set."""
+        """Put records into their channels. Returns whether a watermark record says that its task has sent records."""
         # The chunk that each channel is filling. A watermark record ends it, and says by when it was sent.
         open_chunks: dict[bytes, tuple[Channel, list[ChannelRow]]] = {}
         has_sent = False
@@ -262,7 +262,7 @@ class Channels:
             self._saved[f"{self.topic} {channel.name}"] = channel.time_ms
 
     def remove(self, channel: Channel, count: int) -> None:
-        """Remove the first records of a channel, all of one chunk."""
+        """Remove the first ``count`` records of a channel. They must all be in its first chunk."""
         chunk = channel.chunks[0]
         chunk.at += count
         if chunk.at < len(chunk.rows):
@@ -337,7 +337,7 @@ def _row(rank: int, fields: Sequence[Any]) -> ChannelRow:
 
 
 class Unread:
-    """One batch, of which the records from index ``at`` on are left. It was read before ``read_ms``.
+    """A fetched batch whose records from index ``at`` on are unprocessed. It was fetched before the time ``read_ms``.
 
     ``InputMerger`` fills ``keys`` and ``written`` on demand, with the records' merge keys and their write times.
     """
@@ -364,7 +364,7 @@ class Inbox:
         self.counts[batch.topic] += len(batch.offsets)
 
     def take(self, topic: str, records_max: int) -> InputBatch:
-        """Remove and return the next records of a topic, all of one batch."""
+        """Remove and return up to ``records_max`` records from the first queued batch of a topic."""
         first = self.queues[topic][0]
         size = len(first.batch.offsets)
         begin, first.at = first.at, min(size, first.at + records_max)
@@ -378,7 +378,7 @@ class Inbox:
         return {(topic, number): queue[0].batch.offsets[queue[0].at] for topic, queue in self.queues.items() if queue}
 
     def clear(self, topic: str | None = None) -> None:
-        """Forget the records of a topic, or all."""
+        """Discard the queued records of ``topic``, or of all topics if it is None."""
         for name, queue in self.queues.items():
             if topic in (None, name):
                 queue.clear()
@@ -448,7 +448,7 @@ class InputMerger:
 
     @property
     def has_next(self) -> bool:
-        """Whether ``handle`` would do something."""
+        """Whether ``handle`` could now feed a record to the task, or move one into a channel."""
         return isinstance(self._next(), _Turn)
 
     @property
@@ -464,7 +464,7 @@ class InputMerger:
         return all(channel.chunks or channel.complete_ms >= arrived_ms for channel in self._sorted.active)
 
     def progress(self, now_ms: int) -> tuple[int, int]:
-        """Return ``complete_ms`` and ``pending_ms`` of a WatermarkRecord, judging by the task's input alone."""
+        """Return ``complete_ms`` and ``pending_ms`` for the task's next WatermarkRecord, from its inputs alone."""
         is_held = isinstance(self._next(), str) and self._waits_for_results()
         times, pending = [now_ms], [NONE_PENDING]
         for topic in self._plain:
@@ -481,7 +481,7 @@ class InputMerger:
         return self._complete_ms, min(pending)
 
     def handle(self, records_max: int) -> int:
-        """Feed the task about this many records. Returns how many were fed, or moved into channels."""
+        """Feed the task about ``records_max`` records. Returns how many were fed, or moved into channels."""
         task, count = self._task, 0
         while count < records_max and task.failures.stopped is None and isinstance(turn := self._next(), _Turn):
             if not turn.reads:
@@ -523,7 +523,7 @@ class InputMerger:
         return next((_Turn(topic, reads=True) for topic in wanted if queues[topic]), awaited if heads else None)
 
     def _heads(self) -> list[_Head]:
-        """Return the first records of all inputs, in order."""
+        """Return the first waiting record of each input, in merge order."""
         heads = []
         for topic in self._plain:
             if queue := self._inbox.queues[topic]:

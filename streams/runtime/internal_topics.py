@@ -52,7 +52,7 @@ def internal_configs(graph: Topology) -> dict[str, Mapping[str, object]]:
 
 
 def layout_of(graph: Topology, present: Mapping[str, int]) -> InternalTopicLayout:
-    """Return the layout of an application. ``present`` has the topics that exist, with their numbers of partitions.
+    """Compute the partition count of each topic of an application. ``present`` has the counts of the existing topics.
 
     A new internal topic gets as many partitions as the other topics of its subtopology, or else as the largest input.
     """
@@ -175,7 +175,7 @@ ReadCommittedOffsets = Callable[[], Awaitable[Mapping[Any, int | None]]]
 
 
 async def trim_forever(client: Client, graph: Topology, committed: ReadCommittedOffsets) -> None:
-    """Delete the records of repartition topics that are handled, as nothing else limits these topics.
+    """Delete the records before the committed offsets in repartition topics, which have no retention limit.
 
     Runs until cancelled, or until the consumer is closed.
     """

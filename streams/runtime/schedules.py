@@ -40,7 +40,7 @@ class Schedule(NamedTuple):
 
 
 def run_beside(work: Coroutine[Any, Any, None], opened: AsyncExitStack) -> None:
-    """Run something in the background until ``opened`` closes. If it fails, that is only logged."""
+    """Run ``work`` as a background task until the exit stack ``opened`` closes. If it fails, that is only logged."""
     task = asyncio.create_task(work)
     task.add_done_callback(_log_failure)
 
@@ -57,7 +57,7 @@ def _log_failure(task: "asyncio.Task[None]") -> None:
 
 
 async def run_together(main: Coroutine[Any, Any, None], others: Iterable[Coroutine[Any, Any, None]]) -> None:
-    """Run all until one ends or this is cancelled, then cancel the others. Raises the error of the first that ended."""
+    """Run the coroutines until one ends, and raise its error, if any. The rest are cancelled, also on cancellation."""
     tasks = [asyncio.create_task(each) for each in (main, *others)]
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

@@ -145,7 +145,7 @@ class StatefulTask:
     # --- transactions ------------------------------------------------------------------------------------------------
 
     def write_changes(self, outputs: Outputs) -> None:
-        """Send what has changed in the stores since the last commit."""
+        """Send the changes of the stores since the last commit to their changelogs."""
         times = self._context.times
         self.merge.save()
         for store in self.stores.values():
@@ -177,7 +177,7 @@ class StatefulTask:
 
     @property
     def has_sent(self) -> bool:
-        """Whether the open transaction has records of this task for an ordered topic."""
+        """Whether the open transaction has records of this task for a repartition topic that is merged in order."""
         return bool(self._context.sent)
 
     @property
@@ -201,7 +201,7 @@ class StatefulTask:
         return sum(store.changed_bytes for store in self.stores.values())
 
     def commit(self) -> None:
-        """Note that the current state is durable in the cluster."""
+        """Apply the pending changes to the stores' committed state. Call this once the transaction has committed."""
         self._times, self._marks = dict(self._context.times), dict(self._context.marks)
         self._context.sent.clear()
         for store in self.stores.values():

@@ -35,7 +35,7 @@ class Task:
         self.committed: int | None = None
 
     def insert_before(self, name: str, new: Step) -> None:
-        """Let the records for the step of this name pass another step first."""
+        """Insert the step ``new`` into the task directly before the step called ``name``."""
         new.outputs = tuple(step for step in self._steps if step.name == name)
         for step in self._steps:
             step.outputs = tuple(new if output.name == name else output for output in step.outputs)
@@ -60,7 +60,7 @@ class Task:
     # --- event time --------------------------------------------------------------------------------------------------
 
     def has_own_times(self, topic: str) -> bool:
-        """Return whether the event times of a topic come from its values."""
+        """Return whether a ``time`` function extracts a topic's event times from its values."""
         return any(step.given.time is not None for step in self._entries[topic])
 
     def event_times(self, batch: InputBatch) -> Sequence[int]:
@@ -69,12 +69,12 @@ class Task:
         return next((step.event_times(batch) for step in timed), batch.times)
 
     def advance(self, topic: str, time_ms: int) -> None:
-        """Note the watermark of a repartition topic."""
+        """Advance the source steps of a repartition topic to the watermark ``time_ms``."""
         for step in self._entries[topic]:
             step.advance(step, time_ms)
 
     def advance_before(self, topic: str, next_ms: int, until_ms: int) -> None:
-        """Move the watermark of an input towards that of its next record, which has the time ``next_ms``."""
+        """Advance a topic's watermark to ``next_ms``, its next record's time, less the disorder, up to ``until_ms``."""
         if len(sources := self._entries[topic]) == 1:  # others might have other times
             sources[0].advance(sources[0], min(until_ms, next_ms - sources[0].given.disorder_ms))
 
@@ -102,7 +102,7 @@ class Task:
 
     @property
     def due_ms(self) -> int | None:
-        """When ``tick`` has something to do if no record comes, or None."""
+        """The wall-clock time at which ``tick`` next has work if no record arrives, or None."""
         return min((due_ms for step in self._steps if (due_ms := step.due_ms) is not None), default=None)
 
     @property
@@ -127,7 +127,7 @@ class Task:
 
     @property
     def is_busy(self) -> bool:
-        """Whether records are still in a step that waits for them."""
+        """Whether records are still waiting for asynchronous calls in a step."""
         return any(step.oldest is not None for step in self._calls)
 
     @property
@@ -142,7 +142,7 @@ class Task:
 
 
 def _timed_steps(step: Step, *, is_direct: bool) -> Iterator[Step]:
-    """Yield the steps from this one on that follow the watermark, and set ``is_direct`` of each step on the way."""
+    """Yield the steps from ``step`` downstream that depend on the watermark. Sets ``is_direct`` on each step passed."""
     step.is_direct = is_direct and step.ways == 1
     if step.follows_watermark:
         yield step

@@ -309,7 +309,7 @@ class TransactionalEngine:
         return {subtopology: self._partitions[subtopology] for subtopology in self._subtopologies_before[topic]}
 
     def unread_marks_max(self, topic: str) -> int:
-        """Return how many offsets of a partition one round of watermark records takes, with transaction markers."""
+        """Return the offsets per partition that one watermark record and commit marker of each upstream task use."""
         return 2 * sum(self._senders(topic).values()) if topic in self._subtopologies_before else 0
 
     def _warn_of_many_marks(self) -> None:
@@ -497,7 +497,7 @@ class TransactionalEngine:
         return not is_taken or bool(self._read) or not self._transactional_io.is_at_end((topic, number))
 
     def _until_due_s(self) -> float | None:
-        """Return how long the engine may wait for records, or None for ever."""
+        """Return how many seconds the engine may wait for records, or None if there is no limit."""
         if self._time is None:
             return None if self._is_test else IDLE_COMMIT_S
         if not self._is_test:
@@ -602,7 +602,7 @@ class TransactionalEngine:
         return has_changed and not any(task.steps.is_busy for task in tasks)
 
     async def _has_prefetched(self) -> bool:
-        """Return whether more records are there without a wait. A read returns those of only one partition."""
+        """Return whether a read completes without waiting. Each read returns the records of only one partition."""
         self._begin_read()
         await asyncio.sleep(0)
         return self._reading is None or self._reading.done()
@@ -695,7 +695,7 @@ class TransactionalEngine:
                 limit_s *= 2
 
     def _roll_back(self) -> None:
-        """Return to the state of the last commit. The records that were read since then come again."""
+        """Return all tasks to the last commit, and empty the inboxes. The records since then are fetched again."""
         if self._reading is not None and self._reading.done():
             self._reading = None
         self._read.clear()

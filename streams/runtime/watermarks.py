@@ -61,7 +61,7 @@ def not_ahead(times: Sequence[int], now_ms: int) -> Sequence[int]:
 
 
 class IdlePolicy(NamedTuple):
-    """What happens to a partition that is silent for ``idle_ms``. ``is_explicit`` is False for the default timeout."""
+    """How a partition's watermark advances after ``idle_ms`` of silence. ``is_explicit`` is False for the default."""
 
     idle_ms: int = MARGIN_MS
     is_explicit: bool = False
@@ -120,7 +120,7 @@ class InputProgress:
         self.warned_of_silence: set[str] = set()  # likewise, about a silent partition of a lagging feed
 
     def note(self, topic: str, newest: MaxEventTime) -> None:
-        """Note the newest record of one partition."""
+        """Record one partition's largest event time, unless its topic already has a larger one."""
         self.newest[topic] = max(self.newest.get(topic, newest), newest)
 
     def is_live(self, topic: str, partners: Collection[str]) -> bool:
@@ -143,7 +143,7 @@ class InputProgress:
         return max((self.newest[name].time_ms for name in self.newest.keys() & topics), default=NEVER)
 
     def request_marks(self) -> None:
-        """Request watermark records from the tasks of this process."""
+        """Call the listeners, so that the tasks of this process send watermark records to their repartition topics."""
         for listener in self.listeners:
             listener()
 
@@ -165,7 +165,7 @@ class TimeContext(NamedTuple):
 
 
 class PartitionWatermark:
-    """The watermark of one partition of an input topic. ``saved`` keeps what must survive the worker under ``name``."""
+    """The watermark of one input partition. Its durable state is in the dictionary ``saved``, in keys with ``name``."""
 
     def __init__(
         self, name: str, topic: str, disorder_ms: int, context: TimeContext, saved: dict[str, int], now_ms: int
@@ -190,7 +190,7 @@ class PartitionWatermark:
             context.progress.note(topic, MaxEventTime(self._newest.time_ms, self._is_topic_live))
 
     def seen(self, times: Sequence[int], now_ms: int) -> tuple[list[int], int]:
-        """Note the event times of new records. Returns the watermark at each, and how many are too far ahead."""
+        """Note new event times. Returns the watermark at each, and how many are over AHEAD_MS ahead of the clock."""
         self._saved[self._arrival_key] = now_ms
         self._idle_from_ms = now_ms + self._context.policy.idle_ms
         largest, ahead, disorder_ms = max(times), 0, self._disorder_ms

@@ -70,7 +70,7 @@ class _HeartbeatThread(threading.Thread):
         return time.monotonic() - self._alive_s > 2 * self.pause_s
 
     def run(self) -> None:
-        """Watch the event loop until ``ended``."""
+        """Send heartbeats whenever the event loop is blocked, until the event ``ended`` is set."""
         while not self.ended.wait(self.pause_s):
             if self._is_blocked():
                 with contextlib.suppress(OttlaError):  # the next round tries again
@@ -85,7 +85,7 @@ class _HeartbeatThread(threading.Thread):
 
 @asynccontextmanager
 async def kept_alive(servers: str, consumer: GroupConsumer[Any, Any], session_s: float) -> AsyncIterator[None]:
-    """Keep the consumer in its group, whatever blocks this event loop. A thread sends its heartbeats then."""
+    """Keep the consumer in its group while the event loop is blocked, by sending its heartbeats from a thread."""
     heartbeat_thread = _HeartbeatThread(servers, consumer, session_s)
 
     async def beat() -> None:
@@ -340,7 +340,7 @@ class ApplicationWorker:
         return large <= self._registry.copied
 
     def _file(self, subtopology: str, number: int) -> TaskFile | None:
-        """Return the file of a task, for workers that copy it."""
+        """Return a task's state file for another worker to copy, or None unless the task is here and fully restored."""
         task = self.engine.tasks.get((subtopology, number)) if isinstance(self.engine, TransactionalEngine) else None
         if task is None or not task.is_loaded or not isinstance(task.storage, TaskFile):
             return None

@@ -84,7 +84,7 @@ class SimulatedWorker:
         await self._resources.aclose()
 
     async def kill(self) -> None:
-        """End the worker so that nothing it still does has an effect."""
+        """End the worker as a crash would: its further sends and commits are discarded."""
         self.inputs.is_cut = self._outputs.is_cut = True
         self.engine.lose(list(self.engine.tasks))
         await self.stop()
@@ -146,7 +146,7 @@ class SimulatedGroup:
         self.queries = Queries("")
 
     async def start(self, app: AppDefinition) -> None:
-        """Start workers of an application until the group is complete, and assign the tasks."""
+        """Start workers of an application until the group has its configured size, and distribute the tasks evenly."""
         self._create_topics(app)
         self._serve_queries(app)
         while len(self.members) < self._size:
@@ -229,7 +229,7 @@ class SimulatedGroup:
     # --- queries -----------------------------------------------------------------------------------------------------
 
     def _serve_queries(self, app: AppDefinition | None) -> None:
-        """Serve the queries of the test, and those of the application's own functions."""
+        """Register one query service for the test and the application's functions, or with None only remove the old."""
         if self._app is not None:
             self._app.query_services.remove(self.queries.query_services.pop())
         self._app = app

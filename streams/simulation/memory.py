@@ -89,7 +89,7 @@ class MemoryTopics:
         time_ms: int | None,
         number: int | None = None,
     ) -> InputRecordOrigin:
-        """Store a record in a partition: the given one, or that of its key, or any one."""
+        """Append a record to the partition ``number``, or else to that of its key, or else to a random one."""
         if number is None:
             number = self.rng.randrange(self.partitions) if key is None else partition_for_key(key, self.partitions)
         if time_ms is None or self.limits.get(topic, DEFAULTS).is_log_append_time:
@@ -105,7 +105,7 @@ class MemoryTopics:
         return [record for record in self.logs[topic, number][begin:] if record[:3] not in self.markers]
 
     def wake(self) -> None:
-        """Wake all that wait for records."""
+        """Wake all readers that are waiting for new records."""
         self.appended.set()
         self.appended = asyncio.Event()
 
@@ -129,14 +129,14 @@ class MemoryInputs:
         self.is_cut = False
 
     def assign(self, topic_partitions: Iterable[TopicPartitionKey]) -> None:
-        """Read these partitions, too."""
+        """Add these partitions to the assignment, starting at their committed offsets."""
         self._positions.update(
             {topic_partition: self._topics.committed.get(topic_partition, 0) for topic_partition in topic_partitions}
         )
         self._topics.wake()
 
     def revoke(self, topic_partitions: Iterable[TopicPartitionKey]) -> None:
-        """Read these partitions no longer."""
+        """Remove these partitions from the assignment."""
         for topic_partition in topic_partitions:
             self._positions.pop(topic_partition, None)
             self._paused.discard(topic_partition)
@@ -212,7 +212,7 @@ class MemoryOutputs:
 
 
 def _written_type(plain: object, data: bytes | None) -> type:
-    """Return the type that reads a key or value back. An int may have been written as a float."""
+    """Return the type whose codec decodes ``data``: that of ``plain``, or float if an int was written as a float."""
     is_float = (
         type(plain) is int and plain != 0 and len(data or b"") == 8 and struct.unpack(">d", data or b"") == (plain,)
     )

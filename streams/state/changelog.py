@@ -22,7 +22,7 @@ class Changelogs(Protocol):
     """The changelogs of an application."""
 
     async def bounds(self, topic: str, partition: int) -> ChangelogBounds:
-        """Return the present offsets of a partition, once no transaction of its former worker is open."""
+        """Return a changelog partition's start and end offsets, once no transaction before that end is still open."""
 
     def read(
         self, topic: str, partition: int, begin: int, end: int
@@ -66,7 +66,7 @@ class ClusterChangelogs:
         return ChangelogBounds(topic_id, start, end, partition, origin)
 
     async def ends(self, topic: str) -> Mapping[int, ChangelogBounds]:
-        """Return the present offsets of all partitions, without records of open transactions. Raises OttlaError."""
+        """Return each partition's log start offset and last stable offset. Raises OttlaError."""
         topic_id, origin = await self._history(topic)
         async with self._client.consumer(topic, start="latest") as consumer:
             starts, ends = await consumer.beginning_offsets(), await consumer.end_offsets()
@@ -119,7 +119,7 @@ class StoreRestorer:
         self.is_over = False
 
     async def restore(self, changelogs: Changelogs, bounds: ChangelogBounds) -> None:
-        """Apply the missing records, unless ``is_over`` is set meanwhile. Raises OttlaError."""
+        """Apply the changelog up to ``bounds.end``. Stops early if ``is_over`` is set meanwhile. Raises OttlaError."""
         self.bounds = bounds
         if self.position is None:
             self.position = self._storage.begin(self.topic, bounds)

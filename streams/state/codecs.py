@@ -68,7 +68,7 @@ FLOAT = _floats()
 
 
 def bound_of(codec: Codec[Any] | None) -> Callable[[Any], int | None]:
-    """Return ``Bounded.bound`` for any codec."""
+    """Return a function like ``Bounded.bound`` for any codec. It always returns None if no bound is known."""
     if isinstance(codec, Bounded):
         return codec.bound
     if codec is codec_for(int):

@@ -48,7 +48,7 @@ def worker_identity(directory: Path, app: str) -> Iterator[WorkerIdentity]:
 
 
 def _claimed(path: Path) -> IO[str] | None:
-    """Return a file that is locked until it is closed, or None if another worker has locked it."""
+    """Open and lock a file, and return it. Returns None if another worker holds the lock. Closing it unlocks it."""
     path.touch(0o600)
     file = path.open("a+")
     try:
@@ -88,9 +88,9 @@ OpenTaskFile = Callable[[str, int], TaskFile]
 
 @contextmanager
 def store_files(directory: Path, memory: StoreCache, now_ms: Callable[[], int]) -> Iterator[OpenTaskFile]:
-    """Open the directory, which only one worker may use. Raises OTTLA-DATA-UNUSABLE.
+    """Prepare a worker's own store directory, and yield a function that returns TaskFiles. Raises OTTLA-DATA-UNUSABLE.
 
-    The files are not synced while they are in use. So if the machine has stopped meanwhile, they are deleted.
+    The files are not synced while in use. So they are deleted if the machine rebooted before a clean shutdown.
     """
     marker = directory / IN_USE_MARKER
     with usable(directory):

@@ -37,7 +37,7 @@ Fetch = Callable[[Path], Awaitable[bool]]
 class StandbyTask:
     """A standby replica. It follows the changelogs of a task, beginning with a copy of its worker's file.
 
-    ``complete_ms`` is the last time at which nothing was missing, or None.
+    ``complete_ms`` is the last wall-clock time at which it was caught up with the changelogs, or None.
     """
 
     def __init__(self, specs: Collection[StoreSpec], number: int, file: TaskFile) -> None:
@@ -90,7 +90,7 @@ class StandbyTask:
         return is_copied
 
     def read(self, store: str, spans: Sequence[tuple[bytes, bytes | None]], limit: int) -> list[tuple[bytes, bytes]]:
-        """Return the first entries of a store in these spans."""
+        """Return up to ``limit`` entries of a store from each of the key ranges ``spans``."""
         return [entry for span in spans for entry in self._layers[store].read(*span, limit)]
 
     def _close(self) -> None:
@@ -158,7 +158,7 @@ class Standbys:
         return {task for task, copy in self._copies.items() if copy.complete_ms is not None}
 
     def wants_rebalance(self) -> bool:
-        """Whether a task that should come to this worker is ready now. Returns True once for each."""
+        """Whether the standby of a task that should move here has caught up. Returns True only once for each task."""
         newly_ready = self._coming.intersection(self.ready) - self._announced
         self._announced = self._announced & self._coming | newly_ready
         return bool(newly_ready)
@@ -166,14 +166,14 @@ class Standbys:
     def read(
         self, subtopology: str, number: int, store: str, spans: Sequence[tuple[bytes, bytes | None]], limit: int
     ) -> tuple[list[tuple[bytes, bytes]], int] | None:
-        """Return a standby store's first entries and its largest staleness in ms, or None if none has caught up."""
+        """Return a standby's entries in ``spans`` and its maximum staleness in ms, or None unless it has caught up."""
         copy = self._copies.get((subtopology, number))
         if copy is None or copy.complete_ms is None:
             return None
         return copy.read(store, spans, limit), max(1, self._now_ms() - copy.complete_ms)
 
     def storage(self, subtopology: str, number: int) -> TaskStorage:
-        """Return the storage for the stores of a task that this worker gets now. See ``Storages``."""
+        """Stop the standby of a task that was just assigned to this worker, and return the task's file."""
         self._stop((subtopology, number))
         return self._files(subtopology, number)
 
@@ -295,7 +295,7 @@ async def fetch_copy(
 ) -> bool:
     """Copy the file of a task from another worker. Returns whether that was possible.
 
-    ``headers`` log this worker in.
+    ``headers`` are the HTTP headers that authenticate this worker.
     """
     try:
         async with session.get(

@@ -21,7 +21,7 @@ from .store import StoreSpec
 
 
 class Fold(NamedTuple):
-    """A way to combine values. ``add`` gets the state so far, or None, and the next value.
+    """The functions and codec of an aggregation. ``add`` gets the state so far, or None, and the next value.
 
     ``add`` and ``merge`` may change states in place. The value stays as it is, since several windows may get it.
 
@@ -39,12 +39,12 @@ class Fold(NamedTuple):
 
 
 def counting() -> Fold:
-    """Count the values."""
+    """Return the Fold that counts values."""
     return Fold(lambda count, _: (count or 0) + 1, operator.add, codec_for(int), counts=True, name="count")
 
 
 def reducing(function: Callable[[Any, Any], Any], value: Any) -> Fold:
-    """Combine values with a function of two of them. ``value`` is the type or codec of the results."""
+    """Return the Fold that reduces values with a two-argument function. ``value`` is the results' type or codec."""
     function = synchronous(function, "reduce")
 
     def add(state: Any, given: Any) -> Any:
@@ -56,7 +56,7 @@ def reducing(function: Callable[[Any, Any], Any], value: Any) -> Fold:
 def aggregating(
     initial: Callable[[], Any], function: Callable[[Any, Any], Any], merge: Callable[[Any, Any], Any] | None, value: Any
 ) -> Fold:
-    """Combine values with a function of the result so far, which begins as ``initial()``, and the next value."""
+    """Return the Fold that starts with ``initial()``, and calls ``function`` with the result so far and each value."""
     first, add = synchronous(initial, "aggregate"), synchronous(function, "aggregate")
     return Fold(
         lambda state, given: add(copied(first()) if state is None else state, copied(given)),
@@ -67,7 +67,7 @@ def aggregating(
 
 
 def merged(fold: Fold, states: Sequence[Any]) -> Any:
-    """Combine several states."""
+    """Combine several states into one with the fold's ``merge``, from left to right."""
     assert fold.merge is not None
     return reduce(fold.merge, states)
 
@@ -114,7 +114,7 @@ class FoldStep(PlainStep):
 
 
 class ProcessStep(PlainStep):
-    """Calls a function with each whole record, and these stores."""
+    """Calls a user function with each whole record and with the stores that ``specs`` describe."""
 
     is_undoable = True
 
@@ -157,7 +157,7 @@ class KeyEncodeStep(PlainStep):
 
 
 class KeyRestoreStep(PlainStep):
-    """Gives the keys from a repartition topic the types that their headers have."""
+    """Restores the exact keys of a repartition topic's records from the KEY header that KeyEncodeStep has added."""
 
     is_stateless = True
 

@@ -10,7 +10,7 @@ from .store import CommittedEntries, MemoryEntries, StoreSpec
 
 
 class ChangelogBounds(NamedTuple):
-    """The offsets of a changelog's partition. ``topic_id`` differs from that of another topic with the same name."""
+    """The start and end offsets of a changelog partition. ``topic_id`` tells a recreated topic from the old one."""
 
     topic_id: str
     start: int
@@ -19,7 +19,7 @@ class ChangelogBounds(NamedTuple):
     origin: TopicOrigin | None = None  # its ``topic_id`` has the same form
 
     def has_position(self, topic_id: str, position: int) -> bool:
-        """Whether a store that has applied the changelog ``topic_id`` up to a position can continue with this one."""
+        """Whether a store at ``position`` of the changelog ``topic_id`` can resume restoring from this partition."""
         is_same = topic_id == self.topic_id or continues(self.origin, topic_id, self.partition, position)
         return is_same and self.start <= position <= self.end
 
@@ -31,7 +31,7 @@ class TaskStorage(Protocol):
     """The error with which reading or writing the file has failed. The stores must be restored again then."""
 
     def open(self) -> None:
-        """Prepare for use. Raises OTTLA-DATA-UNUSABLE."""
+        """Open the storage, creating its file if it needs one. Raises OTTLA-DATA-UNUSABLE."""
 
     def layer(self, spec: StoreSpec) -> CommittedEntries:
         """Return the layer with the committed entries of a store."""
@@ -43,10 +43,10 @@ class TaskStorage(Protocol):
         """
 
     def note(self, topic: str, position: int, times: bytes | None) -> None:
-        """Note up to which offset a changelog has been applied, with the newest event times in it."""
+        """Record that a changelog is applied up to ``position``. ``times`` has the task's event times, as JSON."""
 
     def times(self, topic: str) -> bytes | None:
-        """Return the event times that were noted."""
+        """Return the task's event times as they were last given to ``note`` for a changelog, or None."""
 
     def save(self) -> None:
         """Signal that the stores match the noted positions, so the storage may write them to its file now."""

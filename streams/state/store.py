@@ -64,13 +64,13 @@ class CommittedEntries(Protocol):
     def __len__(self) -> int: ...
 
     def read(self, begin: bytes, end: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return the first entries from one key (inclusive) to another (exclusive), in order."""
+        """Return up to ``limit`` entries from key ``begin`` (inclusive) to ``end`` (exclusive, or None), in order."""
 
     def load(self, records: Iterable[EntryChange]) -> None:
         """Apply records of the changelog."""
 
     def commit(self, records: Sequence[EntryChange]) -> None:
-        """Apply the task's own changes, which it is likely to read again."""
+        """Apply the task's own committed changes. Unlike ``load``, this also keeps them in the cache."""
 
 
 class MemoryEntries:
@@ -144,10 +144,10 @@ class Grouped(Protocol):
         """Return the range of encoded store keys to read for a record key between two times. Its end is exclusive."""
 
     def shown(self, entries: Sequence[tuple[Any, Any]], begin_ms: int, end_ms: int) -> Sequence[Any]:
-        """Return what queries show between two times, as named tuples. The entries are decoded, and in order."""
+        """Return the windows or timers between two times, as named tuples. ``entries`` are decoded and sorted."""
 
     def changed(self, key: Any, value: Any) -> dict[str, Any]:
-        """Return what an event shows of an entry that has changed, or is gone if ``value`` is None."""
+        """Return the fields of the server-sent event for a changed entry. ``value`` is None if it was deleted."""
 
 
 # --- store ------------------------------------------------------------------------------------------------------------
@@ -444,7 +444,7 @@ class Store(MutableMapping[K, V]):
     # --- for queries -------------------------------------------------------------------------------------------------
 
     def committed(self, begin: bytes, end: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return the first committed entries from one key (inclusive) to another (exclusive). All is encoded."""
+        """Return up to ``limit`` committed entries, still encoded, from ``begin`` (inclusive) to ``end``."""
         return self._committed.read(begin, end, limit)
 
     # --- for the engine ----------------------------------------------------------------------------------------------
@@ -480,7 +480,7 @@ class Store(MutableMapping[K, V]):
         return len(self._dirty) * self._committed.entry_bytes
 
     def commit(self) -> None:
-        """Note that the current state is durable. The last call of ``changes`` has returned it."""
+        """Move the dirty entries to the committed layer, once the transaction with ``changes`` has committed."""
         if changes := (self.changes() if self._changes is None else self._changes):
             self._committed.commit(changes)
         self._end()
@@ -531,7 +531,7 @@ PREFIX = b"k"
 
 
 class Expiry:
-    """The write times of one store, by encoded key."""
+    """Enforces the ttl of one store. ``times`` has the event time of each key's last write, by encoded key."""
 
     def __init__(self, store: Store[Any, Any], times: Store[bytes, int]) -> None:
         self._store = store
@@ -572,7 +572,7 @@ class Expiry:
             heappush(self._heap, (time_ms, raw_key))
 
     def move(self, old: bytes, new: bytes) -> None:
-        """Note that an entry has another key now."""
+        """Copy the write time of the encoded key ``old`` to ``new``, because the entry has moved there."""
         self._date(new, self._times.get(PREFIX + old, self._journal.time_ms))
 
     def forget(self, raw_key: bytes) -> None:
@@ -581,7 +581,7 @@ class Expiry:
 
     @property
     def due_time_ms(self) -> int | None:
-        """No entry expires before this event time. None if there is no entry."""
+        """A lower bound for the event time at which the next entry expires, or None if no entry is queued."""
         return self._heap[0][0] + self._ttl_ms if self._heap else None
 
     def next_due_ms(self, time_ms: int) -> int:

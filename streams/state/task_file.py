@@ -64,7 +64,7 @@ class StoreCache:
         self._behind_bytes += more_bytes
 
     def save(self) -> None:
-        """Write all files if they are too far behind."""
+        """Write the pending changes to all task files, if they exceed BEHIND_MAX or their quarter of the budget."""
         if self._behind > BEHIND_MAX or self._behind_bytes > self._quarter_bytes:
             self._behind, self._behind_bytes = 0, 0.0
             for file in self.files:
@@ -168,13 +168,13 @@ class DiskEntries:
         self.put(self._behind)
 
     def slices(self) -> Iterator[dict[Any, bytes | None]]:
-        """Yield what the file lacks now, a few changes at a time. The caller writes these, and then calls ``has``."""
+        """Yield the unwritten changes in small slices. The caller writes each with ``put``, and then calls ``has``."""
         keys = sorted(self._behind)  # neighbours share pages of the file
         for begin in range(0, len(keys), SLICE):
             yield {key: self._behind[key] for key in keys[begin : begin + SLICE] if key in self._behind}
 
     def has(self, changes: Mapping[Any, bytes | None]) -> None:
-        """Note that the file has these changes."""
+        """Mark these changes as written to the file."""
         for key in changes:
             del self._behind[key]
 
@@ -191,13 +191,13 @@ class DiskEntries:
             self.entry_bytes = ENTRY_BYTES + sum(sizes) / len(sizes)
 
     def written(self) -> None:
-        """Note that the file has all changes."""
+        """Mark all pending changes as written to the file."""
         self._behind.clear()
 
     # --- memory ------------------------------------------------------------------------------------------------------
 
     def age(self) -> None:
-        """Drop the values that were not used for a while."""
+        """Drop the old generation of cached values, and make the young generation the old one."""
         self._old, self._young = self._young, {}
 
 
@@ -321,7 +321,7 @@ class TaskFile:
                     self.run("PRAGMA wal_autocheckpoint = 1000")
 
     def replace(self, other: Path) -> None:
-        """Take over the copy of another worker's file, which is opened next."""
+        """Close and delete this file, and move ``other``, a copy from another worker, into its place."""
         self.close()
         self._delete()
         other.replace(self.path)

@@ -44,7 +44,7 @@ class _Due(NamedTuple):
 class TimedProcess(PlainStep):
     """Calls a function for each record, and ``on_time`` for each record whose timer is due.
 
-    The record then has the time at which its timer was due. The store has that time, the headers and the value.
+    ``on_time`` gets the record with the due time as its timestamp. The timer store has that time, headers and value.
 
     A timer is due when the watermark reaches it. If another partition holds the watermark back, a key's timers are also
     due when a record of that key comes whose own partition has passed them. So no record overtakes its key's timers.

@@ -19,7 +19,7 @@ from .step import TaskContext
 class _Call:
     """One row, and the outcome of the function for it. The last field of ``row`` is its index in ``batch``.
 
-    With ``is_called``, the function was called already, and ``argument`` is what it has returned.
+    With ``is_called``, the function was called already, and ``argument`` holds its result, which may be awaitable.
     """
 
     __slots__ = ("argument", "attempts", "batch", "error", "is_called", "is_done", "result", "row")

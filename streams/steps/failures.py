@@ -37,7 +37,7 @@ REASONS = {
 
 @dataclass(slots=True)
 class Counts:
-    """The counts of a step in this worker. ``dropped`` has the number of dropped records by reason."""
+    """The metrics and log rate limits of a step in this worker. ``dropped`` counts dropped records by reason."""
 
     records: int = 0
     errors: int = 0
@@ -70,7 +70,7 @@ class Counts:
     def may_log(self, subject: str, total: str = "") -> bool:
         """Return whether the step may log a message about this subject now.
 
-        If not, the last ``total`` is logged when the interval has passed, or by ``log_totals``.
+        If not, the summary message ``total`` of the last call is logged after LOG_INTERVAL_S, or by ``log_totals``.
         """
         now_s = time.monotonic()
         wait_s = self._logged_s.get(subject, -inf) + LOG_INTERVAL_S - now_s
@@ -129,7 +129,7 @@ class Undoing(Enum):
 
 
 class FailureHandler:
-    """Decides about the failed records of one task. After ``stopped`` is set, the task handles nothing more."""
+    """Applies ``on_error`` to one task's failed records. After ``stopped`` is set, the task handles nothing more."""
 
     def __init__(
         self,

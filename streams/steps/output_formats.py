@@ -26,9 +26,9 @@ def combined(known: str | None, other: str) -> str | None:
 
 
 class OutputFormats:
-    """The formats of a worker's steps, by names such as "values of to totals".
+    """The output formats of a worker's steps, by names such as "values of to totals" for the step ``to("totals")``.
 
-    ``unrecorded`` has the names of those that other workers cannot know yet.
+    ``unrecorded`` has the names of the formats that are not in the worker registry yet.
     """
 
     def __init__(self, known: dict[str, str] | None = None) -> None:

@@ -139,7 +139,7 @@ class PlainStep(Step):
         self.pass_on(self._operation.combine(results, rows))
 
     def _results(self, column: Sequence[Any], rows: Rows) -> tuple[list[Any], Rows]:
-        """Return the function's results, and the rows for which it has one.
+        """Call the function for each item of ``column``. Returns its results, and the rows for which it succeeded.
 
         If the function raises an error, ``extend`` keeps the results before it. So their number shows which record
         failed, and no function is called twice.
@@ -186,7 +186,7 @@ class PlainStep(Step):
 
     @cached_property
     def _later_steps(self) -> list[Step]:
-        """The steps that a savepoint of this one includes. Empty if each of them stops the worker at an error."""
+        """The downstream steps that this step's savepoints cover. Empty if all of them stop the worker on an error."""
         later: list[Step] = []
         waiting = list(self.outputs)
         while waiting:
@@ -196,7 +196,7 @@ class PlainStep(Step):
         return later if any(step.survives_errors for step in later) else []
 
     def _atomically(self, handle: Callable[[Rows], None], rows: Rows) -> None:
-        """Call ``handle``, which changes stores and forwards results. A row that fails in a later step is undone."""
+        """Call ``handle``, which changes stores and forwards results. Undo that for each row that fails downstream."""
         context = self._context
         if context.journal.deferred is not None or not self._later_steps:
             handle(rows)

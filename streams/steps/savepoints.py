@@ -43,7 +43,7 @@ class Journal:
 
     @contextmanager
     def without_expiry(self) -> Iterator[None]:
-        """Let stores show the entries that have expired for the current record, but are not deleted yet."""
+        """Within the block, let stores also return entries whose ttl has passed but that are not deleted yet."""
         time_ms, self.time_ms = self.time_ms, NEVER
         try:
             yield

@@ -63,7 +63,7 @@ class SendStep(PlainStep):
         return limits.accepts_all(encoded, now_ms)
 
     def _checked(self, encoded: Rows, rows: Rows) -> tuple[Rows, Rows]:
-        """Return the rows that the topic accepts, encoded and plain. The others are errors of their records."""
+        """Return the rows that the topic accepts, both encoded and as objects. ``on_error`` handles the others."""
         limits, now_ms = self._context.limits.of(self.topic), self._context.limits.now_ms()
 
         def check(index: int) -> tuple[Any, ...]:
@@ -104,7 +104,7 @@ class SendStep(PlainStep):
     def _encoded(
         self, what: str, codec: Codec[Any] | None, column: Sequence[Any], rows: Rows
     ) -> tuple[Sequence[Any], Rows]:
-        """Return the encoded column, and the rows for which this was possible."""
+        """Encode a column of keys or values. Returns the encoded items, and the rows for which encoding succeeded."""
         function = self._encoder_by_type(what, column) if codec is None else unless_none(codec.encode, column)
         if function is None:
             return column, rows
@@ -180,7 +180,7 @@ class RepartitionSendStep(SendStep):
         return now_ms, (*headers, (REPARTITION_TIMESTAMP, b"%d" % time_ms))
 
     def _note_restamped(self, time_ms: int, record: InputRecordOrigin) -> None:
-        """Count nothing: the next task restores the event time."""
+        """Do not count or log the replaced timestamp, because the downstream task restores the event time."""
 
 
 def _listed(headers: Any) -> Any:

@@ -39,7 +39,7 @@ class InputTopic(NamedTuple):
 class SourceStep(PlainStep):
     """Decodes the records of one partition of a topic, and forwards them with their watermarks.
 
-    The next steps get the same as if the watermark advanced before each record. Rows stay together where none of the
+    The results are the same as if the watermark advanced before each record. Rows stay in one batch where none of the
     ``timed`` steps, which follow the watermark, can have something due between them.
     """
 

@@ -1,4 +1,4 @@
-"""The base of all steps, and what a step shares with the others of its task."""
+"""The base class of all steps (Kafka Streams' processors), and the context that the steps of one task share."""
 
 import asyncio
 from abc import ABC, abstractmethod
@@ -65,7 +65,7 @@ class TaskContext:
         return store
 
     def own_watermarks(self, rows: Rows) -> list[int]:
-        """Return for each row the watermark of its own input partition, which others do not hold back.
+        """Return for each row the watermark of its own input partition, and not the minimum over all partitions.
 
         See TimedBatch.
         """
@@ -118,7 +118,7 @@ class Step(ABC):
         self._counts.drop(self.name, reason, count, record, detail)
 
     def pass_on(self, rows: Rows) -> None:
-        """Give rows to the next steps. Each branch gets values of its own."""
+        """Forward rows to the next steps. Branches that may change keys or values in place get separate copies."""
         outputs = self.outputs
         if not rows.values or not outputs:
             return
@@ -152,7 +152,7 @@ class Step(ABC):
     # --- event time --------------------------------------------------------------------------------------------------
 
     def advance(self, source: "Step", time_ms: int) -> None:
-        """Note the watermark that a step before this one has reached. The slowest of them counts.
+        """Note that the upstream step ``source`` has reached a watermark. This step takes the minimum of its inputs.
 
         The watermark stops at each due time on its way, so the next steps get the same rows at the same watermarks
         however far it jumps.
@@ -186,7 +186,7 @@ class Step(ABC):
 
     @property
     def follows_watermark(self) -> bool:
-        """Whether it matters at which watermark the step gets a row."""
+        """Whether the step's results depend on the watermark at which it gets a row, as those of windows do."""
         return type(self).on_time is not Step.on_time
 
     def next_due_ms(self, time_ms: int) -> int:
@@ -201,7 +201,7 @@ class Step(ABC):
 
     @property
     def due_ms(self) -> int | None:
-        """When the step has something to do by the wall clock if no record comes, or None."""
+        """The wall-clock time at which ``tick`` next has work if no record arrives, or None."""
         return None
 
     def pass_time(self, time_ms: int) -> None:

@@ -164,7 +164,7 @@ class TopicLimits:
 
 
 def with_event_times(batch: InputBatch) -> InputBatch:
-    """Return the records of a repartition topic with the times and headers that they had before it."""
+    """Give a repartition topic's restamped records their event times back, and remove the header that carried them."""
     stamped = [at for at, some in enumerate(batch.headers) if some and some[-1][0] == REPARTITION_TIMESTAMP]
     if not stamped:
         return batch
@@ -178,7 +178,7 @@ def with_event_times(batch: InputBatch) -> InputBatch:
 
 
 async def broker_settings(client: Client) -> dict[str, str]:
-    """Return one broker's settings, or else the cluster's, or none if they are refused. Raises retriable errors."""
+    """Return a broker's config, or else the cluster-wide one, or {} if both are refused. Raises retriable errors."""
     latest = client.cluster.latest
     for broker in (None,) if latest is None else (latest.node_id, None):
         try:
@@ -222,7 +222,7 @@ async def follow_limits(client: Client, limits: TopicLimits) -> None:
 
 
 def is_refused_record(error: BaseException | None) -> bool:
-    """Return whether an error, or an aborted transaction's cause, says that a topic's limits refuse a record."""
+    """Return whether an error, or the cause of an aborted transaction, is a topic's refusal of a record."""
     if isinstance(error, TransactionAborted):
         error = error.__cause__
     return isinstance(error, OttlaError) and error.code in REFUSALS

@@ -56,7 +56,7 @@ def changed_format(graph: Topology, registry: WorkerRegistry, topic: str) -> str
 
 
 async def record_formats(client: Client, graph: Topology, registry: WorkerRegistry) -> None:
-    """Write the formats that the worker registry lacks.
+    """Write the key and value formats of the internal topics to the worker registry, where it has others or none.
 
     Errors are only logged, since the tasks do not need the worker registry.
     """
@@ -95,7 +95,7 @@ class StartRefusal(NamedTuple):
 
 
 def trimmed_hint(app: AppDefinition) -> str:
-    """Return the remedy for a position whose records were deleted."""
+    """Return the error hint for a committed offset that is below its partition's log start offset."""
     return (
         "Records were deleted before they were handled. Continue without them: "
         f"ottla group seek {app.name} --to TOPIC:PARTITION:OFFSET, with the start that ottla topic show lists. "
@@ -104,7 +104,7 @@ def trimmed_hint(app: AppDefinition) -> str:
 
 
 async def check_start(client: Client, app: AppDefinition, transactional_id: str) -> WorkerRegistry:
-    """Raise the first reason for which a worker cannot start, or log what else was found and record its formats.
+    """Run the start checks, and raise the first refusal. If there is none, log the warnings and record the formats.
 
     Returns the worker registry as it was read.
     """
@@ -219,7 +219,7 @@ class StartChecks:
         yield from (Need("write", "topic", topic) for topic in (*self._graph.outputs, *self._internal))
 
     def _further_needs(self) -> Iterator[Need]:
-        """Yield the other permissions that a worker uses. They are only included in the advice."""
+        """Yield the other permissions that a worker uses. They do not block its start, but ``advise`` suggests them."""
         app, registry = self._app, self._app.name + SUFFIX
         # Any step, and any function that is an on_error, may choose dead letters. The topic is the application's own.
         for topic in (*self._graph.outputs, *self._internal, app.dead_letters):

@@ -42,7 +42,7 @@ class StepDeadLetter(NamedTuple):
 
 
 class StepRetryResult(NamedTuple):
-    """The result of a retry: the dead letters that were handled now, and those that failed again."""
+    """The numbers of dead letters that a retry has handled, and of those that failed again or whose record is gone."""
 
     handled: int
     failed: int
@@ -67,7 +67,7 @@ def _dead_letter(record: InputRecordOrigin) -> StepDeadLetter:
 
 
 async def _completed(client: Client, dead_letter: StepDeadLetter) -> StepDeadLetter:
-    """Return a dead letter with its whole record, if the input topic still has the record. Raises OttlaError."""
+    """Add the record to a dead letter that has only its location, if the topic still has it. Raises OttlaError."""
     topic, partition, offset = dead_letter.record[:3]
     if dead_letter.is_whole or offset < 0:
         return dead_letter
@@ -178,7 +178,7 @@ class _OncePerDeadLetter(Step):
 
 
 class _Retry:
-    """Runs single steps for dead letters."""
+    """Feeds the records of dead letters to the topology again, but only along the paths through the failed step."""
 
     def __init__(self, app: App, outputs: ProducerOutputs) -> None:
         self._app = app

@@ -71,7 +71,7 @@ class Calendar(NamedTuple):
 
 @lru_cache(4_096)
 def _period(kind: Calendar, day: date) -> tuple[int, int]:
-    """Return the start and the end of the window that has a day."""
+    """Return the start and the exclusive end, in ms since 1970, of the calendar window that contains ``day``."""
     if months := MONTHS.get(kind.unit):
         month = (day.month - 1) // months * months
         first, behind = (date(day.year + each // 12, each % 12 + 1, 1) for each in (month, month + months))
@@ -110,7 +110,7 @@ class SessionKind(NamedTuple):
 
 
 class Sliding(NamedTuple):
-    """For each record, the window that ends with it."""
+    """Sliding windows: each record ends a window that covers the ``size_ms`` up to and including its time."""
 
     size_ms: int
     grace_ms: int
@@ -122,7 +122,7 @@ class Sliding(NamedTuple):
 
 
 class CountedKind(NamedTuple):
-    """Windows of so many records of a key."""
+    """Count windows: each closes once it has ``records`` records of its key."""
 
     records: int
 
@@ -228,5 +228,5 @@ def session(*, gap: Duration, grace: Duration = 0, keep: Duration = 0) -> Window
 
 
 def _after(grace: Duration, keep: Duration) -> tuple[int, int]:
-    """Return how long windows stay open, and then in the store, after their end."""
+    """Return ``grace`` and ``keep`` in milliseconds: how long a window stays open after its end, and then queryable."""
     return duration_or_zero_ms("grace", grace), duration_or_zero_ms("keep", keep)

@@ -65,7 +65,7 @@ class SessionWindows(WindowStep):
         return ADDED
 
     def _retract(self, gone: WindowResult, time_ms: int) -> None:
-        """Remove a session that has become part of another one."""
+        """Delete a session that was merged into another, and add its result of None to the outputs for changes."""
         window = gone.start_ms, gone.key
         del self._store[window]
         self._forget_changes(window)

@@ -1,4 +1,4 @@
-"""Sliding windows: for each record, the records of its key before it."""
+"""Sliding windows: each record ends a window with the records of its key in the preceding period."""
 
 from bisect import bisect_left, bisect_right, insort
 from collections import defaultdict

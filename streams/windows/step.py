@@ -123,7 +123,7 @@ class PeriodicChangeOutput(WindowOutput):
         self._oldest_ms = time_ms if self._oldest_ms is None else min(self._oldest_ms, time_ms)
 
     def take(self, window: WindowKey) -> int | None:
-        """Forget a window. Returns the timestamp of its result if that was pending."""
+        """Remove a window from the pending results. Returns its result's timestamp, or None if it was not pending."""
         time_ms, _ = self._pending.pop(self._index(window), (None, None))
         if not self._pending:
             self._oldest_ms = None
@@ -211,7 +211,7 @@ def after_numbers(codec: Codec[Any] | None, count: int = 1) -> Codec[Any]:
 
 
 def encode_window_key(key: bytes, start_ms: int) -> bytes:
-    """Return the encoded start and key of a window, for an encoded key."""
+    """Return the store key of a window: the length of the encoded record key, that key, and the window's start."""
     return b"%b%b%b" % (len(key).to_bytes(LENGTH, "big"), key, start_ms.to_bytes(SIZE, "big", signed=True))
 
 
@@ -295,10 +295,10 @@ class WindowStep(PlainStep):
 
     @abstractmethod
     def _add(self, time_ms: int, key: Any, value: Any) -> int:
-        """Add a record to its open windows, and return what became of it. Changes nothing if the fold fails."""
+        """Add a record to its open windows, and return an outcome such as ADDED. Changes nothing if the fold fails."""
 
     def _drop(self, outcomes: Sequence[int], rows: Rows) -> None:
-        """Count the rows that are missing in a window, and forward those that are too late for all."""
+        """Count the rows that a window has dropped, and send those that are too late for all to the late outputs."""
         for outcome, reason, detail in (
             (PARTLY_LATE, "late", "only its open windows have it"),
             (TOO_LATE, "late", ""),
@@ -334,7 +334,7 @@ class WindowStep(PlainStep):
             return None
 
     def _changed(self, window: WindowKey, time_ms: int) -> None:
-        """Notify the outputs that a window has changed, and has a record of this time."""
+        """Notify the outputs for changes that a window has changed. ``time_ms`` is the time of a record in it."""
         by_kind = self._by_kind
         if self._changes is not None:
             time_ms = max(time_ms, self._changes.get(window, (0, 0))[0])
@@ -345,7 +345,7 @@ class WindowStep(PlainStep):
             periodic.changed(window, time_ms)
 
     def _close(self, window: WindowKey) -> None:
-        """Give the result of a window that closes to the outputs that have not forwarded it."""
+        """Give a closing window's result to the final outputs, and to the periodic outputs for which it is pending."""
         for final in self._by_kind.final:
             if (result := self.result(window)) is not None:
                 final.add(result, result.end_ms - 1)
@@ -387,7 +387,7 @@ class WindowStep(PlainStep):
     # --- event time --------------------------------------------------------------------------------------------------
 
     def on_time(self) -> None:
-        """Close the windows that are due, and remove those that queries need no more."""
+        """Close the windows that are due, and delete the closed ones whose ``keep`` period has passed."""
         has_closed = self._close_due()
         old = [until_ms for until_ms in self._kept if until_ms <= self.time_ms]
         for until_ms in old:
@@ -406,7 +406,7 @@ class WindowStep(PlainStep):
         del self._store[window]
 
     def _remove_later(self, window: WindowKey, end_ms: int) -> None:
-        """Remove a closed window from the store, as soon as queries need it no more."""
+        """Schedule a closed window's deletion for the end of its ``keep`` period, or delete it now if that is 0."""
         if not self._keep_ms:
             del self._store[window]
             return
@@ -442,7 +442,7 @@ CALENDAR_MS_MAX = {
 
 
 class WindowView:
-    """The windows of a store. See ``Grouped``."""
+    """Presents the entries of a window store as WindowResults, for interactive queries. See ``Grouped``."""
 
     what = "windows"
 

@@ -48,5 +48,5 @@ def ranking(top: Top, key: Codec[Any], pair: Codec[KeyAndResult]) -> Fold:
 
 
 def window_of_final(kind: FixedKind | Calendar) -> Callable[[int], Sequence[int]]:
-    """Return the function that finds the start of a final result's window by its timestamp."""
+    """Return a function from a final result's timestamp to a one-item sequence with the start of its window."""
     return kind.starts_of if isinstance(kind, Calendar) else lambda time_ms: (time_ms + 1 - kind.size_ms,)

@@ -1,4 +1,4 @@
-"""The REST handlers for offsets: the positions of a source, and the committed offsets of a sink."""
+"""The REST handlers for offsets: the source offsets of a source, and the committed offsets of a sink."""
 
 import asyncio
 from collections.abc import Mapping
