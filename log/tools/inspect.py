@@ -62,15 +62,16 @@ def batches(file: File) -> Iterator[tuple[int, RecordBatch]]:
 
 
 def _batches(storage: Storage, path: Path, records: bool) -> Iterator[DumpRow]:
-    position = 0
+    intact_bytes = 0
     with closing(storage.open(path)) as file:
         try:
             for position, batch in batches(file):
                 yield _batch_row(position, batch)
                 if records:
                     yield from _record_rows(batch)
+                intact_bytes += batch.size_bytes
         except CorruptBatch as error:
-            yield {"position": position, "problem": str(error)}
+            yield {"position": intact_bytes, "problem": str(error)}
 
 
 def _batch_row(position: int, batch: RecordBatch) -> DumpRow:

@@ -86,8 +86,9 @@ def test_what_is_no_file_of_a_log_is_refused() -> None:
 def test_damage_is_a_row_and_the_last_one() -> None:
     storage = a_log()
     change(storage, DIRECTORY / f"{BASE}.log", 100, cut=True)
-    *_, last = rows(storage, f"{BASE}.log")
+    *_, intact, last = rows(storage, f"{BASE}.log")
     assert "problem" in last
+    assert last["position"] == intact["position"] + intact["size"]
     change(storage, DIRECTORY / "leader-epoch-checkpoint", 3, cut=True)
     assert "problem" in rows(storage, "leader-epoch-checkpoint")[-1]
 
