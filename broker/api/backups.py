@@ -59,7 +59,7 @@ PARTS_LISTED = 16
 
 
 async def describe_logs(manager: ReplicaManager, request: DescribeLogsRequest) -> DescribeLogsResponse:
-    """Return the extent of each requested log. Other tasks can run between the logs."""
+    """Return the offsets, size, leader epochs and uncommitted transactions of each requested log, or its error."""
     found: list[DescribedLog] = []
     async for some in in_turns(request.partitions):
         found += [await manager.loader.read(_described, manager, *topic_partition) for topic_partition in some]
@@ -141,7 +141,7 @@ async def list_aborted(manager: ReplicaManager, request: ListAbortedRequest) -> 
 
 
 async def read_log(manager: ReplicaManager, request: ReadLogRequest) -> tuple[LogRead, list[bytes]]:
-    """Return batches below the high watermark that this broker knows. Raises ApiError."""
+    """Return this replica's high watermark, and the requested batches below it. Raises ApiError."""
     key = TopicIdPartition(request.topic_id, request.partition)
     replica = manager.require(*key)
     if replica.known_leader is None:

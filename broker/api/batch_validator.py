@@ -66,7 +66,7 @@ FAULTY_CLIENTS_MAX = 10_000
 
 
 class BatchSource:
-    """A connection that sends batches. ``permits`` decides about its permissions; None allows everything."""
+    """A connection that sends batches. ``permits`` checks the client's permissions; None allows everything."""
 
     __slots__ = ("_permits", "batches", "client_id", "has_dropped", "host")
 
@@ -83,7 +83,7 @@ class BatchSource:
         self.has_dropped = False  # a batch with acks=0 was refused
 
     def is_permitted(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
-        """Return whether the client may do this now."""
+        """Return whether the client may perform this operation on the resource now."""
         return self._permits is None or self._permits(operation, resource_type, name)
 
 
@@ -269,7 +269,7 @@ class BatchValidator:
         return self._count(prepared, replica, source)
 
     async def _prepare_in_executor(self, batch: Buffer, rules: BatchRules, partition: int) -> _Prepared:
-        """Run ``_prepare`` in a thread. Decompressing more than a few megabytes first reserves memory."""
+        """Run ``_prepare`` in a thread. Memory is reserved first if the batch decompresses to more than a few MB."""
         now_ms = self._clock.now_ms()
         if self._memory is None:
             return await self._run_blocking(lambda: self._prepare_large(batch, rules, partition, now_ms))
@@ -353,7 +353,7 @@ def _check_partition(batch: RecordBatch, partition: int, partitions: int) -> Non
 
 
 def _parsed(data: Buffer) -> RecordBatch | None:
-    """Return the parsed batch, or None unless ``data`` is exactly one batch. Validation then reports the fault."""
+    """Return ``data`` parsed as exactly one batch. Otherwise return None, and validation reports the fault."""
     try:
         batch = RecordBatch(data, 0)
     except CorruptBatch:

@@ -80,7 +80,7 @@ BOOLEANS = ("true", "false")
 
 
 def normalized_value(value: str, level: int) -> str:
-    """Return a boolean in lower case, as Kafka accepts: Python and Ansible write ``False``.
+    """Return a config value with a boolean in lower case. Kafka accepts ``False``, which Python and Ansible write.
 
     Only feature level 2 needs this. At level 1 the quorum responds like the first release, and from level 3 on it
     parses values.
@@ -100,7 +100,7 @@ _OF_VALUES = (ErrorCode.INVALID_CONFIG, ErrorCode.INVALID_REQUEST)  # the second
 
 @contextmanager
 def hint_at_level(level: int, configs: Mapping[str, str], what: ConfigResourceType) -> Iterator[None]:
-    """Add the advice to finalize the upgrade to an ApiError of the block, if a higher level accepts ``configs``."""
+    """Add a hint to finalize the upgrade to the block's ApiError, if a higher feature level accepts ``configs``."""
     try:
         yield
     except ApiError as refused:
@@ -111,7 +111,7 @@ def hint_at_level(level: int, configs: Mapping[str, str], what: ConfigResourceTy
 
 
 def _level_needed(level: int, configs: Mapping[str, str], what: ConfigResourceType) -> int | None:
-    """Return the lowest level that accepts the first value that this level refuses, or None."""
+    """Return the lowest feature level that accepts the first config that ``level`` refuses, or None."""
     refused = [(name, value) for name, value in sorted(configs.items()) if not _accepts(level, what, name, value)]
     return next((at for at in range(level, NEWEST + 1) if refused and _accepts(at, what, *refused[0])), None)
 

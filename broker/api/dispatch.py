@@ -201,7 +201,7 @@ class Api:
     def begin_produce(
         self, request: ProduceRequest, batches: list[memoryview], source: BatchSource, *, by_node: bool = False
     ) -> DelayedProduce:
-        """Begin a Produce request of the SDK, and return it. ``batches`` has one batch for each partition."""
+        """Begin a Produce request of the SDK, and return it as pending. ``batches`` has one batch per partition."""
         pending = DelayedProduce(self.produces, request, source, False, by_node)
         for index, target in enumerate(request.partitions):
             pending.append(target.topic_id, target.partition, batches[index])
@@ -221,13 +221,13 @@ class Api:
         authorize: Authorize | None = None,
         admit: Callable[[int], bool] | None = None,
     ) -> Awaitable[FetchOutput]:
-        """Handle a fetch of the SDK. ``sessions`` are those of its connection."""
+        """Handle a Fetch request of the SDK. ``sessions`` has the fetch sessions of the client's connection."""
         return fetch(self.reads, request, self.polls, sessions, authorize, admit)
 
     def begin_commit(
         self, request: OffsetCommitRequest, on_response: Callable[[OffsetCommitResponse], None]
     ) -> DelayedCommit | None:
-        """Handle a commit without a task, or return None; see ``GroupsApi.begin_commit``."""
+        """Begin an offset commit without a task. None means that it has not begun; see ``GroupsApi.begin_commit``."""
         return self._groups.begin_commit(request, partial(self._committed, on_response, self.now_s()))
 
     def _committed(

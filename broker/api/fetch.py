@@ -84,7 +84,7 @@ class FetchPacer:
         self._waiting: deque[asyncio.Future[None]] = deque()
 
     def count(self, partitions: int, size: int) -> None:
-        """Count a read of ``size`` bytes."""
+        """Count the work of reading ``size`` bytes from ``partitions`` partitions, and set ``is_busy`` at the limit."""
         self._work_bytes += size + partitions * PARTITION_BYTES
         if self._work_bytes >= PASS_BYTES and not self.is_busy:
             self.is_busy = True
@@ -96,7 +96,7 @@ class FetchPacer:
         return turn
 
     def _next_pass(self) -> None:
-        """Wake as many waiting fetches as fit into PASS_BYTES, judging by the average size of the last pass's."""
+        """Wake as many waiting fetches as fit into PASS_BYTES, judging by the average work of those woken last."""
         fitting = self._woken * PASS_BYTES // max(self._work_bytes, 1)
         count = min(len(self._waiting), max(WOKEN_MIN, min(fitting, 2 * self._woken, WOKEN_MAX)))
         self._work_bytes, self._woken = 0, count
@@ -280,8 +280,8 @@ class LongPolls:
 class LongPoll:
     """Runs the fetches of a session, one at a time. If ``is_done`` is false after ``begin``, set ``on_done``.
 
-    That callback gets this object, and must not raise. For the metrics, ``local_s`` is the time of a fetch's reads
-    after the first, and ``queue_s`` the time that they waited for the pacer. No fetch may follow ``forget``.
+    ``on_done`` is called with this object, and must not raise. For the metrics, ``local_s`` is the time of a fetch's
+    reads after the first, and ``queue_s`` the time that they waited for the pacer. No fetch may follow ``forget``.
     """
 
     __slots__ = (
@@ -362,7 +362,7 @@ class LongPoll:
         self._reader.sessions.remove(self._session)
 
     def wake(self) -> None:
-        """Read again soon."""
+        """Schedule another read of the dirty partitions, after the current read if one is in progress."""
         if self._progress == _PARKED:
             self._progress = _SCHEDULED
             self._polls.wake(self)
@@ -529,7 +529,7 @@ class LongPoll:
         self._session.on_dirty = _nothing  # it stays in use until its results are taken
 
     def apply_quota(self, admit: Callable[[int], bool] | None) -> None:
-        """Pass the size of a finished fetch to ``admit``, the quota's check. If that refuses, drop the records."""
+        """Pass a finished fetch's size to the quota check ``admit``, and drop the records if it returns False."""
         if admit is None:
             return
         size = 0
@@ -544,7 +544,7 @@ class LongPoll:
     def results(self, changed_only: bool) -> dict[SessionPartition, PartitionRead]:
         """Return the partitions that were read, and note them as sent. Call this once, when the fetch is done.
 
-        With ``changed_only``, those are left out that have no records, no error and the same offsets as last time.
+        With ``changed_only``, a partition is left out if it has no records, no error and the same offsets as last time.
         """
         if self._failure is not None:
             raise self._failure
@@ -584,7 +584,7 @@ async def fetch(
     authorize: Authorize | None = None,
     admit: Callable[[int], bool] | None = None,
 ) -> FetchOutput:
-    """Handle a fetch of the SDK. ``sessions`` are those of its connection; without them it gets none.
+    """Handle a fetch of the SDK. ``sessions`` has its connection's fetch sessions; with None, no session is kept.
 
     ``admit`` returns whether the client's quota allows so many bytes.
     """

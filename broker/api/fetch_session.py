@@ -104,7 +104,7 @@ class FetchSession:
         self._rack, self._is_committed = "", False  # how the last request has read
 
     def put(self, topic: TopicKey, fetch: FetchPartition, needs_result: bool = True) -> SessionPartition:
-        """Add a partition or set its position, and return its entry. It is dirty if behind, or if ``needs_result``."""
+        """Add or update a partition, and return its entry. It is dirty if not at the log end, or ``needs_result``."""
         partitions = self.topics.get(topic)
         if partitions is None:
             partitions = self.topics[topic] = {}
@@ -143,7 +143,7 @@ class FetchSession:
         return [next(iter(partitions.values())).fetch.topic_id for partitions in self.topics.values()]
 
     def set_options(self, request: FetchRequest) -> None:
-        """Mark all partitions as dirty if this request reads them in another way than the last one."""
+        """Mark all partitions as dirty if this request has another rack or isolation level than the last one."""
         if request.rack != self._rack or request.committed != self._is_committed:
             self._rack, self._is_committed = request.rack, request.committed
             self.mark_dirty(self.topics)
@@ -164,7 +164,7 @@ class FetchSession:
 
 
 class FetchSessionCache:
-    """The sessions of a node that outlive their request, the least recently used first."""
+    """The cache of a node's fetch sessions that outlive their request, ordered from least to most recently used."""
 
     def __init__(self, bytes_max: int, now_s: Callable[[], float]) -> None:
         self.partitions_max = bytes_max // PARTITION_BYTES
@@ -203,7 +203,7 @@ class FetchSessionCache:
         session.id = 0
 
     def remove(self, session: FetchSession) -> None:
-        """End a session: now, or with the request that uses it."""
+        """Remove a session from the cache, and close it now or, if a request is using it, when that request ends."""
         self._drop(session)
         if session.on_dirty is None:
             session.close()

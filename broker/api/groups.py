@@ -145,7 +145,7 @@ async def commit_in_steps(
 
 
 def require_writer(topics: Iterable[Topic | None], writer: str) -> None:
-    """Raise ApiError if one of the topics that exist is not mirrored by this writer."""
+    """Raise ApiError if one of the topics is not mirrored by ``writer``. None, a missing topic, is skipped."""
     for topic in filter(None, topics):
         if (reason := writer_error(topic.name, topic.mirror_writer, writer)) is not None:
             raise ApiError(ErrorCode.POLICY_VIOLATION, reason)
@@ -172,7 +172,7 @@ T = TypeVar("T")
 
 
 class DelayedCommit:
-    """A commit without a task. It takes the place of a future, so that its response needs no pass of the event loop."""
+    """A pending offset commit. It replaces a future, so that its response needs no task or pass of the event loop."""
 
     __slots__ = ("_on_response", "_shard")
 
@@ -561,7 +561,7 @@ def _only_offsets(request: DirectRequest) -> bool:
 
 
 def _with_host(request: ShareGroupHeartbeatRequest) -> ShareGroupHeartbeatRequest:
-    """Add the address of a worker of the SDK, which does not know it. It tells an operator where the worker runs."""
+    """Add the client's address to a heartbeat that lacks it, as the SDK's do. It shows where the worker runs."""
     caller = acting.get()
     return (
         request if request.client_host or caller is None else msgspec.structs.replace(request, client_host=caller.host)

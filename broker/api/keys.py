@@ -151,7 +151,7 @@ class KeysApi:
         return KeyFinder(served.index, key, self._is_decided, self._turns, until_s)
 
     def _check(self, served: _Served) -> None:
-        """Raise ApiError if the partition's leader has changed, or if its log has a key that hashes to another one."""
+        """Raise ApiError if the partition's leader has changed, or if its log has a key of another partition."""
         replica = served.replica
         if replica.leader is not served.leader or not self._manager.is_current(replica, served.leader.leader_epoch):
             raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has a new leader")
@@ -299,7 +299,7 @@ class KeysApi:
                 del self._refused_retries[next(iter(self._refused_retries))]
 
     async def _validated(self, replica: Replica, data: memoryview) -> tuple[RecordBatch, bytes, int]:
-        """Validate a batch. Returns it in stored form, its one key, and TOMBSTONE if its last value is null, or 0."""
+        """Validate a batch. Returns its stored form, its one key, and flags: TOMBSTONE if its last value is null."""
         source = BatchSource()  # the first batch of a source is always validated
         outcome = self.validator.admit(replica, data, source, self._clock.now_ms())
         if outcome is None:

@@ -71,7 +71,7 @@ class LogDirectoriesApi:
         return DescribeLogDirsResponse((*directories, *broken))
 
     async def alter(self, request: AlterReplicaLogDirsRequest) -> AlterReplicaLogDirsResponse:
-        """Begin or cancel moves, with one result for each in order. Raises ApiError below level 2."""
+        """Begin or cancel moves, with one result for each in order. Raises ApiError if the feature level is too low."""
         if level_to_use(self._manager.image) < DIRECTORY_MOVES_LEVEL:
             raise level_too_low("moves between log directories need", DIRECTORY_MOVES_LEVEL)
         results = []

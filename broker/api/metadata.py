@@ -32,7 +32,7 @@ class EncodedTopicCache:
         self._bytes = 0
 
     def pack(self, topic: Topic) -> msgspec.Raw:
-        """Return the topic as a client gets it, for a response that is only encoded."""
+        """Return the topic's metadata encoded as MessagePack, from the cache if the topic has not changed."""
         known, packed = self._kept.get(topic.name, (None, msgspec.Raw()))
         if known is topic:
             return packed
@@ -110,8 +110,8 @@ class MetadataApi:
     async def metadata(self, request: MetadataRequest, *, packed: bool = False) -> MetadataResponse:
         """Return the cluster's metadata, and create missing topics if the request and the settings allow it.
 
-        ``packed`` is for a caller that only encodes the response: its topics are then bytes that clients share.
-        Raises ApiError if this node does not reach the requested metadata index in time.
+        With ``packed``, the response's topics are cached, encoded bytes, for a caller that only sends it. Raises
+        ApiError if this node does not reach the requested metadata index in time.
         """
         wanted = request.min_metadata_index
         if request.current:

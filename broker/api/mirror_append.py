@@ -99,7 +99,7 @@ class _Append:
             replica.when_committed(self._end, self)
 
     def _led(self) -> Replica:
-        """Return the replica if it still leads in the same epoch, and has this writer. Raises ApiError."""
+        """Return the replica. Raises ApiError if its leader epoch or the topic's mirror writer has changed."""
         replica = self._replica
         assert replica is not None
         replica.require_leader()
@@ -113,7 +113,7 @@ class _Append:
         self.is_over.set()
 
     def committed(self, replica: Replica) -> None:
-        """Finish. An empty log also waits for the followers' log starts, since its high watermark proves nothing."""
+        """Finish after the commit. If the log is empty, first wait until the followers' logs start at its end too."""
         if replica.log.log_start_offset < self._end:
             self.is_over.set()
         else:

@@ -1,4 +1,4 @@
-"""Handles the requests that write mirrored topics, and those about the origins of topics (protocol/mirrors.py)."""
+"""Handles the requests that write mirrored topics or that record where they came from (protocol/mirrors.py)."""
 
 import asyncio
 from collections.abc import Iterable
@@ -162,7 +162,7 @@ class MirrorApi:
 
 
 async def _committed_progress(shard: ShareCoordinatorContext) -> list[QueueProgress] | None:
-    """Return the progress in one shard once it is committed, or None if the shard cannot confirm that."""
+    """Return the progress of all queues in one shard once it is committed, or None if that cannot be confirmed."""
     if not shard.loaded:
         return None
     states = shard.state.states

@@ -58,7 +58,7 @@ class NewPartitionWaiter:
         await self._until_open([TopicIdPartition(topics[name].topic_id, n) for name, n in partitions if name in topics])
 
     async def wait_for_metadata(self, partitions: Sequence[tuple[str, int]]) -> None:
-        """Wait until this broker knows the partitions that a read names."""
+        """Wait up to READ_WAIT_S until this broker's metadata has these partitions, given by topic name and number."""
         await self._wait_until_known(partitions, READ_WAIT_S)
 
     def missing(self, partitions: Iterable[PartitionData]) -> list[TopicIdPartition]:

@@ -87,7 +87,7 @@ class PartitionsApi:
         return await self._decide(ElectLeaders(elections, request.unclean, request.leader), ids, request)
 
     async def drain(self, request: DrainBrokerRequest) -> ConfigsAltered:
-        """Drain a broker, so that it leads only partitions without another candidate, or end the draining.
+        """Drain a broker, so that it leads only partitions that no other broker can lead, or end the draining.
 
         Raises ApiError: BROKER_ID_NOT_REGISTERED.
         """
@@ -233,7 +233,7 @@ async def delete_records(manager: ReplicaManager, request: DeleteRecordsRequest)
 
 
 class _Trim:
-    """One partition of a request. ``wanted`` is its new log start offset, or None if the result is known."""
+    """One partition of a DeleteRecords request. ``wanted`` is its new log start offset, or None if it has a result."""
 
     def __init__(self, manager: ReplicaManager, target: DeleteRecordsPartition, validate_only: bool) -> None:
         self.wanted: Offset | None = None

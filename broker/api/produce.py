@@ -87,8 +87,8 @@ class ProduceContext:
 class DelayedProduce:
     """One Produce request. Call ``append`` or ``refuse`` for each of its partitions, and then ``when_done``.
 
-    Only the options of ``request`` are used, not its partitions. ``allow_unknown_producer``: the producer cannot start
-    again if the broker no longer knows it (decision 18). Only ``by_node`` allows writing the audit log.
+    Only the options of ``request`` are used, not its partitions. ``allow_unknown_producer`` accepts batches of a
+    producer whose state the broker has lost (decision 18). Only ``by_node`` allows writing the audit log.
     """
 
     __slots__ = (
@@ -137,7 +137,7 @@ class DelayedProduce:
     def append(self, topic_id: TopicId, partition: int, data: Buffer, index: int = -1) -> None:
         """Append the batch of the request's next partition. Only validation or transaction verification can delay it.
 
-        With ``index``, this repeats the partition at that index, which was refused because this broker did not lead it.
+        With ``index``, this retries the partition at that index, which was refused because this broker did not lead it.
         """
         context = self.context
         if index < 0:
@@ -296,7 +296,7 @@ class DelayedProduce:
     def when_done(self, on_done: Callable[[ProduceResponse], None]) -> None:
         """Call ``on_done``, which must not raise, once all results are known or the request has timed out.
 
-        If they are known already, this call does it.
+        If the results are known already, ``on_done`` is called before this method returns.
         """
         self._on_done = on_done
         self._named.clear()  # while it is still in the processor's cache

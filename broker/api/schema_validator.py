@@ -1,4 +1,4 @@
-"""Finds records without a registered schema, in topics that refuse them (``confluent.value.schema.validation``).
+"""Finds records without a registered schema, in topics that require one (``confluent.value.schema.validation``).
 
 Only the id is checked, not the data behind it. An id that was found counts for a minute, so a schema that was just
 deleted may pass for so long. An unknown id is looked up each time.
@@ -40,7 +40,7 @@ class SchemaIdentifier(NamedTuple):
 
 
 def named_in(batch: memoryview, config: LogConfig) -> list[SchemaIdentifier]:
-    """Return the different schemas in a batch. Missing keys and values need none. Raises CorruptBatch."""
+    """Return the distinct schema ids in a batch's records. Null keys and values need none. Raises CorruptBatch."""
     found: dict[tuple[RecordPart, int | UUID | None], SchemaIdentifier] = {}
     first = 0
     for columns, _ in decoded_pieces(RecordBatch.parse(batch)):

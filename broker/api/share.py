@@ -131,7 +131,7 @@ class ShareApi:
         return tuple(next(results[job.partition]) for job in request.jobs)
 
     async def _revive(self, key: SharePartitionKey, jobs: list[DeadJob]) -> list[ErrorCode]:
-        """Revive jobs in one step, so that an ordered queue delivers them in the order of their offsets."""
+        """Make dead jobs available again, in one step to keep an ordered queue's order. Returns a code for each job."""
         try:
             share_partition = self.queues.share_partition(key)
             in_flight = await share_partition.loaded()

@@ -75,7 +75,7 @@ class TransactionVerifier:
                 )
 
     async def _admit(self, replica: Replica, producer: ProducerId, waiting: _PendingVerification) -> ApiError | None:
-        """Wait until the partition is in the transaction. Returns an error, or None: then append at once."""
+        """Wait until the partition is in the transaction. Returns an error, or None if the batch can be stored now."""
         request = waiting.request
         transaction = TransactionOf(request.transactional_id, producer, waiting.epoch, begins=request.begins)
         join = partial(self._shared.join, replica) if request.begins else self._join

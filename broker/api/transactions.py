@@ -121,7 +121,7 @@ class TransactionsApi:
         return Coordinator(transactional_id, ErrorCode.NONE, broker.broker_id, broker.host, broker.port)
 
     async def join(self, request: AddToTransactionRequest) -> TransactionResponse:
-        """Send a request to the transaction coordinator, for a partition that this broker leads. Raises ApiError."""
+        """Ask the coordinator to add a partition that this broker leads to a transaction. Raises ApiError."""
         leader = await self._leader(request.transactional_id)
         response = await send_or_refuse(
             self._send, leader, AddPartitionsRequest(request), ErrorCode.COORDINATOR_NOT_AVAILABLE

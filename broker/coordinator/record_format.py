@@ -66,7 +66,7 @@ def tags(fields: dict[int, bytes]) -> bytes:
 
 
 class RecordCursor(Cursor):
-    """Decodes what the functions above encode. Null counts as empty, except where a method is called nullable."""
+    """Decodes what the functions above encode. Null is read as empty, except by the methods named ``nullable_*``."""
 
     what = "record"
 

@@ -103,7 +103,7 @@ class CoordinatorShard(Protocol[RecordT, ResponseT]):
         """Begin all timeouts, after all records have been replayed."""
 
     def expire(self, key: Any, now_s: float, now_ms: int) -> CoordinatorResult[RecordT, ResponseT]:
-        """Decide what follows from a timeout."""
+        """Decide what happens now that the timer with this key has expired."""
 
 
 @dataclass(slots=True, eq=False)
@@ -331,7 +331,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
             self.state.replay(record, now_ms)
 
     def _accumulate(self, records: list[EncodedRecord], now_ms: int) -> bool:
-        """Add records to the current or a new batch. False: append them alone, as they are large or may be refused."""
+        """Add records to the current or a new batch. Returns False if they are too large or the log may refuse them."""
         leader, partition_log = self.replica.leader, self.replica.log
         if not self._has_appended or leader is None or not leader.enough_replicas() or partition_log.refuses_producers:
             return False
@@ -710,8 +710,8 @@ KEEP_S_MAX, COMMITS_S_MAX = 300.0, 10.0
 class BackupHold:
     """Two holds for a backup: one postpones transaction commits, the other compaction and trimming.
 
-    While ``keeps``, compaction and the trimming of the share state log must not begin. They could replace records that
-    the backup has not copied yet by newer ones, which do not belong to it.
+    While ``keeps`` is true, compaction and the trimming of the share state log must not begin. They could replace
+    records that the backup has not copied yet by newer ones, which do not belong to it.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -729,7 +729,7 @@ class BackupHold:
     def begin(self, keep_s: float, commits_s: float, holder: str = "") -> tuple[bool, bool]:
         """Hold compaction for ``keep_s`` and commits for ``commits_s`` from now, replacing the holder's last call.
 
-        Returns for each of the two whether the hold of that last call has lasted until now.
+        Returns whether the holder's previous hold on compaction, and its previous hold on commits, were still active.
         """
         now_s = self._clock.monotonic()
         keep_until_s, commit_from_s = self._holds.get(holder, (-inf, -inf))

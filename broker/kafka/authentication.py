@@ -87,7 +87,7 @@ class SaslAuthenticator:
             log.warning(event, client=caller.client_id, software=caller.software, host=caller.host, hint=hint)
 
     def refuses(self, caller: KafkaClient) -> bool:
-        """Return whether the connection needs TLS and has none. Logs why, since the client does not learn it."""
+        """Return whether the connection needs TLS and has none. If so, log a warning, as the client gets no error."""
         if not self.access.is_exposed(caller.host, has_tls=caller.has_tls):
             return False
         self._warn(
@@ -106,8 +106,8 @@ class SaslAuthenticator:
     def mechanisms(self, caller: KafkaClient) -> tuple[str, ...]:
         """Return the mechanisms with which this client can log in.
 
-        PLAIN sends the password as it is, so it needs TLS, or a client on the same machine. A cluster has users from
-        level 2 on.
+        PLAIN sends the password as it is, so it needs TLS, or a client on the same machine. Below feature level 2 a
+        cluster has no users, and so no mechanisms.
         """
         if level_to_use(self._image()) < 2:
             return ()
@@ -167,7 +167,7 @@ class SaslAuthenticator:
         return _handle(header, ErrorCode.NONE, None, step.response, session_ms)
 
     async def _exchange_step(self, caller: KafkaClient, sasl: SaslSession, message: bytes) -> tuple[SaslStep, int]:
-        """Return the response to a SASL message, and the session's lifetime. Raises LoginFailed after a delay."""
+        """Return the response to a SASL message, and the session's lifetime in ms. Raises LoginFailed after a delay."""
         try:
             step = await self._step(sasl, message)
             return step, 0 if step.login is None else self._finish(caller, sasl, step.login)

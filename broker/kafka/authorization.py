@@ -97,7 +97,7 @@ class _Checked(Exception):
 
 
 async def check_in_trial(view: BrokerView, caller: KafkaClient, key: ApiKey, request: KafkaMessage) -> None:
-    """Note what mode ``on`` would refuse of the request, in mode ``trial``. The request is not handled."""
+    """In security mode ``trial``, record which parts mode ``on`` would refuse. The request is not handled."""
 
     async def stop(request: KafkaMessage) -> HandlerResponse:
         raise _Checked
@@ -240,7 +240,7 @@ async def _share_offsets(
 
 
 def _split(view: BrokerView, caller: KafkaClient, group: KafkaMessage) -> tuple[KafkaMessage, list[KafkaMessage]]:
-    """Return the request for a group without the topics that the client may not see, and these topics."""
+    """Return a group's part of the request without the topics that the client may not see, and those topics."""
     if group.topics is None:
         return group, []
     allowed: list[KafkaMessage] = []
@@ -257,7 +257,7 @@ def _name_in(topic: KafkaMessage) -> str | None:
 
 
 def _may_see(view: BrokerView, may: Callable[..., bool], name: str | None, topic_id: Any) -> bool:
-    """Return whether the client may describe the topic, or no topic has this id."""
+    """Return whether the client may describe the topic. An id that no topic has counts as allowed."""
     if name is None:
         topic = view.image.topic_by_id(id_of(topic_id) or "")  # type: ignore[arg-type]
         name = None if topic is None else topic.name

@@ -206,7 +206,7 @@ class _Request(RequestTiming):
     outcome: ResponseBuffers | Exception | None  # once it is done
 
     def respond(self, outcome: ResponseBuffers | Exception | None) -> None:
-        """The callback of a handler without a task."""
+        """Complete a request without a task. ``outcome`` is the response, an error that closes, or None (acks=0)."""
         self.is_done, self.outcome, self.handler = True, outcome, None
         assert self.connection is not None
         self.connection.completed(self)
@@ -363,7 +363,7 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
         self._hold(0)
 
     def _limit_requests(self) -> None:
-        """Set the limits for the size of the next request: they are narrow until the client has logged in."""
+        """Set the size limits of the next request. The maximum is LOGIN_BYTES_MAX until a required login is done."""
         sasl = self.caller.sasl
         is_login = self._server.must_log_in if sasl is None else sasl.is_exchanging
         self._reader.bytes_max = (
@@ -403,7 +403,7 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
         self._advance()
 
     def _may_begin(self) -> bool:
-        """Return whether it is the turn of the first request that waits."""
+        """Return whether the first waiting request may begin now. Only a Produce may run alongside earlier ones."""
         request = self._queue[self._begun]
         if self._quota_wait is not None:
             return False

@@ -95,7 +95,7 @@ def _resource(view: BrokerView, element: Any, need: PerElement) -> tuple[Resourc
 def complete(
     caller: KafkaClient, response: HandlerResponse, refused: RefusedElements, needs: Iterable[KafkaPermission]
 ) -> HandlerResponse:
-    """Return the handler's response with the refused elements, and without those that the client may not see."""
+    """Return the handler's response with the errors of refused elements added, and hidden elements removed."""
     if callable(response):
         build = response
         return (lambda: _joined(build(), refused)) if refused else response

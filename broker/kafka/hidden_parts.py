@@ -59,7 +59,7 @@ def _of_cluster(caller: KafkaClient, response: ResponseFields) -> ResponseFields
 
 
 def _of_groups(caller: KafkaClient, response: ResponseFields) -> ResponseFields:
-    """Remove the members of groups that read a topic which the client may not see."""
+    """Set each group's authorized operations, and replace its members by an error if it reads a hidden topic."""
     field = "authorized_operations"
 
     def shown(group: ResponseFields) -> ResponseFields:

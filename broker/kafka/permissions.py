@@ -1,6 +1,6 @@
 """The permission that each request needs, as in Kafka. Without it, the client gets an error for all or a part of it.
 
-Only clusters in mode ``on`` check this. Produce, Fetch and Metadata check their topics in their own code, since they do
+Only security mode ``on`` enforces this. Produce, Fetch and Metadata check their topics in their own code, since they do
 not use Kafka's schemas.
 """
 

@@ -85,7 +85,7 @@ class KafkaClient(BatchSource):
 
     @property
     def principal(self) -> str:
-        """The client as ACL entries name it."""
+        """The client's principal, such as ``User:alice``, by which ACL entries name it."""
         return ANONYMOUS if (login := self.login) is None else login.principal
 
     @property
@@ -100,12 +100,12 @@ class KafkaClient(BatchSource):
 
     @property
     def port(self) -> str:
-        """How the client is connected, for the audit log."""
+        """The kind of port that the client is connected to, for the audit log."""
         return "kafka"
 
     @property
     def is_checked(self) -> bool:
-        """Whether the client needs permissions."""
+        """Whether ACLs are enforced for this client, as they are in security mode ``on``."""
         return self.access is not None and self.access.is_on
 
     @property
@@ -115,11 +115,11 @@ class KafkaClient(BatchSource):
 
     @property
     def is_in_trial(self) -> bool:
-        """Whether the cluster is in mode ``trial``, which allows everything but records what ``on`` would refuse."""
+        """Whether the security mode is ``trial``, which allows everything but records what ``on`` would refuse."""
         return self.access is not None and self.access.mode == "trial"
 
     def may_with_any(self, operation: Operation, resource_type: ResourceType) -> bool:
-        """Return whether the client may do this with any resource of the type."""
+        """Return whether the client may perform the operation on at least one resource of this type."""
         if self.access is None or not self.access.is_on:
             return True
         return self.access.allows_with_any(self.principal, self.host, operation, resource_type, self.roles)
@@ -127,7 +127,7 @@ class KafkaClient(BatchSource):
     def is_permitted(
         self, operation: Operation, resource_type: ResourceType, name: str, *, or_cluster: bool = False
     ) -> bool:
-        """Return whether a request of the client may do this. If not, the refusal is noted.
+        """Return whether the client may perform the operation on the resource. A refusal is recorded for the audit log.
 
         With ``or_cluster``, the same permission for the cluster is enough.
         """
@@ -138,7 +138,7 @@ class KafkaClient(BatchSource):
         return permitted
 
     def may(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
-        """Return whether the client may do this, by the newest ACLs. Nothing is noted, so use this to filter."""
+        """Return whether the newest ACLs allow the operation. No refusal is recorded, so this suits filtering."""
         return self.access is None or self.access.may(
             self.principal, self.host, operation, resource_type, name, self.roles
         )
@@ -187,7 +187,7 @@ class EndTxnFence:
             del self._newest[next(iter(self._newest))]
 
     def is_late(self, transactional_id: str, caller: KafkaClient) -> bool:
-        """Return whether a request to end the transaction came over an older connection."""
+        """Return whether an EndTxn came over an older connection than the newest one that added partitions."""
         return caller.number < self._newest.get(transactional_id, 0)
 
 
@@ -204,7 +204,7 @@ ShareSessionKey = tuple[str, str]
 
 
 class ShareSession:
-    """The partitions in the order in which the member has named them, and the epoch of its next request."""
+    """A member's share session: its partitions in the order in which it named them, and its next request's epoch."""
 
     __slots__ = ("next_epoch", "partitions")
 
@@ -368,8 +368,8 @@ def advertised_host(caller: KafkaClient, local: BrokerId, broker_id: BrokerId, a
     """Return the host at which this client reaches the Kafka listener of a broker, fenced or not.
 
     ``advertised`` is "" if the listener is bound to a wildcard address. The broker ``local`` is then found where this
-    client reached it, and another one at the host of its HTTP address. If that is a loopback address, both are on one
-    machine.
+    client reached it, and another one at the host of its HTTP address. If that is a loopback address, both brokers are
+    on one machine, and the first rule applies.
     """
     if advertised:
         return advertised

@@ -188,7 +188,7 @@ class KafkaServer:
         self._sweeping = asyncio.get_running_loop().create_task(self._sweep())
 
     def security_changed(self) -> None:
-        """Close the connections of changed users. Call this when users, ACLs or tokens have changed."""
+        """Apply changed users, ACLs or tokens: close connections whose login has ended, recheck waiting requests."""
         logins = self._logins
         if logins is not None:
             self.must_log_in, self.data_path.is_open = logins.access.is_on, logins.access.mode == "open"

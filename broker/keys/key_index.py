@@ -118,7 +118,7 @@ class IndexContext:
                 file.close()
 
     def remove(self, paths: Iterable[Path]) -> None:
-        """Delete files in the background. One that stays is deleted when the index is loaded."""
+        """Delete files in the background. A file that cannot be deleted is tried again when its index is loaded."""
 
         def remove_all() -> None:
             for path in doomed:
@@ -144,10 +144,10 @@ def files_in(storage: Storage, directory: Path) -> list[Path]:
 
 
 class KeyIndex:
-    """The index of one replica. ``end`` is the first offset that it lacks."""
+    """The key index of one replica. ``end`` is the first offset that is not indexed yet."""
 
     def __init__(self, replica: Replica, context: IndexContext, serials: Iterator[int] | None = None) -> None:
-        """``serials`` is the file counter of an index that this one will replace. With it, no runs are loaded."""
+        """Pass ``serials``, the file counter of an index to be replaced, to start empty instead of loading runs."""
         self.replica = replica
         self.end = replica.log.log_start_offset
         self._waiters: dict[bytes, dict[asyncio.Event, None]] = {}  # by the digest of their key
@@ -280,7 +280,7 @@ class KeyIndex:
         return not self._covers(None) or self._seen != self._log_state()
 
     async def reach(self, end: int | None, until_s: float) -> None:
-        """Index the records below ``end``, or all. Does not yield if they are few and cached. Raises ApiError."""
+        """Index the records below ``end`` (None: all) by ``until_s``, without yielding if possible. Raises ApiError."""
         clock, turns, is_admitted = self._context.clock, self._context.turns, False
         while True:
             if self._is_closed:
@@ -329,7 +329,7 @@ class KeyIndex:
         return chains.get(own.log_start_offset, [])
 
     def _keep(self, runs: list[KeyRun]) -> None:
-        """Continue with only these runs, and without a tail."""
+        """Keep only these runs, delete the others, and drop the tail. Indexing continues from the last kept run."""
         self._context.remove(run.path for run in self._runs if run not in runs)
         self._runs, self._version = runs, self._version + 1
         self.end = self._tail_start = runs[-1].extent.end if runs else self.replica.log.log_start_offset

@@ -103,7 +103,7 @@ class KeyFinder:
         return HistoryPage(records, size, None)
 
     async def last(self) -> IndexEntry | None:
-        """Return the key's last entry that is not aborted, for a conditional append. It holds until the next await.
+        """Return the key's last entry that is not aborted, for a conditional append. Valid until the next await.
 
         While a transaction with the key is open, its outcome could make each decision wrong, so this raises a retriable
         error.

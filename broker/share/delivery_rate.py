@@ -1,4 +1,4 @@
-"""Limits the rate at which the jobs of a share group are delivered, by all leaders together.
+"""Limits the rate at which the records (jobs) of a share group are delivered, by all partition leaders together.
 
 One broker has a group's ``RateSchedule``: the leader of a partition of `__share_group_state`, chosen by the group's
 name. A leader that has a job and a worker for it reserves the next free time slot there, waits for its beginning, and
@@ -34,7 +34,7 @@ ReserveSlot = Callable[[ReserveSlotRequest], Awaitable[ReserveSlotResponse]]
 
 
 class RateSchedule:
-    """The ends of the reserved slots of groups. No I/O."""
+    """The schedule of delivery slots: for each group, the time at which its last reserved slot ends. No I/O."""
 
     def __init__(self) -> None:
         self._reserved: dict[str, tuple[float, float]] = {}  # the rate, and the end of the last slot
@@ -54,7 +54,7 @@ class RateSchedule:
 
 
 class Permits:
-    """The jobs that the share partitions of one group on this broker may deliver at one rate."""
+    """The permits to deliver jobs, shared by one group's share partitions on this broker. ``left`` counts them."""
 
     def __init__(self, group: str, rate: float, reserve: ReserveSlot, clock: Clock, tasks: BackgroundTasks) -> None:
         self.rate = rate

@@ -128,7 +128,7 @@ class InFlightRecords:
                 yield Offset(number), _job_of(run)
 
     def _job(self, offset: Offset) -> InFlightRecord | None:
-        """Return a job's own state object, split off its run if needed. None if it is finished or never acquired."""
+        """Return a job's state object, split off its AcquiredRun if needed. None if it is finished or undelivered."""
         job = self._jobs.get(offset)
         if job is None and (run := self._runs.find(offset)) is not None:
             self._runs.cut(run, offset, offset)
@@ -210,7 +210,7 @@ class InFlightRecords:
     # --- the order of keys -------------------------------------------------------------------------------------------
 
     def _offer(self, offset: Offset) -> None:
-        """Let the first job of a key be acquired, once its own state allows that."""
+        """Queue the first unfinished job of a key for acquisition, which happens once its own state allows that."""
         if offset not in self._jobs:
             self._jobs[offset] = InFlightRecord()
         heappush(self._available, offset)
@@ -248,7 +248,7 @@ class InFlightRecords:
         return bool(self._changed or self._also_changed)
 
     def write(self, *, with_reasons: bool = True) -> StateUpdate:
-        """Return everything that was decided since the last write."""
+        """Return the changes since the last call, as the next numbered write for the share coordinator."""
         self.number += 1
         jobs: list[StateBatch] = []
         at = self.start
@@ -339,9 +339,9 @@ class InFlightRecords:
         now_ms: int,
         keys: Sequence[bytes | None] = (),
     ) -> None:
-        """Add the records from ``next_scan_offset`` to ``end``; offsets between them are no jobs.
+        """Add the scanned records at ``offsets`` as jobs. Other offsets from ``next_scan_offset`` to ``end`` are done.
 
-        ``delayed`` has the time (ms) from which on some of them are available. Only an order needs their ``keys``.
+        ``delayed`` has the delivery time (ms) of those that have one. Only an ordered queue needs their ``keys``.
         """
         at = self.end
         if (
@@ -379,7 +379,7 @@ class InFlightRecords:
             self.new.add(offset, Offset(offset + 1))
 
     def _nothing_at(self, first: Offset, last: Offset) -> None:
-        """Count offsets without a job as done."""
+        """Mark the offsets from ``first`` to ``last`` as done, because they have no record to deliver."""
         if first < self._loaded_end:
             among = range(first, last + 1) if last - first < len(self._jobs) else self._jobs
             for offset in [Offset(each) for each in among if first <= each <= last and each in self._jobs]:
@@ -418,7 +418,7 @@ class InFlightRecords:
         self._advance()
 
     def count_waiting(self, log_end: Offset) -> int:
-        """Return the number of jobs below ``log_end`` that can be acquired now. Later gaps in the log count too."""
+        """Return the number of jobs below ``log_end`` that wait for a worker. Unscanned gaps in the log count too."""
         return max(0, log_end - self.start - len(self._finished) - self.held - self.delayed - len(self.archiving))
 
     # --- acquisition --------------------------------------------------------------------------------------------------
@@ -517,7 +517,7 @@ class InFlightRecords:
         return job.attempts >= self._limits().attempts_max or job.acquisition >= ACQUISITIONS_MAX
 
     def unacquire(self, jobs: Sequence[AcquiredRange]) -> None:
-        """Undo acquisitions in the step in which they were decided, because these jobs do not fit into the response."""
+        """Undo acquisitions in the step in which they were decided, because these jobs are not sent after all."""
         for acquired in reversed(jobs):
             run = self._runs.find(acquired.first)
             if run is not None:
@@ -611,7 +611,7 @@ class InFlightRecords:
     def accept_range(self, first: Offset, last: Offset, *, acquisition: int | None, member: str | None) -> bool:
         """Accept adjacent jobs together: the fast path of ``acknowledge`` with ACK.
 
-        Returns False, and changes nothing, unless the worker holds all of them.
+        If the worker does not hold all of them, nothing changes and False is returned.
         """
         runs: list[tuple[AcquiredRun, Offset, Offset]] = []
         single: list[Offset] = []
@@ -708,8 +708,8 @@ class InFlightRecords:
     def revive(self, offset: Offset, acquisition: int, now_ms: int) -> bool:
         """Make a dead job available again, with all its attempts. Returns False if it is not dead.
 
-        ``acquisition`` is the number of times that it was acquired, from its dead letter. With an order, the job is not
-        delivered before ``scan_again``.
+        ``acquisition`` is the number of times that it was acquired, from its dead letter. In an ordered queue, the job
+        is not delivered before ``scan_again``.
         """
         if offset in self._jobs:
             return False
@@ -738,7 +738,7 @@ def _together_after_expiries(job: InFlightRecord, attempts_max: int) -> int:
     """Return how many jobs a worker may have at once with the next attempt of this one, or 0 for any number.
 
     A worker that dies loses all its jobs, so each of them is suspected. One crash is ordinary. After the second, the
-    number halves with each attempt. The last one is alone, so only the job that kills its worker dies of that.
+    number halves with each attempt. The last attempt is alone, so only the job that crashes its worker ends as dead.
     """
     left = attempts_max - job.attempts - 1
     if not job.expiries or (job.expiries == 1 and left):

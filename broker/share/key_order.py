@@ -1,4 +1,4 @@
-"""The order of the jobs with equal keys in one share partition of an ordered queue. No I/O.
+"""The order of the records (jobs) with equal keys in one share partition of an ordered queue. No I/O.
 
 Each key has its unfinished jobs in the order of their offsets. The first one may be acquired, and the others are
 *blocked*. Nothing of this is stored: it follows from the log and the states of the jobs, so a new leader scans again.

@@ -1,4 +1,4 @@
-"""Finds the jobs in a partition's log, and cuts its batches down to the jobs that a worker gets."""
+"""Finds the records (jobs) for a share group in a partition's log, and cuts batches down to a worker's jobs."""
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator, Sequence
@@ -71,7 +71,7 @@ def _delta(span: RecordSpan) -> int:
 
 
 class SlicedBatches(NamedTuple):
-    """The batches for a worker. ``surplus`` did not fit, and the records of ``gone`` were removed from the log."""
+    """The batches for a worker. ``surplus`` has the jobs that did not fit, ``gone`` those removed from the log."""
 
     batches: list[bytes]
     acquired_ranges: list[AcquiredRange]

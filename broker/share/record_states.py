@@ -1,4 +1,4 @@
-"""The states of a share partition's records, and compact collections of record ranges. No I/O."""
+"""The states of a share partition's records (jobs), and compact collections of ranges of them. No I/O."""
 
 from bisect import bisect_left, bisect_right, insort
 from collections import deque
@@ -77,12 +77,12 @@ class AcquiredRange(NamedTuple):
         return AcquiredRange(first, last, *self[2:])
 
     def continues(self, before: "AcquiredRange") -> bool:
-        """Return whether the jobs follow those of ``before`` and were acquired as often."""
+        """Return whether these jobs directly follow those of ``before``, and all other fields are equal."""
         return self.first == before.last + 1 and self[2:] == before[2:]
 
 
 class StateUpdate(NamedTuple):
-    """A write for the share coordinator. A repeated one has the same number."""
+    """The changes to write to the share coordinator. ``number`` counts the writes, and stays the same in a retry."""
 
     number: int
     start: Offset

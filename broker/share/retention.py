@@ -1,4 +1,4 @@
-"""Deletes jobs that are done, in topics whose ``retention.groups`` names the groups that must have finished them."""
+"""Deletes records that all share groups in their topic's ``retention.groups`` have finished."""
 
 import asyncio
 

@@ -65,7 +65,7 @@ class FetchWaiter(Protocol):
         """Acquire jobs, since some are available. The request then stops waiting in all partitions."""
 
     def ended(self, share_partition: "SharePartition", refused: ApiError) -> None:
-        """The partition has another leader, or the group is gone."""
+        """Fail the wait with ``refused``, because the partition has another leader or the group is gone."""
 
 
 class AcquiredRecords(NamedTuple):
@@ -260,7 +260,7 @@ class SharePartition:
             self._try_complete()
 
     def configs_changed(self) -> None:
-        """Apply new configs to the requests that wait: the queue may resume after a pause, or give more locks."""
+        """Try the waiting requests again, since new configs may have ended a pause or raised the limit of locks."""
         if self._waiters:
             self._try_complete()
 

@@ -37,8 +37,8 @@ class ShareFetch(NamedTuple):
     """A request for up to ``jobs_max`` jobs, which waits up to ``wait_s`` if there are none.
 
     With a ``jobs_max`` of 0, it only reports which partitions have jobs. ``wait_id`` names it for
-    ``SharePartitionManager.stop_waiting``. A ``careful`` one gets fewer jobs together after failures, since such a
-    worker acknowledges all of them alike. With ``whole_batches``, it may get a few jobs more than ``jobs_max``.
+    ``SharePartitionManager.stop_waiting``. With ``careful``, it gets fewer jobs at once after failures, for a worker
+    that releases all jobs if one fails. With ``whole_batches``, it may get a few jobs more than ``jobs_max``.
     """
 
     keys: tuple[SharePartitionKey, ...]
@@ -131,7 +131,7 @@ class DelayedShareFetch:
 def acquire_now(
     fetch: ShareFetch, found: list[SharePartition], refused: dict[SharePartitionKey, ApiError]
 ) -> tuple[list[AcquiredRecords], list[SharePartitionKey]]:
-    """Acquire what is available now, in the order of the fetch's partitions. Adds errors to ``refused``."""
+    """Return the jobs acquired now and, if ``jobs_max`` is 0, the partitions with jobs. Adds errors to ``refused``."""
     left, size = fetch.jobs_max, fetch.max_bytes
     acquired_records: list[AcquiredRecords] = []
     available = []
@@ -240,7 +240,7 @@ def confirmed(
     results: Sequence[ErrorCode],
     errors: Mapping[SharePartition, ErrorCode],
 ) -> tuple[ErrorCode, ...]:
-    """Return the results of acknowledgements, now that their partitions are committed or have ``errors``."""
+    """Return the acknowledgements' ``results``, each replaced by its partition's error if that failed to commit."""
     if not errors:
         return tuple(results)
     failed = {share_partition.key: error for share_partition, error in errors.items()}
@@ -506,7 +506,7 @@ class SharePartitionManager:
         return ShareFetchResult(sent, refused, available, confirmed(acknowledgements, results, errors), is_throttled)
 
     async def _wait_for_reservation(self, fetch: ShareFetch) -> bool:
-        """For a fetch without a wait, briefly await its group's pending rate reservation. Returns False without one."""
+        """If the fetch has no wait time, briefly await its group's pending rate slot. Returns whether there was one."""
         permits = self._permits.get(fetch.keys[0].group) if fetch.keys and not fetch.wait_s else None
         if permits is None or permits.response is None:
             return False
@@ -545,7 +545,7 @@ class SharePartitionManager:
         return waiting
 
     def stop_waiting(self, wait_id: int) -> None:
-        """End the wait of a request, which completes with what it has."""
+        """End the wait of the fetch with this ``wait_id``, so that it responds at once."""
         if (waiting := self._waiting.get(wait_id)) is not None:
             waiting.end()
 

@@ -1,4 +1,4 @@
-"""Describes the audit log's changes of the metadata: users, permissions, quotas, topics, moves and settings."""
+"""Describes metadata changes for the audit log: of users, permissions, quotas, topics, reassignments and configs."""
 
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple

@@ -63,7 +63,7 @@ _OF_ADMINISTRATORS = frozenset(get_args(SecurityRequest))
 class AuthorizedProduce(NamedTuple):
     """The part of a produce request that is allowed.
 
-    ``complete`` adds the other results to the response. It is None if the whole request is allowed.
+    ``complete`` adds the errors of the refused partitions to the response. It is None if the whole request is allowed.
     """
 
     request: ProduceRequest
@@ -89,7 +89,7 @@ class RequestAuthorizer:
         return self.caller.is_checked
 
     def handles(self, request: Request) -> bool:
-        """Return whether the request must go through ``begin``, as all must in mode ``on``.
+        """Return whether the request must go through ``begin``, as all must in security mode ``on``.
 
         In mode ``trial``, two kinds must. For a schema request, only the registry knows what would be refused. And
         ConnectAccessRequest is answered here, from the ACLs.
@@ -256,7 +256,7 @@ class RequestAuthorizer:
         return response
 
     def _connect_access(self, connector: str, has_own_offsets: bool) -> ConnectAccess:
-        """Return which of Connect's topics the ACLs allow the client."""
+        """Return whether the ACLs let the client read and write Connect's topics of offsets and of tables."""
         caller, own = self.caller, own_offsets_topic(connector)
 
         def allows(operation: Operation, topic: str) -> bool:
@@ -314,7 +314,7 @@ class RequestAuthorizer:
     # --- partitions that are allowed one by one ----------------------------------------------------------------------
 
     def _refused(self, operation: Operation, topic_ids: Iterable[TopicId]) -> dict[TopicId, ApiError]:
-        """Return the topics among these that the client may not use in this way, and why."""
+        """Return an error for each of these topics that is unknown, or on which the client lacks ``operation``."""
         image, refused = self._image(), dict[TopicId, ApiError]()
         for topic_id in set(topic_ids):
             topic = image.topic_by_id(topic_id)

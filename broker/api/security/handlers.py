@@ -190,7 +190,7 @@ PAUSE_S = 0.1
 
 
 class SecurityModeHandler:
-    """Sets the mode. ``security`` returns the committed users, and the present mode.
+    """Sets the cluster's security mode. ``security`` returns the committed users and the present mode.
 
     ``without_tls`` returns a problem for each other node that does not accept TLS.
     """
@@ -211,7 +211,7 @@ class SecurityModeHandler:
         self._has_secret = has_secret
 
     async def set(self, request: SetModeRequest) -> ConfigsAltered:
-        """Set the mode.
+        """Set the cluster's security mode.
 
         Raises ApiError: INVALID_REQUEST if a mode other than ``open`` is requested and the nodes have no secret. Mode
         ``on`` with TLS also needs a super user, and all nodes must accept TLS.
@@ -293,7 +293,7 @@ def list_quotas(quotas: Quotas) -> ListQuotasResponse:
 
 
 def list_refusals(trial: Trial, authorizer: Authorizer) -> ListRefusalsResponse:
-    """Return the refusals for which the client still lacks the permission."""
+    """Return the refusals recorded in security mode ``trial`` for which the client still lacks the permission."""
     found = (
         Refusal(*source, *lack, *times)
         for source, lack, times in trial

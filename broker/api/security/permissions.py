@@ -1,6 +1,6 @@
 """The permissions that each request of the SDK's protocol needs, by analogy with Kafka's requests.
 
-They are enforced only in mode ``on``, where a request without a row is refused.
+They are enforced only in security mode ``on``, where a request without a row in PERMISSIONS is refused.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -81,7 +81,7 @@ ResourceNames = Callable[[Any, MetadataImage], Iterable[str | None]]
 
 
 class PerName(NamedTuple):
-    """A permission that a request needs for each resource that it names; otherwise all of it is refused.
+    """A permission that a request needs for each resource that it names; if one lacks it, the whole request is refused.
 
     With ``or_cluster``, the same permission for the cluster is enough.
     """

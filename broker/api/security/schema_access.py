@@ -77,7 +77,7 @@ def _permission(operation: Operation, subject: str) -> tuple[Operation, str]:
 
 
 def _needs(request: SchemasRequest) -> Iterator[tuple[Operation, str]]:
-    """Yield each operation that a request needs, with its subject. One that includes the others comes first."""
+    """Yield each operation that a request needs, with its subject. An operation that implies the others comes first."""
     path = split_path(request.path)[1]
     match path:
         case ("subjects" | "config" | "mode", subject, *_) | ("compatibility", _, subject, *_):
@@ -296,7 +296,7 @@ class SchemaAccess:
         return any(name.startswith(team) for name in self._readable)
 
     def _owns(self, subject: str) -> bool:
-        """Return whether the subject belongs to a topic that the caller may describe."""
+        """Return whether the caller may describe the subject, the subject's topic, or the whole registry."""
         return self._may("describe", subject) or self._describes(self._topic_of(subject) or SCHEMA_TOPIC)
 
     def _topic_of(self, subject: str) -> str | None:
@@ -311,7 +311,7 @@ class SchemaAccess:
         return self._caller.is_allowed(operation, "topic", topic, self._caller.host)
 
     def _may(self, operation: Operation, subject: str) -> bool:
-        """Return whether the caller may do this with a subject. Only a topic's writers register its schemas."""
+        """Return whether the ACLs allow ``operation`` on a subject. Only a topic's writers register its schemas."""
         by_registry = operation != "write" or _topic_in(subject) is None
         return self._allows(*_permission(operation, subject)) or (by_registry and self._allows(operation, SCHEMA_TOPIC))
 

@@ -32,7 +32,7 @@ class _Pool:
         self._heap = sorted((loads[member], member) for member in self.members)
 
     def least(self, loads: Mapping[str, int]) -> str:
-        """Return the subscriber with the fewest partitions. One that has lost some since ``count`` may be missed."""
+        """Return the subscriber with the fewest partitions. A load that fell since ``count`` may be overlooked."""
         heap = self._heap
         while heap[0][0] != loads[member := heap[0][1]]:
             heapq.heapreplace(heap, (loads[member], member))

@@ -76,7 +76,7 @@ def check_session(limits: GroupLimits, request: JoinGroupRequest) -> None:
 
 
 def rebalance_ms(request: JoinGroupRequest) -> int:
-    """Return how long this member may take to join, in milliseconds."""
+    """Return the member's rebalance timeout in milliseconds: how long a rebalance waits for it to rejoin."""
     return min(request.rebalance_timeout_ms or request.session_timeout_ms, REBALANCE_MS_MAX)
 
 

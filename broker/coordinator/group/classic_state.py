@@ -139,7 +139,7 @@ class ClassicGroup:
         return GroupRecord(GroupKey(GROUP, self.group_id), value)
 
     def read_topics(self) -> set[str] | None:
-        """Return the topics to which the members subscribe, or None unless all are readable in a stable group."""
+        """Return the members' subscribed topics. None means: not a stable group of consumers, or not decodable."""
         if self.protocol_type != CONSUMERS or self.state is not ClassicGroupState.STABLE:
             return None
         topics: set[str] = set()

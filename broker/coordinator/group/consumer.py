@@ -120,7 +120,7 @@ def _given(blocked: AssignedPartitions, current: CurrentValue, epoch: int, targe
 
 
 class HeartbeatSender(NamedTuple):
-    """Who has sent a heartbeat, and whether the cluster's feature level allows storing that."""
+    """The client that sent a heartbeat. ``is_stored`` is whether the feature level allows storing its identity."""
 
     identity: ClientIdentity | None
     is_stored: bool = True
@@ -264,7 +264,7 @@ def _admit(
     owned: AssignedPartitions | None,
     limits: GroupLimits,
 ) -> SubscribedTopics | None:
-    """Add a new member or check the epoch of an existing one. Returns its subscription so far; None if new."""
+    """Add a new member or check an existing one's epoch. Returns its previous subscription, or None if it is new."""
     group = decision.group
     member = group.members.get(member_id)
     if request.member_epoch != JOIN_EPOCH:
@@ -284,7 +284,7 @@ def _admit(
 
 
 def take_over(decision: ConsumerGroupDecision, old: str, new: str) -> SubscribedTopics:
-    """Give everything that a static member had to its new process (KIP-345). Returns its subscription."""
+    """Move a static member's state from member id ``old`` to ``new`` (KIP-345). Returns its subscription."""
     group = decision.group
     member, target = group.members[old], group.target.get(old)
     decision.remove_member(old)
@@ -307,7 +307,7 @@ def _change_identity(
     now: ClientIdentity | None,
     topics: TopicLookup,
 ) -> bool:
-    """Return whether a member with a pattern may see other topics with its new identity.
+    """Return whether the topics that a member with a pattern may see differ between its old and its new identity.
 
     If so, its partitions are revoked at once, since the next target may take a while, unless ``before`` is unknown.
     """

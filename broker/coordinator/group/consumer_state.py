@@ -40,7 +40,7 @@ EMPTY_SUBSCRIPTION = MemberValue(None, None, "", (), DEFAULT_REBALANCE_MS, None)
 
 
 def subscription_of(subscription: MemberValue) -> SubscribedTopics:
-    """Return the topics to which the member subscribes."""
+    """Return the topic names and the pattern to which a member subscribes."""
     return subscription.topics, subscription.regex
 
 

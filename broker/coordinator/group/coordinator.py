@@ -110,7 +110,7 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
             )
 
     async def first_target(self, group_id: str, member_epoch: int) -> bool:
-        """If the group has one member, wait briefly for its target. Returns whether its epoch is above the member's."""
+        """Wait briefly for a one-member group's target assignment. Returns whether it is newer than the member's."""
         task, group = self._assigning.get(group_id), self.state.groups.get(group_id)
         if not isinstance(group, ConsumerGroupState | ShareGroupState) or len(group.members) != 1:
             return False
@@ -142,7 +142,7 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
     # --- transactions ------------------------------------------------------------------------------------------------
 
     def append_marker(self, marker: Marker, *, raises_epoch: bool) -> Offset:
-        """Append and replay the end of a transaction. See Replica.append_marker."""
+        """Append and replay a transaction marker, and return the log end offset. See ``Replica.append_marker``."""
         self.flush()
         self.require_leader()
         self.end = self.replica.append_marker(marker, raises_epoch=raises_epoch)
@@ -184,7 +184,7 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
         )
 
     def sweep_steps(self) -> Iterator[None]:
-        """Remove expired offsets and groups. Raises ApiError."""
+        """Remove expired offsets and groups, yielding between steps so that other tasks can run. Raises ApiError."""
         work = 0
         for group_id in self.state.all_ids():
             held = list(self.state.offsets.partitions_of(group_id))
@@ -401,7 +401,7 @@ async def _left(shard: GroupCoordinatorContext, group_id: str, done: StateChange
 def group_id_error(group_id: str, *, may_be_empty: bool = False) -> str | None:
     """Return why a group cannot have this id, or None.
 
-    Old Kafka clients without a group id commit and fetch offsets under the empty one. No group with members has it.
+    Old Kafka clients without a group id commit and fetch offsets under the empty id, but cannot join that group.
     """
     if not group_id and not may_be_empty:
         return "the group id is empty"
@@ -571,7 +571,7 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         return self._authorizer.visibility(identity)
 
     def _check_security(self) -> None:
-        """Inform the shards if users, ACLs or the mode have changed."""
+        """Inform the shards if users, ACLs or the security mode have changed."""
         if (security := self._manager.image.security) is not self._security:
             self._security, self._authorizer = security, None
             self._permissions_version += 1
@@ -618,7 +618,7 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
 class GroupProgress(NamedTuple):
     """A group with the number of its members, and its committed offsets in topics that exist.
 
-    ``assigned`` has the partitions of its members. The consumer protocol names topics by id: ``assigned_by_id``.
+    ``assigned`` has the partitions of its members. With the consumer protocol, they are in ``assigned_by_id``.
     """
 
     group_id: str
@@ -639,7 +639,7 @@ def progress_in_pieces(
     """Yield the first groups by name: at most ``groups_max``, with at most ``offsets_max`` partitions in total.
 
     They come in pieces, between which the tables may change. A group with more than ``of_group_max`` partitions is left
-    out, since it would be one long step.
+    out, since it would block the event loop for too long.
     """
     found: list[GroupProgress] = []
     left, in_piece = offsets_max, 0

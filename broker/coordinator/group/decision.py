@@ -238,11 +238,11 @@ OFFSETS_TOPIC_CONFIGS = {
 
 
 def is_internal(topic: str) -> bool:
-    """Return whether clients may only read this topic."""
+    """Return whether this is an internal topic, which clients may read but not write."""
     return topic in INTERNAL_TOPICS
 
 
 def leaderless(image: MetadataImage, topic: str) -> tuple[tuple[int, BrokerId], ...]:
-    """Return the partitions of an internal topic that no coordinator serves, each with its first replica."""
+    """Return the number and the first replica of each partition of an internal topic that has no leader."""
     partitions = image.topics[topic].partitions if topic in image.topics else ()
     return tuple((number, state.replicas[0]) for number, state in enumerate(partitions) if state.leader is None)

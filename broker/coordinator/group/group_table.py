@@ -152,7 +152,7 @@ class GroupTable:
         return len(self.groups), len(self.offsets)
 
     def check_capacity(self, *, joins: bool, group_id: str) -> None:
-        """Raise ApiError if the request would create a group, and this broker has reached ``group.max.groups``."""
+        """Raise ApiError if a join (``joins``) or a commit would create a group beyond ``group.max.groups``."""
         if group_id in (self.groups if joins else self.offsets):
             return
         if self.count_all()[0 if joins else 1] >= self.limits.groups_max:
@@ -224,8 +224,8 @@ class GroupTable:
     def read_topics(self, group: AnyGroup | None) -> set[str] | None:
         """Return the topics that the members read, or None if the coordinator cannot know them.
 
-        It cannot for a classic group that is not of consumers, or that is rebalancing and may read other topics
-        afterwards.
+        They are unknown for a classic group whose members are not consumers, or that is rebalancing and may read other
+        topics afterwards.
         """
         if group is None or not group.members:
             return set()

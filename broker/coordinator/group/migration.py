@@ -147,7 +147,7 @@ def _assigned(group: ClassicGroup, member: ClassicMember) -> ByTopic:
 
 
 def _subscription(group: ClassicGroup, member: ClassicMember) -> tuple[MemberValue, ByTopic]:
-    """Return the member's description, and the partitions that it owned when it joined."""
+    """Return a classic member's metadata as a consumer group stores it, and the partitions it owned when it joined."""
     metadata = member.metadata(group.protocol) or next((bytes(p.metadata) for p in member.protocols), b"")
     try:
         subscription, owned = decode_subscription_by_topic(metadata)
@@ -264,7 +264,7 @@ def assignment_bytes(partitions: AssignedPartitions, names: Mapping[TopicId, str
 class MixedProtocol:
     """Handles the requests of classic members in a consumer group.
 
-    ``pending`` has, by group, ids given to members that have not joined (KIP-394).
+    ``pending`` has, for each group, the member ids that were given to members that have not joined yet (KIP-394).
     """
 
     def __init__(self, limits: GroupLimits, timers: Timers[GroupTimerKey], topics: TopicLookup) -> None:
@@ -420,7 +420,7 @@ class MixedProtocol:
         return GroupResult(decision.records, [(waiter, HeartbeatResponse(ErrorCode.REBALANCE_IN_PROGRESS))])
 
     def leave(self, group: ConsumerGroupState, request: LeaveGroupRequest, waiter: ResponseHandle) -> GroupResult:
-        """Decide on a LeaveGroup request. All members that leave do so in one epoch."""
+        """Decide on a LeaveGroup request. The group epoch rises only once, however many members leave."""
         gone: dict[str, None] = {}
         left = tuple(self._leave_one(group, leaving, gone) for leaving in request.members)
         return GroupResult(remove(group, gone), [(waiter, LeaveGroupResponse(ErrorCode.NONE, left))])

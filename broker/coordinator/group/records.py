@@ -124,9 +124,9 @@ class ClassicMetadata(_Struct, frozen=True):
 class MemberValue(_Struct, frozen=True):
     """The metadata that a member of a consumer group has sent in its heartbeats.
 
-    ``regex`` selects further topics besides ``topics``. ``classic`` is set if the member uses the classic protocol. A
-    member with a ``regex`` has the ``identity`` by whose permissions that is resolved. Unless ``stores_identity`` is
-    true, it is not encoded, and the next coordinator learns it from the member's next heartbeat.
+    ``regex`` selects further topics besides ``topics``. ``classic`` is set if the member uses the classic protocol.
+    With a ``regex``, ``identity`` is the client whose ACLs limit the matches. It is encoded only if ``stores_identity``
+    is true; otherwise the next coordinator learns it from the member's next heartbeat.
     """
 
     instance_id: str | None

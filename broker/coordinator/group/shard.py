@@ -181,7 +181,7 @@ class GroupCoordinatorShard(GroupTable):
         prepared: migration.Upgrade | None = None,
         sender: consumer.HeartbeatSender = consumer.UNKNOWN_SENDER,
     ) -> GroupResult:
-        """Decide on a heartbeat of the consumer protocol. ``prepared`` is used unless outdated. Raises ApiError."""
+        """Decide on a ConsumerGroupHeartbeat. ``prepared`` is an upgrade computed in advance. Raises ApiError."""
         if request.member_epoch == JOIN_EPOCH:
             self.check_capacity(joins=True, group_id=request.group_id)
         existing = self.groups.get(request.group_id)
@@ -261,7 +261,7 @@ class GroupCoordinatorShard(GroupTable):
     def set_target(
         self, group: ConsumerGroupState | ShareGroupState, computed: ComputedTarget, now_s: float
     ) -> tuple[GroupResult, bool]:
-        """Decide on a target that was computed in the background. Also returns whether that target is up to date."""
+        """Decide on a target assignment from the background. Also returns whether it is for the newest group epoch."""
         decision = _decision_about(group)
         is_newest = write_target(decision, computed)
         if isinstance(group, ShareGroupState):

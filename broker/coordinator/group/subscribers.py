@@ -61,7 +61,7 @@ class Subscribers:
         return Subscribers(entries, identities)
 
     def resolved(self, topics: TopicLookup) -> Iterator[ResolvedSubscription]:
-        """Yield the subscriptions. One with a pattern is split by what its members may see."""
+        """Yield the subscriptions with their matched topics. One with a pattern is split by its members' ACLs."""
         for (names, regex), members in self:
             if not regex:
                 yield ResolvedSubscription(names, (), members)

@@ -64,7 +64,7 @@ class TargetDecision(DecisionBuilder[Any]):
 
 
 class TargetInput(NamedTuple):
-    """A copy of everything from which a target is computed. ``subscriptions`` has topic names and their members."""
+    """An immutable copy of everything from which a group's target assignment is computed."""
 
     epoch: int
     metadata_hash: int
@@ -123,7 +123,7 @@ def _hash_of(topics: Mapping[str, tuple[TopicId, int]], subscriptions: list[Reso
 def retarget(decision: TargetDecision, topics: TopicLookup, *, changed: bool, later: AssignLater | None = None) -> None:
     """Start a new group epoch if members, subscriptions or topics have changed, and compute its target assignment.
 
-    A large group is left to ``later``, if there is one.
+    If ``later`` is given, it is called instead to compute the target of a large group in the background.
     """
     group = decision.group
     if later is None or not _is_large(group, topics):

@@ -65,7 +65,7 @@ def find(table: SchemaTable, subject: str, schema: CheckedSchema, *, deleted: bo
 
 
 def look_up(table: SchemaTable, subject: str, found: CompressedVersion | None, *, deleted: bool) -> RegistryResult:
-    """Return the response to a lookup whose result is ``found``. Raises RegistryError if that is None."""
+    """Return the response to a lookup that has found the version ``found``. Raises RegistryError if it is None."""
     existing(table, subject, deleted=deleted)
     if found is None:
         raise RegistryError(40403, f"{subject[:200]} has no version with this schema")
@@ -96,7 +96,7 @@ def register(
     *,
     validate_only: bool = False,
 ) -> RegistryResult:
-    """Decide on a new version of a subject. ``found`` has its incompatibilities. Raises RegistryError."""
+    """Decide on a new version of a subject. ``found`` lists the schema's incompatibilities. Raises RegistryError."""
     check_subject(subject)
     mode, before = table.mode(subject), table.versions(subject, deleted=True)
     if wanted.id is not None:
@@ -236,7 +236,7 @@ POLICIES = ("STRICT", "LENIENT")
 
 
 def config(table: SchemaTable, method: str, subject: str, request: RegistryRequest) -> RegistryResult:
-    """Handle a request about settings. Without a subject, they are the whole registry's. Raises RegistryError."""
+    """Handle a request about a subject's settings, or the registry's if ``subject`` is empty. Raises RegistryError."""
     own = table.own_config(subject)
     if method == "PUT":
         _check_writable(table, subject)
@@ -355,7 +355,7 @@ def delete_context(table: SchemaTable, name: str) -> RegistryResult:
 
 
 def handle(table: SchemaTable, request: RegistryRequest) -> RegistryResult:
-    """Handle a request. Raises RegistryError."""
+    """Handle a request that carries no schema: a read, a deletion, or a change of settings. Raises RegistryError."""
     if (found := read(table, request)) is not None:
         return found
     for_good = request.flag("permanent")

@@ -131,7 +131,7 @@ class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
             raise RegistryError(TIMED_OUT, reason, "Try again.") from None
 
     async def _decided(self, shard: SchemaCoordinatorContext | None, request: SchemasRequest) -> SchemasResponse:
-        """Decide on a request. Without a shard, the registry is empty."""
+        """Decide on a request. ``shard`` is None if `__schemas` does not exist yet, so that the registry is empty."""
         parsed_request = parse_request(request)
         table = SchemaTable() if shard is None else shard.state
         try:

@@ -68,7 +68,7 @@ def read(table: SchemaTable, request: RegistryRequest) -> RegistryResult | None:
 
 
 def _owners(table: SchemaTable, request: RegistryRequest) -> RegistryResult | None:
-    """List the owners of the schema that a request names. Raises RegistryError."""
+    """List the subjects that have the requested schema or refer to it; None for other paths. Raises RegistryError."""
     match request.path:
         case "subjects", subject, "versions", number:
             deleted = request.flag("deleted") or version_number(number) is not None
@@ -83,7 +83,7 @@ def _owners(table: SchemaTable, request: RegistryRequest) -> RegistryResult | No
 
 
 def shown(version: AnyVersion) -> dict[str, Any]:
-    """Return a version as a document. Empty fields are left out."""
+    """Return a version as the JSON document of a response. Empty fields are left out."""
     found = {"subject": version.subject, "version": version.version, "id": version.id, **_content(version)}
     return found | ({"deleted": True} if version.deleted else {})
 
@@ -99,7 +99,7 @@ def _content(version: AnyVersion) -> dict[str, Any]:
 
 
 def guid(version: AnyVersion) -> str:
-    """Return the id that a schema has in all registries."""
+    """Return a schema's GUID. It is derived from the schema's content, so it is the same in all registries."""
     return str(uuid.UUID(bytes=base64.b64decode(version.identity)))
 
 
@@ -135,7 +135,7 @@ def _subjects(table: SchemaTable, request: RegistryRequest) -> list[str]:
 
 
 def _with_prefix(request: RegistryRequest, subjects: Iterable[str]) -> list[str]:
-    """Return the subjects that match ``subjectPrefix``. Without one, or after ``:*:``, all contexts are searched."""
+    """Return the subjects that match ``subjectPrefix``, in all contexts if it is missing or starts with ``:*:``."""
     prefix = request.query.get("subjectPrefix", ":*:")
     if prefix.startswith(":*:"):
         return [subject for subject in subjects if without_context(subject).startswith(prefix[3:])]

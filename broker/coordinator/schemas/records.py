@@ -131,7 +131,7 @@ def _by_name(first: list[SchemaRule] | None, second: list[SchemaRule] | None) ->
 
 
 class SchemaReference(msgspec.Struct, frozen=True):
-    """A schema that another one uses under ``name``. A subject without a context is in that of the other schema."""
+    """A reference, under ``name``, to a version of another subject. Its context defaults to the referring schema's."""
 
     name: str
     subject: str
@@ -186,7 +186,7 @@ class HighestIds(msgspec.Struct, frozen=True):
 
 
 class RegistryRecord(NamedTuple):
-    """A change. ``kind`` is SCHEMA, CONFIG, MODE or NOOP. Without a value, what the key names is deleted."""
+    """A record of `__schemas`. ``kind`` is SCHEMA, CONFIG, MODE or NOOP. If ``value`` is None, it is a tombstone."""
 
     kind: str
     subject: str

@@ -16,7 +16,7 @@ VERSION_MAX = (1 << 31) - 1
 
 
 class RegistryRequest(NamedTuple):
-    """A request. Names in the path are decoded, and have their context."""
+    """A parsed request to the registry. Subject names in the path are decoded, and qualified with their context."""
 
     method: str
     path: tuple[str, ...]

@@ -292,7 +292,7 @@ class SchemaTable:
     # --- settings ----------------------------------------------------------------------------------------------------
 
     def own_config(self, subject: str) -> RegistryConfig | None:
-        """Return the settings of a subject, of a context such as ``:.staging:``, or, for an empty text, of all."""
+        """Return the settings that are set on a subject, a context such as ``:.staging:``, or (empty) the registry."""
         return self._configs.get(subject)
 
     def config(self, subject: str) -> RegistryConfig:
@@ -313,7 +313,7 @@ class SchemaTable:
 
 
 def _scopes(subject: str) -> list[str]:
-    """Return the names under which a subject may have settings, the nearest first."""
+    """Return the scopes whose settings apply to a subject: itself, its context, and the empty name of the registry."""
     return list(dict.fromkeys((subject, in_context(context_of(subject), ""), "")))
 
 

@@ -100,7 +100,7 @@ class ShareCoordinatorContext(
         return self._hold.keeps
 
     def sweep_steps(self) -> Iterator[None]:
-        """Delete what was obsolete at the last sweep, and write new snapshots in place of old ones. Raises ApiError."""
+        """Trim the log below what the last sweep found obsolete, and renew old snapshots. Raises ApiError."""
         if self._is_held():
             return
         is_committed = self.replica.high_watermark >= self._replaced_below

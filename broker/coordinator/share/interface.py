@@ -44,7 +44,7 @@ class Persister(Protocol):
         """Remove the share state, if there is any with this or a lower state epoch."""
 
     async def summary(self, key: SharePartitionKey) -> ShareSummary | None:
-        """Return the share state, or None if there is none."""
+        """Return a share partition's state epoch, start offset and finished job count, or None if it has no state."""
 
     async def end(self, key: SharePartitionKey) -> Offset:
         """Return the end of the partition's committed records."""

@@ -209,8 +209,8 @@ async def write_progress(
 ) -> None:
     """Replace the group's share state in a partition by ``stored``, acting as its leader. Raises ApiError.
 
-    The records of all jobs must have been written in leader epochs up to ``epoch``. With ``state_epoch``, a state that
-    was reset again is left as it is.
+    The records of all jobs must have been written in leader epochs up to ``epoch``. If ``state_epoch`` is given and the
+    state has another one, nothing is written.
     """
     present = _checked(await states.execute_with_retries(ReadState(key, epoch)))
     if state_epoch not in (None, present.state_epoch):

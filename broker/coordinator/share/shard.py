@@ -191,7 +191,7 @@ def _number(tagged: dict[int, bytes], tag: int) -> int:
 
 
 class StateBatches:
-    """Sorted ranges that do not overlap. Offsets outside of them were never acquired."""
+    """The states of jobs, as sorted ranges of offsets that do not overlap. Other offsets were never acquired."""
 
     def __init__(self, ranges: Iterable[StateBatch] = ()) -> None:
         self._ranges: list[StateBatch] = list(ranges)

@@ -39,7 +39,7 @@ _FINAL = frozenset(
 async def join_transaction(
     join: AddPartitions, replica: Replica, transaction: TransactionOf, *, retry: ErrorCode
 ) -> None:
-    """Wait until the partition is in the transaction; then append without an await. Raises ApiError otherwise.
+    """Wait until the partition is in the transaction, or raise ApiError. The caller must then append without an await.
 
     ``retry`` is the error code for a temporary failure, since clients of Produce and of groups retry different ones.
     """

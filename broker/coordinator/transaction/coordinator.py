@@ -352,7 +352,7 @@ def _status_of(name: str, transaction: TransactionMetadata, request: OpenInParti
 
 
 def _identity_before(transaction: TransactionMetadata) -> ProducerIdentity:
-    """Return the identity that the producer had in the transaction that has just ended."""
+    """Return the producer id and epoch that the producer had in the transaction that has just ended."""
     if transaction.epoch:
         return ProducerIdentity(transaction.producer_id, transaction.epoch - 1)
     return ProducerIdentity(transaction.previous_producer_id, EPOCH_MAX)

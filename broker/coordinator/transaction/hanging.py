@@ -132,7 +132,7 @@ class HangingTransactions:
         return found
 
     async def is_decided(self, replica: Replica, transaction: OpenTransaction) -> bool:
-        """Return whether an open transaction only lacks its marker. Raises ApiError."""
+        """Return whether the coordinator has already committed or aborted an open transaction. Raises ApiError."""
         [known] = await self.known([OpenPartitionTransaction(replica, replica.leader_epoch, transaction)])
         return known is not None and (known.is_decided or known.is_committed)
 

@@ -65,7 +65,7 @@ class ProducerIdentity(NamedTuple):
 
 
 class Transition(NamedTuple):
-    """The next state of a transactional id, or None if nothing must be written, and the identity for the response.
+    """The next state of a transactional id, or None if nothing must be written, and the producer's identity to return.
 
     Adding partitions that are in the transaction, or repeating an end that raises no epoch, writes the unchanged state
     again. A deposed coordinator cannot commit that record. Otherwise it could confirm a request about the current
@@ -85,7 +85,7 @@ def init(
     new_id: ProducerId | None,
     now_ms: int,
 ) -> Transition:
-    """Give the transactional id to a producer. ``requester`` is the identity that it already had, or None."""
+    """Decide on InitProducerId. ``requester`` is the producer id and epoch that the producer already had, or None."""
     if current is None:
         created = TransactionMetadata(_needed(new_id), 0, timeout_ms, updated_ms=now_ms)
         return Transition(created, identity_of(created))
@@ -203,7 +203,7 @@ def _identity_after(current: TransactionMetadata, commits: bool) -> ProducerIden
 
 
 def aborted(current: TransactionMetadata, new_id: ProducerId | None, now_ms: int) -> TransactionMetadata:
-    """Abort what is open, and raise the epoch, so that nothing of the current producer is stored any more."""
+    """Return the state PREPARE_ABORT with the next epoch, which fences the current producer."""
     return _ending(current, TransactionState.PREPARE_ABORT, new_id, now_ms)
 
 
@@ -226,7 +226,7 @@ def completed(current: TransactionMetadata, now_ms: int) -> TransactionMetadata:
 
 
 def identity_of(current: TransactionMetadata) -> ProducerIdentity:
-    """Return the identity of the id's current producer."""
+    """Return the producer id and epoch of the transactional id's current producer."""
     return ProducerIdentity(current.producer_id, current.epoch)
 
 

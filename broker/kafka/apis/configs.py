@@ -340,7 +340,7 @@ def _change(config: requests.AlterableConfig) -> ConfigOp:
 
 
 def _is_no_op(change: ConfigOp, target: _Resource, level: int) -> bool:
-    """Return whether a change deletes a config that cannot be set there.
+    """Return whether a change deletes a config that cannot be set on the resource ``target``.
 
     The quorum refuses such a change. Kafka ignores it, and its tools delete configs that only some releases know.
     """

@@ -118,7 +118,7 @@ def _once(results: list[ResponseFields], twice: set[str]) -> list[ResponseFields
 
 
 def _creation(topic: requests.CreatableTopic, *, validate_only: bool) -> CreateTopicRequest:
-    """Convert one topic of the request. Raises ApiError."""
+    """Convert one topic of Kafka's CreateTopics to an internal CreateTopicRequest. Raises ApiError."""
     assignments = None
     if topic.assignments:
         if topic.num_partitions != -1 or topic.replication_factor != -1:

@@ -45,7 +45,7 @@ T = TypeVar("T")
 async def call_for_groups(
     view: BrokerView, ids: Sequence[str], request: Callable[..., Request], reply: type[Any], result: Callable[..., T]
 ) -> list[T]:
-    """Send a ``request`` per chunk of ids, and return each group's entry. After a refusal, ``result`` builds it."""
+    """Send a ``request`` per chunk of ids, and return each group's entry. ``result`` builds the entries of errors."""
     groups: list[T] = []
     for some in pieces(ids, FEW_MAX):
         try:
@@ -179,7 +179,7 @@ async def _consumer(view: BrokerView, member: DescribedConsumer) -> ResponseFiel
 
 
 def java_host(host: str) -> str:
-    """Return an address as Java shows one without a host name."""
+    """Return an address as Java's InetAddress prints one without a host name: with a leading slash."""
     return f"/{host}" if host else ""
 
 

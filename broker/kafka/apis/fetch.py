@@ -241,7 +241,7 @@ class KafkaFetchSession(FetchSession):
         self._timing: Any = None
 
     def close(self) -> None:
-        """Remove all partitions, for good."""
+        """Remove all partitions and the long poll. The session cannot be used afterwards."""
         super().close()
         self._by_request.clear()
         self.poll = self.listed = None  # without cycles, it is freed at once
@@ -249,7 +249,7 @@ class KafkaFetchSession(FetchSession):
     # --- partitions --------------------------------------------------------------------------------------------------
 
     def put_topic(self, label: bytes, encoded: Sequence[bytes]) -> None:
-        """Apply some or all of the requested partitions of a topic."""
+        """Add or update the requested partitions of one topic. It may be called several times, with a part of them."""
         if self.listed is None:
             self._put_changed(label, encoded, needs_result=False)
             return
@@ -272,7 +272,7 @@ class KafkaFetchSession(FetchSession):
             self.put(label, decode_partition(partition, self.version, topic_id), needs_result)
 
     def _keep_only(self, decoded: DecodedFetch, listed: ListedTopics) -> list[SessionPartition]:
-        """Remove the partitions that a full request has not listed. Returns the others, in its order."""
+        """Remove the partitions that a full request has not listed. Returns the others, in the request's order."""
         order = list(chain.from_iterable(listed.values()))
         named = set(order)
         if len(named) < len(order):  # as in Kafka, the last position of a partition counts, and it has one result
@@ -328,7 +328,7 @@ class KafkaFetchSession(FetchSession):
         return self.response(self.poll) if self.poll.is_done else None
 
     def _throttled(self, pause_ms: int, *, is_full: bool) -> ResponseBuffers:
-        """Return an empty response. As in Kafka, it opens no session, but continues one."""
+        """Return an empty response with a throttle time. As in Kafka, it opens no session, but continues one."""
         if is_full:
             self._reads.sessions.withdraw_id(self)
         if not self.cached_size:
@@ -445,7 +445,7 @@ async def fetch(
     polls: LongPolls,
     elements_max: int = ELEMENTS_MAX,
 ) -> ResponseBuffers:
-    """Handle a larger request, and let other tasks run after every TURN partitions. Raises Malformed."""
+    """Handle a request above TASKLESS_BYTES_MAX, yielding after every TURN partitions. Raises Malformed."""
     decoded = await run_in_executor(partial(decode_fetch, frame, header.body_at, header.version, elements_max))
     if error := _accept(view, caller, header, decoded.request, polls):
         return _refusal(header, error)
@@ -466,7 +466,7 @@ async def fetch(
 
 
 def _unreadable(view: BrokerView, caller: KafkaClient, version: int, labels: Collection[bytes]) -> RefusedTopics:
-    """Return the topics that the client may not read. Mode ``trial`` only notes them."""
+    """Return the topics that the client may not read. In security mode ``trial`` they are recorded, not returned."""
     if not caller.evaluates_acls:
         return {}
     names = {label: topic_name(view.image, label, version) for label in labels}

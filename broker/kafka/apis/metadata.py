@@ -260,7 +260,7 @@ class MetadataHandler:
 
 
 class AuthorizedOperations(NamedTuple):
-    """The resources for which the client requests its authorized operations."""
+    """Whether the client requests its authorized operations on topics and on the cluster, and those operations."""
 
     topics: bool
     cluster: bool

@@ -87,7 +87,7 @@ async def commit_all(
     commit: OffsetCommitRequest,
     known: Callable[[ErrorCode], ErrorCode],
 ) -> responses.OffsetCommit:
-    """Commit the offsets of ``topics``. An invalid partition is refused alone.
+    """Commit the offsets of ``topics``. An invalid partition gets an error, and the others are still committed.
 
     ``known`` translates an error to one that the client's version knows.
     """

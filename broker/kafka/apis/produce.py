@@ -224,7 +224,7 @@ class KafkaProduce:
                     pending.refuse(topic_id, partition, *refusal)
 
     def _late(self, topics: ProducedTopics) -> dict[int, tuple[str, int, Buffer]]:
-        """Return those of the refused partitions that this broker may soon lead, by their index in the request."""
+        """Return the refused partitions that this broker may soon lead, with their batches, by index in the request."""
         named = [(name, partition, records or b"") for name, partitions in topics for partition, records in partitions]
         may_come = self._view.api.new_partitions.may_come
         return {index: named[index] for index, result in enumerate(self._pending.results) if may_come(result)}
@@ -279,7 +279,7 @@ class KafkaProduce:
 
 
 def _request_refusal(caller: KafkaClient, topics: ProducedTopics, name: str | None, version: int) -> _Refusal | None:
-    """Return the error of all partitions, if there is one. ``name`` is the request's transactional id."""
+    """Return an error that applies to all partitions, or None. ``name`` is the request's transactional id."""
     if version < _OLDEST:
         message = f"Produce is supported from version {_OLDEST} on, not in {version}; update the client"
         return ErrorCode.UNSUPPORTED_VERSION, message

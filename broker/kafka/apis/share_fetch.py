@@ -129,7 +129,7 @@ def _plan_fetch(
 def _denied(
     view: BrokerView, caller: KafkaClient, keys: Sequence[SharePartitionKey]
 ) -> dict[SharePartitionKey, ApiError]:
-    """Return errors for the partitions that the client may not read. Pass all of the session's, not just new ones."""
+    """Return errors for those ``keys`` that the client may not read. Pass all partitions of the share session."""
     if not caller.evaluates_acls:
         return {}
     topics = filter(None, map(view.image.topic_by_id, {key.topic_id for key in keys}))

@@ -107,7 +107,7 @@ def _member(member: DescribedShareMember) -> ResponseFields:
 async def describe_share_group_offsets(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeShareGroupOffsets
 ) -> responses.DescribeShareGroupOffsets:
-    """Handle DescribeShareGroupOffsets. Without topics, it covers all for which the group has state."""
+    """Handle DescribeShareGroupOffsets. If no topics are named, all in which the group has state are described."""
     return {"groups": [await _described(view, group) for group in request.groups]}
 
 

@@ -228,7 +228,7 @@ async def init_producer_id(
 async def _init_transactional(
     view: BrokerView, header: RequestHeader, transactional_id: str, request: requests.InitProducerId
 ) -> responses.InitProducerId:
-    """Give a transactional id to this producer."""
+    """Handle InitProducerId for a producer with a transactional id, by asking the transaction coordinator."""
     known = (field(request, "producer_id", -1), field(request, "producer_epoch", -1))
     internal_request = InitTransactionsRequest(
         transactional_id,

@@ -150,7 +150,7 @@ _ABOUT_LEADERS = frozenset({ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_L
 
 
 def current_leader(error: ErrorCode, leader: BrokerId | None, epoch: LeaderEpoch | None, tag: int) -> bytes:
-    """Return a partition's tags.
+    """Return the encoded tagged fields of a partition in a Produce or Fetch response.
 
     They name the leader if the error is about leadership and this broker knows the leader.
     """

@@ -443,7 +443,7 @@ def id_of(uuid: UUID | None) -> TopicId | None:
 
 
 def repeated(names: Iterable[T]) -> set[T]:
-    """Return what is named more than once. Kafka refuses requests that do this with INVALID_REQUEST."""
+    """Return the names that occur more than once. Kafka refuses such duplicates with INVALID_REQUEST."""
     return {name for name, times in Counter(names).items() if times > 1}
 
 

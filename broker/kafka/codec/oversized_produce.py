@@ -35,7 +35,7 @@ def omitted_size(records: memoryview) -> int | None:
 
 
 class OversizedProduce:
-    """A request of ``length`` bytes. ``kept`` is its copy, which has at most ``bytes_max``."""
+    """An incoming Produce request of ``length`` bytes. ``kept`` is its shortened copy, of at most ``bytes_max``."""
 
     def __init__(self, length: int, bytes_max: int) -> None:
         self.kept = bytearray()
@@ -47,7 +47,7 @@ class OversizedProduce:
         self._wanted: int | None = next(self._steps)  # None: all fields are read
 
     def feed(self, data: memoryview) -> memoryview:
-        """Read bytes of the request, and return those that follow it. Raises Malformed."""
+        """Consume the next bytes of the request, and return the part of ``data`` after its end. Raises Malformed."""
         data, rest = data[: self.missing], data[self.missing :]
         self.missing -= len(data)
         while self._wanted is not None and (data or not self._wanted):

@@ -45,8 +45,8 @@ def first_epoch(now_ms: int) -> int:
 def begin(decision: ShareGroupDecision, names: Iterable[str], find_topic: FindTopic, start: str, now_ms: int) -> None:
     """Record that share state must be initialized in those partitions of these topics that have none yet.
 
-    The group starts at ``start`` (see ``share_starts``); in partitions that were added to a known topic, at their first
-    record. Topics that do not exist, and those whose share state is still being removed, are left out.
+    The group starts at ``start`` (see ``share_starts``), but at offset 0 in partitions that were added to a known
+    topic. Topics that do not exist, and those whose share state is still being removed, are left out.
     """
     ago_ms = duration_ms(start)
     first: ShareStartPosition = start if ago_ms is None else SinceTimestamp(max(0, now_ms - ago_ms))
@@ -123,7 +123,7 @@ class StateChanges(NamedTuple):
 
 
 def work_of(group: ShareGroupState, enough: float = inf) -> StateChanges:
-    """Return the pending initializations and deletions of a group, topic by topic until there are ``enough``."""
+    """Return a group's pending initializations and deletions, in whole topics, stopping once there are ``enough``."""
     make: list[StateInitialization] = []
     remove: list[StateDeletion] = []
     for topic_id in sorted(group.progress):
@@ -173,7 +173,7 @@ def note_done(decision: ShareGroupDecision, done: StateChanges) -> None:
 def requested_partitions(
     group: ShareGroupState, request: DescribeShareOffsetsRequest, find_topic: FindTopic
 ) -> dict[TopicPartitionKey, TopicId | None]:
-    """Return the topic id of each partition that a request names. It is None if there is no such partition."""
+    """Return the topic id of each requested partition, or None for a missing one. The default is all of the group's."""
     if request.partitions is None:
         return {
             (topic.name, number): topic_id

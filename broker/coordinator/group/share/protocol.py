@@ -213,7 +213,7 @@ class ShareProtocol:
     # --- administration ----------------------------------------------------------------------------------------------
 
     def existing(self, group_id: str, *, idle: bool = False) -> ShareGroupState:
-        """Return a share group. Raises ApiError if there is none, or with ``idle`` if it has members."""
+        """Return a share group. Raises ApiError if there is none, or if ``idle`` is true and the group has members."""
         group = self.find(group_id)
         if group is None:
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {group_id}")

@@ -205,7 +205,7 @@ class ShareService:
     async def _decide_until_stored(
         self, request: OneGroupRequest, decide: DecideShareRequest, reply: type[ResponseT]
     ) -> ResponseT:
-        """Retry a request until the group's pending state changes are complete, or until the timeout."""
+        """Decide on a request, again while the response is STATE_PENDING, for at most STATE_WAIT_S."""
         clock = self._coordinator.clock
         until_s = clock.monotonic() + STATE_WAIT_S
         while True:

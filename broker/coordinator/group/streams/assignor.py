@@ -102,7 +102,7 @@ def _share(
 def _shares(
     total: int, weights: Mapping[str, int], before: Mapping[TaskId, Sequence[str]], taken: Mapping[str, int]
 ) -> dict[str, int]:
-    """Divide ``total`` tasks by ``weights``. Shares are rounded up first for those who had the most beyond theirs."""
+    """Divide ``total`` tasks by ``weights``. Rounding up favours owners that had the most tasks above their share."""
     whole = sum(weights.values())
     shares = {name: total * weight // whole for name, weight in weights.items()}
     had = dict(taken)
@@ -125,7 +125,7 @@ def _place_standbys(
     active: Mapping[str, Sequence[TaskId]],
     before: _Before,
 ) -> dict[str, list[TaskId]]:
-    """Give each task's copies to different processes, none of which has it as an active task."""
+    """Return the standby tasks of each process. A task's standbys and its active task are in different processes."""
     placed: dict[str, list[TaskId]] = {process: [] for process in weights}
     holders = {task: {process} for process, there in active.items() for task in there}
     taken = {process: len(active[process]) for process in weights}

@@ -90,9 +90,9 @@ def partitions_of(tasks: Iterable[TaskId], topology: Topology, find_topic: FindT
 
 
 def endpoints_of(group: StreamsGroupState, find_topic: FindTopic) -> tuple[int, tuple[EndpointPartitions, ...]]:
-    """Return where the state of each partition can be queried, and a number that changes with it.
+    """Return an endpoint epoch, and the members' endpoints with the partitions whose state can be queried there.
 
-    The number is computed from the content, so that it is the same after a change of the coordinator.
+    The epoch is a checksum of the endpoints, so that it is the same after a change of the coordinator.
     """
     tasks: dict[tuple[str, int], TasksByRole] = {}
     for member in group.members.values():

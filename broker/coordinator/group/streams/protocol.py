@@ -82,7 +82,7 @@ def admit(
 
 
 def _take_over(decision: StreamsGroupDecision, old: str, new: str) -> None:
-    """Give everything that a static member had to its new process (KIP-345)."""
+    """Move a static member's metadata and tasks from member id ``old`` to ``new`` (KIP-345)."""
     group = decision.group
     member, target = group.members[old], group.target.get(old)
     decision.remove_member(old)
@@ -268,7 +268,7 @@ def heartbeat(
 
 
 def _owned(request: StreamsGroupHeartbeatRequest) -> TasksByRole | None:
-    """Return the tasks that the member reports, or None if it reports none of the three kinds."""
+    """Return the active, standby and warm-up tasks that the member reports, or None if the request omits all three."""
     kinds = (request.active_tasks, request.standby_tasks, request.warmup_tasks)
     if all(kind is None for kind in kinds):
         return None
@@ -430,7 +430,7 @@ class StreamsProtocol:
             self._watch(group, member_id, now_s)
 
     def plan_of(self, group: StreamsGroupState, topology: Topology) -> ConfiguredTopology:
-        """Return the plan for a topology and the current topics. Raises ApiError."""
+        """Return the topology's tasks and internal topics, cached until topics change. Raises ApiError."""
         version = self._topics_version()
         if group.planned is None or group.planned[0] != version or group.planned[1] is not topology:
             group.planned = (version, topology, make_plan(topology, self._topics.find))

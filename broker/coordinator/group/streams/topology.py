@@ -57,7 +57,7 @@ class _WrongPartitions(Exception):
 
 
 def make_plan(topology: Topology, find_topic: FindTopic) -> ConfiguredTopology:
-    """Compute the plan for the topics in the newest image. Raises ApiError: STREAMS_INVALID_TOPOLOGY."""
+    """Compute a topology's tasks and internal topics from current topics. Raises ApiError: STREAMS_INVALID_TOPOLOGY."""
     sources = {name for each in topology.subtopologies for name in each.source_topics}
     internal = {topic.name for each in topology.subtopologies for topic in each.internal_topics}
     metadata_hash = _hash_of(sources | internal, find_topic)
@@ -129,8 +129,8 @@ def _partition_counts(topology: Topology, find_topic: FindTopic) -> dict[str, in
 def _of_repartition_topics(topology: Topology, find_topic: FindTopic) -> dict[str, int]:
     """Return the number of partitions of each repartition topic, as if none existed.
 
-    The first subtopology that writes to a topic, and of which a source is known, decides. Kafka Streams does the same,
-    so topics that it has created itself fit.
+    The number comes from the first subtopology that writes to the topic and has a source with a known partition count.
+    Kafka Streams does the same, so topics that it has created itself fit.
     """
     topics = {
         topic.name: topic.partitions for each in topology.subtopologies for topic in each.repartition_source_topics
