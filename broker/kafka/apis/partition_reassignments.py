@@ -44,7 +44,8 @@ PartitionErrors = dict[tuple[str, int], tuple[ErrorCode, str | None]]
 async def alter_partition_reassignments(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.AlterPartitionReassignments
 ) -> responses.AlterPartitionReassignments:
-    """Handle AlterPartitionReassignments (KIP-455)."""
+    """Handle AlterPartitionReassignments (KIP-455, KIP-860)."""
+    may_resize = field(request, "allow_replication_factor_change", True)
     outcome: PartitionErrors = {}
     moves = []
     for topic in request.topics:
@@ -53,12 +54,17 @@ async def alter_partition_reassignments(
                 outcome[topic.name, requested.partition_index] = _unknown(topic.name)
                 continue
             replicas = None if requested.replicas is None else tuple(map(BrokerId, requested.replicas))
-            moves.append(PartitionMove(topic.name, requested.partition_index, replicas))
+            move = PartitionMove(topic.name, requested.partition_index, replicas)
+            if not may_resize and _changes_replication_factor(view.image, move):
+                reason = "the request does not allow a change of the replication factor"
+                outcome[move.topic, move.partition] = ErrorCode.INVALID_REPLICATION_FACTOR, reason
+            else:
+                moves.append(move)
     for some in pieces(moves, MAX_PARTITION_ENTRIES):
         wanted = AlterPartitionReassignmentsRequest(some)
         await _execute(view, wanted, [(move.topic, move.partition) for move in some], outcome)
     return {
-        "allow_replication_factor_change": True,
+        "allow_replication_factor_change": may_resize,
         "error_code": ErrorCode.NONE,
         "error_message": None,
         "responses": [
@@ -72,6 +78,13 @@ async def alter_partition_reassignments(
             for topic in request.topics
         ],
     }
+
+
+def _changes_replication_factor(image: MetadataImage, move: PartitionMove) -> bool:
+    partitions = image.topics[move.topic].partitions
+    if move.replicas is None or not 0 <= move.partition < len(partitions):
+        return False
+    return len(move.replicas) != len(partitions[move.partition].target)
 
 
 async def list_partition_reassignments(

@@ -113,6 +113,19 @@ async def test_a_move_without_replicas_calls_one_off(
     assert move.replicas == meant
 
 
+async def test_a_move_keeps_the_replication_factor_on_request() -> None:
+    schema = request_class(ApiKey.ALTER_PARTITION_REASSIGNMENTS, 1)
+    move = inner(schema, "topics", "partitions")
+    partitions = (move(partition_index=0, replicas=(3, 4)), move(partition_index=1, replicas=(3,)))
+    view = FakeView(CHANGED)
+    view.image.topics["t"] = SimpleNamespace(partitions=[SimpleNamespace(target=(1, 2))] * 2)
+    topics = (inner(schema, "topics")(name="t", partitions=partitions),)
+    response = await handled(view, schema(topics=topics, allow_replication_factor_change=False))
+    errors = [partition["error_code"] for partition in response["responses"][0]["partitions"]]
+    assert errors == [ErrorCode.NONE, ErrorCode.INVALID_REPLICATION_FACTOR]
+    assert [move.partition for move in view.asked[0].moves] == [0]
+
+
 async def test_fenced_brokers_are_listed_on_request() -> None:
     brokers = tuple(
         BrokerEndpoint(BrokerId(number), "h", 1, fenced=number == 2, kafka_host="h", kafka_port=9092)
