@@ -30,7 +30,7 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 
 
 def check(settings: Settings) -> None:
-    """Check the settings together. Raises ConfigError."""
+    """Check the settings that depend on each other, or have rules beyond their types. Raises ConfigError."""
     host, _ = settings.http_address
     _check_intervals(settings)
     if settings.group_consumer_migration_policy.lower() not in MIGRATION_POLICIES:
@@ -73,7 +73,7 @@ def _check_message_fields(settings: Settings) -> None:
 
 
 def _check_listeners(settings: Settings, host: str) -> None:
-    """Check that each listener has its own port, and an address to advertise. ``host`` is that of ``http``."""
+    """Check that each listener has its own port and an address to advertise. ``host`` is the HTTP listener's host."""
     if host in WILDCARDS and not settings.advertise:
         raise ConfigError(
             f"http {settings.http} listens on all addresses of this machine, and other nodes must know one.",
@@ -118,7 +118,7 @@ def _check_intervals(settings: Settings) -> None:
 
 
 def _check_protection(settings: Settings) -> None:
-    """Check that a node without a secret cannot be reached from the network. Raises ConfigError."""
+    """Check that a node has a secret, unless it listens only on loopback or is ``insecure``. Raises ConfigError."""
     if settings.admin_password_file is not None and not settings.secret_file:
         raise ConfigError(
             "admin.password.file is set, but secret.file is not. The nodes of a secured cluster need a secret.",
@@ -221,7 +221,7 @@ _NAME_IN_NAME = (
 
 
 def read_settings_file(content: bytes, name: str) -> list[tuple[str, Any]]:
-    """Return the dotted names and values in a file. Lists of texts become texts with commas. Raises ConfigError."""
+    """Return the dotted names and values in a TOML file. Lists of strings are joined by commas. Raises ConfigError."""
     import tomllib  # slow to import, and only needed with a file
 
     try:

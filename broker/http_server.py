@@ -346,7 +346,7 @@ class HttpServer:
         return self._not_ready() if self._ready_components() is None else show_session(current_caller(), request)
 
     def _through_sdk(self, choose: "Callable[[UserHandlers], Handler]") -> Handler:
-        """Return a handler that passes requests to one that uses the SDK, which is loaded at first use."""
+        """Wrap the handler that ``choose`` picks from the caller's SDK-based handlers, applying the caller's quota."""
 
         async def handle(request: web.Request) -> web.StreamResponse:
             components = self._ready_components()

@@ -160,7 +160,7 @@ class _SignalledStop:
         self._ignores_hangup = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
 
     def follow(self, read_again: Callable[[], None] | None) -> None:
-        """Make SIGHUP call ``read_again``, which reloads the certificate, or without it stop the node."""
+        """Make SIGHUP call ``read_again``, which reloads the certificate. If that is None, SIGHUP stops the node."""
         if not self._ignores_hangup:
             asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, read_again or self._hung_up)
 

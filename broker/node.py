@@ -275,7 +275,7 @@ class Node:
         return listeners
 
     async def _become_ready(self, components: Components, http: HttpServer, mode: RememberedMode) -> None:
-        """Mark the node as ready, and follow each further change of users, permissions and mode."""
+        """Mark the node as ready, and apply each later change of users, permissions and the security mode."""
         components.on_security.append(http.security_changed)
         components.api.clients.ports.append(http.connections)
         components.readiness.begin(is_sole_founder=components.founder_count == components.node_id == 1)
@@ -312,13 +312,13 @@ class Node:
         return None if loaded is None else loaded.expires_ms
 
     def _follow_mode(self) -> None:
-        """Get a certificate as soon as the cluster's mode requires it."""
+        """Get a certificate as soon as the cluster's security mode requires it."""
         assert self._certificate is not None
         assert self.components is not None
         self._certificate.follow(self.components.manager.image.security)
 
     def _security(self) -> Security | None:
-        """Return the newest users and permissions. None until this node has applied what was committed."""
+        """Return the newest security metadata, or None while this node is still catching up after its start."""
         is_current = self.components is not None and self.state not in ("starting", "forming", "recovering")
         return self.components.manager.image.security if self.components is not None and is_current else None
 

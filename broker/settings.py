@@ -297,5 +297,5 @@ def setting_name(field: str) -> str:
 
 
 def option_of(field: str) -> str:
-    """Return the option of ``ottla start`` for an address, up to its value."""
+    """Return the ``ottla start`` option for an address field without its value, such as ``--set schemas.http=``."""
     return f"--{field} " if field in ("http", "kafka") else f"--set {setting_name(field)}="

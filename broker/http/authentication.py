@@ -206,7 +206,7 @@ class AuthMiddleware:
         return await self._handle(request, caller, handler)
 
     def _refuse_unauthenticated(self, request: web.Request, caller: Caller, route: str) -> web.StreamResponse | None:
-        """Return the refusal of a caller who must log in, or who is not checked and uses an unknown host name."""
+        """Return an error if the caller must log in, or is a browser that needs no login and uses an unknown host."""
         if not caller.must_log_in:
             return None if caller.is_checked else refuse_other_names(request, self._hosts)
         if SDK_HEADER not in request.headers and route == STREAM_PATH:
@@ -255,7 +255,7 @@ class AuthMiddleware:
         ]
 
     def security_changed(self) -> None:
-        """End the requests of callers who must log in again. Call this when users, ACLs, tokens or the mode change."""
+        """End the requests of callers who must log in again after a change of users, ACLs, tokens or security mode."""
         for request, caller, was_checked, _ in list(self._open.values()):
             if request.method != "GET" and request.path.startswith(CHANGE_ACCESS) and request.content.is_eof():
                 continue  # it may have made the change, and needs its response
@@ -339,10 +339,10 @@ def _unauthorized(request: web.Request, reason: str) -> web.Response:
 
 
 def show_session(caller: Caller, request: web.Request) -> web.Response:
-    """Return the caller's user and roles, and the cluster's mode.
+    """Return the caller's user and roles, and the cluster's security mode.
 
     With ``operation`` and ``resource`` in the query, such as ``read`` and ``topic:orders``, also whether that is
-    allowed. ``host`` is the address from which the user does it. With ``any=true``, some resource of that type is
+    allowed from the IP address in ``host``, by default the caller's. With ``any=true``, some resource of that type is
     enough. ``tls_required`` is whether the cluster refuses plain text from other machines.
     """
     user = None if caller.principal == ANONYMOUS else caller.principal.removeprefix("User:")

@@ -1,6 +1,6 @@
 """Reads and writes Connect's shared topics for users without a permission on them, with this node's own client.
 
-The table of permissions has checked each request, and it filters the descriptions. See ``protocol.connectors``.
+Requests arrive authorized, and the authorizer filters the returned table descriptions. See ``protocol.connectors``.
 """
 
 import asyncio

@@ -63,7 +63,7 @@ class ConsolePages:
         return self._response(request, INDEX, {"Cache-Control": "no-cache", "ETag": f'"{self._version}"'})
 
     async def file(self, request: web.Request) -> web.Response:
-        """Return a file of the page."""
+        """Return a script, style sheet or image of the console, or 404 if the path has another version's hash."""
         await self._load()
         name = request.match_info["name"]
         if request.match_info["version"] != self._version or name not in self._files or name == INDEX:

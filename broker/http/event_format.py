@@ -1,4 +1,4 @@
-"""The format of server-sent events, and the refusal of a reconnect in this format. Neither needs the SDK."""
+"""The format of server-sent events, and a middleware that refuses a reconnect with an event. Neither needs the SDK."""
 
 from typing import Any
 

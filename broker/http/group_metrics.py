@@ -210,7 +210,7 @@ def _collected(metrics: Mapping[str, GroupLagSample]) -> Iterator[tuple[str, Gro
 
 
 class GroupMetrics:
-    """A collector for Prometheus.
+    """A Prometheus collector of the member count and the lag of consumer groups.
 
     ``measure`` returns the metrics by group, or None if they are not known now. ``coordinates`` returns whether this
     node currently coordinates a group: metrics of other groups are not shown, so that each group is on one node.
@@ -264,7 +264,7 @@ class GroupMetrics:
             await asyncio.wait({self._measuring})
 
     def lag(self) -> int | None:
-        """Return the lag of all groups that this node coordinates, or None if it was not computed recently."""
+        """Return the total lag of the groups that this node coordinates, or None if it was not computed recently."""
         return self._lag if self._clock.monotonic() < self._until_s - KEPT_S + CURRENT_S else None
 
     def offsets(self) -> Iterator[tuple[str, GroupLagSample]]:

@@ -41,7 +41,7 @@ NOT_QUERIED = f"it was not queried, which needs feature level {NODE_REQUESTS_LEV
 
 
 class KafkaMetrics:
-    """The builder of the page.
+    """Builds the page `/metrics/kafka`.
 
     ``quorum`` returns this node's view of the quorum, and the number of unclean elections that it has seen.
     """
@@ -68,7 +68,7 @@ class KafkaMetrics:
         return _encoded(page)
 
     async def of_cluster(self) -> tuple[dict[str, dict[str, int]], dict[int, str]]:
-        """Return the sums of all nodes by topic, and the reason for each node that is missing."""
+        """Return all nodes' per-topic sums by metric family and labels, and why each missing node did not respond."""
         page = await self._built(self._sums)
         responses = await self._query_others(KafkaMetricsRequest(sums=True))
         await _do(_merge(page, responses))

@@ -38,14 +38,14 @@ _ANY = ["*"]
 
 
 class KeyQuery(msgspec.Struct, forbid_unknown_fields=True):
-    """The query of a read. ``wait_s`` is how long to wait if the key has no value. ``type`` is STRING or BINARY."""
+    """URL parameters of a read. ``wait_s`` is how long to wait if the key has no value. ``type``: STRING or BINARY."""
 
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=WAIT_S_MAX)] = 0.0
     type: str | None = None
 
 
 class KeyHistoryQuery(msgspec.Struct, forbid_unknown_fields=True):
-    """The query for a key's history: up to ``limit`` records from the offset ``from``. ``type`` is STRING or BINARY."""
+    """URL parameters of a key's history: up to ``limit`` records from offset ``from``. ``type``: STRING or BINARY."""
 
     start: Annotated[int, msgspec.Meta(ge=0, le=OFFSET_MAX)] = msgspec.field(default=0, name="from")
     limit: Annotated[int, msgspec.Meta(ge=1, le=HISTORY_PAGE_MAX)] = READ_LIMIT_DEFAULT
@@ -53,7 +53,7 @@ class KeyHistoryQuery(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class KeyWriteQuery(msgspec.Struct, forbid_unknown_fields=True):
-    """The query of a write, which accepts no parameters."""
+    """The URL parameters of a write: none are accepted."""
 
 
 class KeyHistory(msgspec.Struct):
@@ -215,7 +215,7 @@ def _tag(topic_id: TopicId, offset: int) -> str:
 
 
 def _offsets(tags: list[str], topic_id: TopicId) -> set[int]:
-    """Return the offsets in this topic that tags name. A weak tag never matches in If-Match."""
+    """Return the offsets in those entity tags that belong to this topic. Weak tags never match in If-Match."""
     own = re.compile(rf'"(0|[1-9][0-9]{{0,17}}):{re.escape(topic_id)}"')
     return {int(found[1]) for found in map(own.fullmatch, tags) if found}
 

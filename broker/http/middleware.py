@@ -41,7 +41,7 @@ def count_errors(codes: Iterable[str]) -> None:
 
 
 def measuring(metrics: RequestMetrics) -> Middleware:
-    """Return the middleware. The label ``api`` is the method and the route, or ``none`` without a route."""
+    """Return the middleware that times requests. Their label ``api`` is METHOD:ROUTE, or ``none`` without a route."""
 
     @web.middleware
     async def middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -101,7 +101,7 @@ _gate: ContextVar[QuotaGate | None] = ContextVar("gate", default=None)
 
 
 async def may_send(size: int) -> bool:
-    """Wait until the quota allows a stream to send so many bytes. After PAUSE_S_MAX, return False instead."""
+    """Wait up to PAUSE_S_MAX until the quota allows an event stream to send ``size`` bytes. Returns whether it does."""
     gate = _gate.get()
     return gate is None or (await gate.reserve_within(size, PAUSE_S_MAX) and gate.admit(size))
 
@@ -128,7 +128,7 @@ async def within_quota(
 
 
 async def _read(gate: QuotaGate, reply: Callable[[], Awaitable[web.StreamResponse]]) -> web.StreamResponse | None:
-    """Handle a request that has no side effects. Returns None, dropping the response, if that exceeds the quota."""
+    """Handle a request that has no side effects. Returns None instead of a response that exceeds the quota."""
     response = await reply()
     if response.prepared:  # a stream, which has asked for each of its writes
         return response

@@ -1,4 +1,4 @@
-"""The permission that each path of the HTTP port needs. Only clusters in mode ``on`` check it.
+"""The permission that each path of the HTTP port needs. It is enforced only if the cluster's security mode is ``on``.
 
 A route that is missing from ``ROUTES`` needs the permission ``all`` on the cluster.
 """

@@ -50,7 +50,7 @@ class RecordWriter:
     async def produce(self, request: web.Request) -> web.Response:
         """Write records as Confluent's REST API v3 does. Several records follow each other in the body.
 
-        One record has one result, or the response is a problem. Several have a result each, in the same order.
+        The response has a result for each record, in order. If the only record fails, it is an HTTP error instead.
         """
         cluster = request.match_info["cluster"]
         if cluster not in ("-", self._cluster_id):
@@ -82,7 +82,7 @@ class RecordWriter:
         }
 
     async def produce_all(self, request: web.Request) -> web.Response:
-        """Write records, and return the position of each. If some fail, return a problem that has all results."""
+        """Write records, and return the position of each. If any fails, return an error response with all results."""
         records = await read_outgoing(request)
         if isinstance(records, web.Response):
             return records
@@ -144,7 +144,7 @@ def refuse_other_types(request: web.Request) -> web.Response | None:
 
 
 async def read_outgoing(request: web.Request) -> list[Outgoing] | web.Response:
-    """Return the records in the body, or a problem."""
+    """Return the records in the request's body, or an error response if it is invalid."""
     if (refused := refuse_other_types(request)) is not None:
         return refused
     hint = 'Send a record, such as {"value":{"data":1}}. See docs/reference/http.md.'
@@ -161,7 +161,7 @@ async def read_outgoing(request: web.Request) -> list[Outgoing] | web.Response:
 
 
 class TransactionBody(msgspec.Struct, forbid_unknown_fields=True):
-    """The body of a request. Each record must have a topic."""
+    """The body of `POST /v1/transactions`. Each record must have a topic."""
 
     records: Annotated[list[RecordBody], msgspec.Meta(min_length=1, max_length=RECORDS_MAX)]
 
@@ -235,7 +235,7 @@ class TransactionWriter:
         return json_response([position(each) for each in stored])
 
     async def _send(self, client: Client, records: Sequence[TopicRecord]) -> list[RecordMetadata] | web.Response:
-        """Return the positions of the records, or a problem that names the record that was refused."""
+        """Write the records in one transaction. Returns their positions, or an error response if it fails."""
         name = self._free.pop() if self._free else next(self._names)
         refused = ""
         is_fenced = False

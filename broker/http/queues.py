@@ -40,7 +40,7 @@ class JobBody(RecordBody, forbid_unknown_fields=True):
 
 
 class LeaseBody(msgspec.Struct, forbid_unknown_fields=True):
-    """A request for jobs."""
+    """A request to lease up to ``limit`` jobs, which waits up to ``wait_s`` if none is available."""
 
     limit: Annotated[int, msgspec.Meta(ge=1, le=LEASES_MAX)] = 1
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=WAIT_S_MAX)] = 0.0
@@ -100,7 +100,7 @@ class QueueHandlers:
         return self._leasing
 
     async def put(self, request: web.Request) -> web.Response:
-        """Send jobs. Several may follow each other in the body. Returns the position of each."""
+        """Append the jobs in the body to the queue's topic, and return the partition and offset of each."""
         if (refused := refuse_other_types(request)) is not None:
             return refused
         try:

@@ -59,7 +59,7 @@ class ReadOptions(NamedTuple):
 
 
 def read_options(request: web.Request, now_ms: int) -> ReadOptions:
-    """Parse the parameters. Raises ValueError."""
+    """Parse the URL parameters of a request that reads records. Raises ValueError."""
     query = request.query
     for name in sorted(query):
         if name not in PARAMETERS:
@@ -79,7 +79,7 @@ def read_options(request: web.Request, now_ms: int) -> ReadOptions:
 
 
 def typed_query(request: web.Request, kind: type[T]) -> T:
-    """Return the parameters as a struct. Raises ValueError."""
+    """Return the request's URL parameters as a struct of the type ``kind``. Raises ValueError."""
     repeated = next((name for name in request.query if len(request.query.getall(name)) > 1), None)
     if repeated is not None:
         raise ValueError(f"the parameter {repeated[:50]} is given twice")
@@ -318,7 +318,7 @@ async def open_consumer(
 async def _seek_to_start(
     consumer: Consumer[Any, Any], topic: str, start: StartTimestamp | LastRecords | int | str
 ) -> dict[int, EventPosition]:
-    """Resolve a start that depends on the log's content. Returns its positions, which are empty for other starts."""
+    """Seek to a timestamp, the last N records or the end, and return the positions. Returns {} for other starts."""
     if start == EARLIEST or isinstance(start, int):
         return {}
     if isinstance(start, StartTimestamp):

@@ -122,7 +122,7 @@ def decode_json(text: bytes | str, kind: type[T], location: str = "") -> T:
 
 
 def outgoing(body: RecordBody, location: str) -> Outgoing:
-    """Return a record to send. Raises ValueError, which names the location, and RequestFailed for a timestamp."""
+    """Convert a JSON record to arguments of ``send``. Raises ValueError, or RequestFailed for a bad timestamp."""
     try:
         return Outgoing(
             value=value_bytes(body.value),
@@ -183,8 +183,8 @@ def show_record(record: ConsumerRecord, kind: DataType | None = None) -> dict[st
     """Return a record for a JSON response.
 
     JSON in keys, values and headers stays JSON, with the same digits, other text becomes a string, and the rest base64.
-    With the ``kind`` STRING all text becomes strings, and with BINARY everything becomes base64. A cut value
-    has its whole ``size``.
+    With the ``kind`` STRING all text becomes strings, and with BINARY everything becomes base64. Truncated data
+    also has the field ``size``, its original length in bytes.
     """
     return {
         "topic": record.topic,

@@ -47,7 +47,7 @@ Dial = Callable[[Address], Awaitable[WebSocketStream | None]]
 
 
 class LocalNode(NamedTuple):
-    """This node, and where its client connects first."""
+    """The ids of this node and its cluster, and the bootstrap address for the node's own SDK client."""
 
     node_id: BrokerId
     cluster_id: str
@@ -148,7 +148,7 @@ class SdkHandlers:
         return await (await self._opened(NODE)).records.producer()
 
     async def repartition_lags(self, unread: Mapping[TopicPartitionKey, range]) -> Mapping[TopicPartitionKey, int]:
-        """Return the lag of partitions of repartition topics, not counting watermark records before the first data."""
+        """Return the lag in repartition topics: the ``unread`` offsets, less the watermark records at their start."""
         try:
             client = await (await self._opened(NODE)).records.client()
         except OttlaError:

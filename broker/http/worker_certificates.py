@@ -59,7 +59,7 @@ class _Wanted(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class NodeNames(NamedTuple):
-    """The names by which clients can verify nodes, and the addresses of nodes whose other names are not known."""
+    """The host names of all nodes. ``silent`` has the IP addresses of nodes whose certificates have not been seen."""
 
     names: Collection[str]
     silent: Collection[str] = ()
@@ -126,7 +126,7 @@ class WorkerCertificates:
         image: MetadataImage,
         send: SendToBroker,
     ) -> web.Response:
-        """Handle a request. ``send`` sends a request to another node."""
+        """Respond with a certificate for the worker's public key. ``send`` sends a request to another node."""
         try:
             async with asyncio.timeout(BODY_S):
                 wanted = msgspec.json.decode(await read_body(request.content, BODY_BYTES_MAX), type=_Wanted)

@@ -37,7 +37,7 @@ class DataPoint(NamedTuple):
 
 
 class Reporter(NamedTuple):
-    """A client. ``instance`` is the id that it got from a node."""
+    """A Kafka client that reports metrics. ``instance`` is the client instance id that a node has assigned to it."""
 
     instance: str
     client_id: str
@@ -67,7 +67,7 @@ class ClientTelemetry:
         self._count -= len(points)
 
     def _present(self) -> Iterator[tuple[float, Reporter, list[DataPoint]]]:
-        """Yield the reports that are not too old, with their age."""
+        """Yield the age in seconds, the client and the data points of each report. Drops those older than KEPT_S."""
         now_s = self._now_s()
         for instance, (at_s, reporter, points) in list(self._reports.items()):
             if now_s - at_s > KEPT_S:
@@ -76,7 +76,7 @@ class ClientTelemetry:
                 yield now_s - at_s, reporter, points
 
     def reports(self, instance: str) -> tuple[ReportingClient, ...]:
-        """Return all clients without their metrics, or the client ``instance`` with them."""
+        """Return the client ``instance`` with its metrics, or, if ``instance`` is "", all clients without metrics."""
         return tuple(
             ReportingClient(
                 instance=reporter.instance,

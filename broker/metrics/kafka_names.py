@@ -159,7 +159,7 @@ class GroupLagSample(NamedTuple):
 
 
 class PartitionGauges(NamedTuple):
-    """The number of partitions that the node leads, and of the under-replicated ones."""
+    """The number of partitions that the node leads, and how many of these are under-replicated (``behind``)."""
 
     led: int
     behind: int
@@ -182,7 +182,7 @@ class MetricsPage:
         self.add_line(family, text, int(value))
 
     def add_line(self, family: str, labels: str, value: int) -> None:
-        """Add a line whose labels are encoded already. Another one with the same labels replaces it."""
+        """Add a line whose labels are encoded already. It replaces an earlier one of this family with these labels."""
         if self._size >= SERIES_MAX:
             self._dropped += 1
             return
@@ -190,7 +190,7 @@ class MetricsPage:
         self.families.setdefault(family, {})[labels] = value
 
     def add_lines(self, labels: str, values: Mapping[str, int]) -> None:
-        """Add a line to each of some families, all with the same labels."""
+        """Add one line with these labels to each family in ``values``, which maps a family to the line's value."""
         if self._size + len(values) > SERIES_MAX:
             for family, value in values.items():
                 self.add_line(family, labels, value)
@@ -225,7 +225,7 @@ def add_partitions(
     *,
     leads_quorum: bool,
 ) -> Generator[None, None, PartitionGauges]:
-    """Add the partitions that this node leads. The quorum's leader adds those without a leader."""
+    """Add the partitions that this node leads and return their counts. The quorum's leader adds leaderless ones too."""
     led = behind = 0
     for topic in image.topics.values():
         minimum = image.min_insync(topic)
@@ -245,7 +245,7 @@ def add_partitions(
 def add_sums(
     page: MetricsPage, node: str, logs: Mapping[str, Sequence[int]], traffic: Mapping[str, TopicStats]
 ) -> Steps:
-    """Add a node's sums by topic. ``logs`` sums the replicas' sizes, and the led replicas' end and start offsets."""
+    """Add a node's sums by topic. ``logs`` has the sums of replicas' sizes, and of leaders' end and start offsets."""
     for topic, (size, end, start) in logs.items():
         yield
         values = {
@@ -286,7 +286,7 @@ def _add_partition(
 
 
 def add_groups(page: MetricsPage, groups: Mapping[str, GroupLagSample]) -> Steps:
-    """Add groups with their offsets and lag. A topic with an unknown lag has no sum."""
+    """Add groups with their offsets and lag. A topic has no lag sum if the lag of one of its partitions is unknown."""
     for group, found in groups.items():
         yield
         page.add("kafka_consumergroup_members", found.members, consumergroup=group)
@@ -310,7 +310,7 @@ def add_node(
     traffic: Mapping[str, TopicStats],
     logs: Iterable[tuple[str, int, int]],
 ) -> Steps:
-    """Add what concerns this node: its replicas, its part of the quorum, and what clients write and read here.
+    """Add this node's metrics: its replicas, its view of the quorum, and the traffic of its clients.
 
     ``logs`` has topic, partition and size of each replica.
     """
@@ -383,7 +383,7 @@ class RequestLines:
 
 
 def add_disk(page: MetricsPage, local: BrokerId, io: str) -> None:
-    """Add what the process has read and written. ``io`` is the content of Linux's /proc/self/io."""
+    """Add the bytes that the process has read from and written to disks. ``io`` is the content of /proc/self/io."""
     counted = dict(line.split(": ") for line in io.splitlines())
     for name in ("read", "write"):
         if f"{name}_bytes" in counted:
@@ -396,7 +396,7 @@ def _add_broker(page: MetricsPage, broker: Broker) -> None:
 
 
 def add_cluster(page: MetricsPage, image: MetadataImage, unclean_elections: int) -> Steps:
-    """Add what only the quorum's leader reports."""
+    """Add the counts of brokers, offline partitions and unclean elections, which only the quorum's leader reports."""
     page.add("kafka_brokers", sum(not broker.fenced for broker in image.brokers.values()))
     leaderless = 0
     for topic in image.topics.values():

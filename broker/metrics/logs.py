@@ -159,7 +159,7 @@ class TlsFailures:
 
 
 def port_of(settings: Settings, protocol: Callable[[], asyncio.BaseProtocol], limits: PortLimits) -> Port:
-    """Return a port with the limits that the settings define."""
+    """Return a listening ``Port`` with the settings' handshake timeout and connection limit. It logs TLS failures."""
     return Port(
         protocol,
         first_s=settings.handshake_timeout_ms / 1000,

@@ -1,4 +1,4 @@
-"""A node's metrics for Prometheus (``/metrics``). Labels have few values."""
+"""A node's metrics for Prometheus (``/metrics``). Labels have low cardinality."""
 
 import heapq
 import shutil
@@ -75,7 +75,7 @@ class Metrics:
         return sum(sum(taken.counts) for taken in self._request_seconds.values())
 
     def counts_of(self, api: str) -> list[int]:
-        """Return how many requests of type ``api`` completed within each of BUCKETS_S, and how many later."""
+        """Return the latency histogram of ``api`` requests: a count for each bucket of BUCKETS_S, and one for more."""
         self.by_request.flush()
         taken = self._request_seconds.get(api)
         return [0] * (len(BUCKETS_S) + 1) if taken is None else taken.counts
@@ -162,7 +162,7 @@ class ClusterView(NamedTuple):
 
 
 def spare_voters(view: ClusterView) -> int:
-    """Return how many voters may still fail, as `ottla status` prints it. Without a leader, none may."""
+    """Return how many more voters may fail before the quorum loses its majority. Without a leader, this is 0."""
     if not view.has_leader:
         return 0
     active = sum(number in view.voters and not broker.fenced for number, broker in view.image.brokers.items())
@@ -170,7 +170,7 @@ def spare_voters(view: ClusterView) -> int:
 
 
 class ClusterCollector:
-    """A collector for Prometheus. ``version`` is that of this node's release."""
+    """A Prometheus collector of the quorum's state, feature levels and automatic moves. ``version`` is this node's."""
 
     def __init__(self, view: Callable[[], ClusterView], version: str) -> None:
         self._view = view
@@ -227,7 +227,7 @@ TOKENS_MAX = 200
 
 
 class ExpiryCollector:
-    """A collector for Prometheus.
+    """A Prometheus collector of the time until the certificate and tokens expire, and of the free disk space.
 
     ``expires_ms`` returns when the node's certificate expires, or None if it has none. ``directories`` returns the
     directories to which the node writes. ``tokens`` returns the cluster's tokens by their digests.

@@ -247,7 +247,7 @@ class RequestMetrics:
 
 
 def _tag_of(request: type[msgspec.Struct] | None) -> str:
-    """Return the label of a type of the SDK's requests. None: an invalid frame, or the end of a stream."""
+    """Return the label of an SDK request type. ``request`` is None for an invalid frame or the end of a stream."""
     return "none" if request is None else str(request.__struct_config__.tag)
 
 

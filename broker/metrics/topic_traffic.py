@@ -179,9 +179,9 @@ class MetricsHistory:
         return found
 
     def series(self, topic: str, steps: int) -> dict[str, list[float | None]]:
-        """Return the last ``steps`` of each series, the newest last: those of a topic, or with "" those of the node.
+        """Return the last ``steps`` samples of each series of ``topic``, oldest first. "" selects the node's series.
 
-        A topic that is not remembered has none.
+        The result is empty for a topic without a history: at most TOPICS_MAX busy topics have one.
         """
         rings, names = (self._topics.get(topic), OF_TOPIC) if topic else (self._node, OF_NODE)
         if rings is None:

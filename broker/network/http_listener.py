@@ -181,7 +181,7 @@ class ConnectionLimiter:
         return any(getattr(each, "transport", None) is transport for each in self._nodes)
 
     def refuse(self, request: web.Request) -> web.Response | None:
-        """Return the error for a client that must not have another connection, or None."""
+        """Return an error if the request's connection exceeds a limit or a quota. Else admit it, and return None."""
         protocol = request.protocol
         if protocol in self._clients or protocol in self._nodes or request.path.startswith(EXEMPT_PATHS):
             return None
@@ -290,7 +290,7 @@ UNREAD_BODY_BYTES = 8 << 10
 
 
 class HttpListener:
-    """One port. ``guard`` is None until it is open. ``on_kafka`` and ``over_quota_s`` are as in ConnectionLimiter."""
+    """An HTTP port. Its limiter, ``guard``, is None until it is open, and gets ``on_kafka`` and ``over_quota_s``."""
 
     def __init__(
         self,

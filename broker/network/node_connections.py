@@ -62,7 +62,7 @@ class RpcServerStream(ABC, Generic[RequestT]):
 
     @abstractmethod
     def _decode(self, message: Payload) -> tuple[int, RequestT]:
-        """Return a request with its number. Raises an error of msgspec."""
+        """Decode a message into its correlation id and its request. Raises an error of msgspec."""
 
     @abstractmethod
     def _begin(self, number: int, request: RequestT) -> Coroutine[Any, Any, None] | None:
@@ -339,7 +339,7 @@ class InternalStreams:
     async def client(
         self, request: web.Request, message_bytes_max: int
     ) -> tuple[web.StreamResponse, WebSocketStream | None]:
-        """Accept a node's stream for SDK requests, which the caller must close. It is None if the handshake fails."""
+        """Accept a node's stream for SDK requests. The caller must close the stream, which is None if refused."""
         response, stream, peer = await self._accept(request, "client", message_bytes_max)
         self._open.pop(stream, None)
         return response, None if peer is None else stream

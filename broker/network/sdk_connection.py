@@ -387,7 +387,7 @@ class SdkConnection:
         pending.when_done(on_done)
 
     def _produce_pause_s(self, cpu_s: float, timing: RequestTiming) -> float:
-        """Count the CPU time of a Produce, and return by how much to delay its response, besides its earlier wait."""
+        """Charge a Produce's CPU time to the quota. Returns the response's delay, less the time already throttled."""
         pause_s = max(self._quota.produces.pause_s, self._quota.use(REQUESTS, 100 * cpu_s))
         return max(0.0, min(pause_s, PAUSE_S_MAX) - timing.throttle_s)
 

@@ -74,7 +74,7 @@ class ClientQuota:
         return self._produces
 
     def use(self, name: str, amount: float) -> float:
-        """Count what the client has used. Returns for how many seconds it is over its quota."""
+        """Charge ``amount`` to the client's quota ``name``. Returns the throttle time in seconds."""
         return self._api.meter.use(name, self._user, "", amount, self._api.now_s())
 
     def gate(self, kind: type) -> QuotaGate:
@@ -202,7 +202,7 @@ class WaitingProduces:
         self.pause_s = self._gates.meter.use(PRODUCE, self.gate.user, "", size, self._gates.now_s())
 
     def admit(self, size: int) -> bool:
-        """Return whether a new request may be begun now. If not, ``add`` it."""
+        """Return whether a new request may be begun now. If not, the caller must queue it with ``add``."""
         if self._waiting or not self.gate.admit(size):
             return False
         self.pause_s = self.gate.pause_s

@@ -198,9 +198,9 @@ class ControllerChannel:
     # --- commands ----------------------------------------------------------------------------------------------------
 
     async def register(self, body: Body) -> tuple[CommandResult, int]:
-        """Send a registration, or the first user of a cluster, until its outcome is known.
+        """Submit a broker's registration, or the creation of a cluster's first user, until its outcome is known.
 
-        Returns the result and its index. The command must be idempotent by itself.
+        Returns the result and its index in the quorum's log. The command must be idempotent: it has no sequence number.
         """
         return await self._until_known(Command(0, None, body))
 
@@ -517,5 +517,5 @@ decode_response = msgspec.msgpack.Decoder(tuple[int, ControlResponse]).decode
 
 
 def encode(number: int, message: ControlRequest | ControlResponse) -> bytes:
-    """Encode a message with its number as one WebSocket message."""
+    """Encode a message with its correlation id, ``number``, as one WebSocket message."""
     return _encoder.encode((number, message))

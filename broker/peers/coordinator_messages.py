@@ -86,7 +86,7 @@ class SharePartitionKey(NamedTuple):
 
 
 class InitializeState(msgspec.Struct, frozen=True, tag="make"):
-    """Initializes a state that begins at ``start``. It replaces a state of a lower state epoch."""
+    """Initializes a share partition's state with the start offset ``start``. Replaces one of a lower state epoch."""
 
     key: SharePartitionKey
     state_epoch: int
@@ -94,14 +94,14 @@ class InitializeState(msgspec.Struct, frozen=True, tag="make"):
 
 
 class ReadState(msgspec.Struct, frozen=True, tag="load"):
-    """Reads the state, and fences the writes of leaders with any other epoch."""
+    """Reads a share partition's state, and fences the writes of leaders with any other epoch."""
 
     key: SharePartitionKey
     leader_epoch: LeaderEpoch
 
 
 class WriteState(msgspec.Struct, frozen=True, tag="write"):
-    """Stores what has changed. ``number`` rises with each new write, and stays the same in a retry."""
+    """Stores changes of a share partition's state. ``number`` rises with each write, and stays the same in a retry."""
 
     key: SharePartitionKey
     state_epoch: int
@@ -113,14 +113,14 @@ class WriteState(msgspec.Struct, frozen=True, tag="write"):
 
 
 class DeleteState(msgspec.Struct, frozen=True, tag="drop"):
-    """Deletes the state, unless it has a higher state epoch: then it was reset meanwhile."""
+    """Deletes a share partition's state, unless it has a higher state epoch because it was reset meanwhile."""
 
     key: SharePartitionKey
     state_epoch: int
 
 
 class ReadStateSummary(msgspec.Struct, frozen=True, tag="summarize"):
-    """Reads the state without its state batches."""
+    """Reads a share partition's state without its state batches."""
 
     key: SharePartitionKey
 
@@ -180,9 +180,9 @@ class FindEndResponse(msgspec.Struct, frozen=True, tag="end_found"):
 
 
 class UnloadPartitionRequest(msgspec.Struct, frozen=True, tag="forget_jobs"):
-    """Makes a partition's leader unload states below ``state_epoch``.
+    """Makes a partition's leader unload a share group's state if its state epoch is below ``state_epoch``.
 
-    They were deleted or reset. A leader whose epoch is below ``leader_epoch`` refuses, because it was replaced.
+    That state was deleted or reset. A leader whose epoch is below ``leader_epoch`` refuses, because it was replaced.
     """
 
     key: SharePartitionKey
@@ -267,7 +267,7 @@ class OpenInPartition(msgspec.Struct, frozen=True, array_like=True):
 
 
 class FindTransactionsRequest(msgspec.Struct, frozen=True, tag="find"):
-    """Looks up open transactions at the leader of these partitions of `__transaction_state`."""
+    """Asks the coordinator that leads the partitions ``coordinated`` of `__transaction_state` about transactions."""
 
     coordinated: tuple[int, ...]
     transactions: Annotated[tuple[OpenInPartition, ...], msgspec.Meta(max_length=FIND_MAX)]
@@ -303,5 +303,5 @@ decode_response = msgspec.msgpack.Decoder(tuple[int, CoordinatorResponse]).decod
 
 
 def encode(number: int, message: CoordinatorRequest | CoordinatorResponse) -> bytes:
-    """Encode a message with its number as one WebSocket message."""
+    """Encode a message with its correlation id, ``number``, as one WebSocket message."""
     return _encoder.encode((number, message))

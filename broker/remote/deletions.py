@@ -330,7 +330,7 @@ class DelayedDeletions:
         return _Verdict(objects, folders, await self._user(objects, folders), doubt)
 
     async def _owned(self, note: DeletionNote, folders: Sequence[str]) -> list[str]:
-        """Return those of ``folders`` in which the note's topic may delete."""
+        """Return those of ``folders`` that the note's topic owns, and in which it may therefore delete objects."""
         return [folder for folder in folders if await self._store.owner_of(folder) == note.folder]
 
     async def _parts_in(self, folders: Sequence[str]) -> dict[str, int]:
@@ -364,7 +364,7 @@ class DelayedDeletions:
         return {name: size for name, size in parts.items() if await is_unused(name)}
 
     async def _user(self, objects: Collection[str], folders: Collection[str]) -> str:
-        """Return the name of a topic that uses one of these parts, or whose own folder is listed. Empty if none."""
+        """Return the name of a topic that uses one of ``objects``, or whose own folder is in ``folders``, else ""."""
         image, by_folder = self._manager.image, dict[str, list[PartName]]()
         for name in objects:
             by_folder.setdefault(_folder_of(name), []).extend(filter(None, [PartName.parse(name)]))

@@ -102,7 +102,7 @@ class LeaderJobs:
 
     @property
     def pointer(self) -> RemotePointer:
-        """The pointer in the newest image."""
+        """The partition's ``RemotePointer`` in the newest metadata image, which says what the store has of its log."""
         return self._context.manager.image.remote.pointer(self._replica.topic_id, self._replica.partition)
 
     @property
@@ -221,7 +221,7 @@ class LeaderJobs:
     # --- retention and deletion --------------------------------------------------------------------------------------
 
     async def expire(self, retention: Retention, pointer: RemotePointer) -> None:
-        """Raise the log start offset to the first part that is kept."""
+        """Ask the quorum to raise the log start offset to the oldest remote part that ``retention`` keeps."""
         remote = self._remote(pointer, is_strict=False)
 
         def first(offset: Offset, matches: Callable[[RemotePart], bool]) -> RemotePart | None:
@@ -350,7 +350,7 @@ class LeaderJobs:
         return None
 
     async def _has_batches_of(self, footer: Footer) -> bool:
-        """Return whether the log has the same bytes as a part, as far as these have not expired."""
+        """Return whether the log has the same bytes as a part. Offsets below the log start offset are not compared."""
         local, start = self._replica.log, footer.part.start_offset
         if footer.part.end_offset <= self.pointer.restored_end:  # a repeated restore has compared its records
             return True

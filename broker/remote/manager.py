@@ -203,7 +203,7 @@ class RemoteLogManager:
     # --- called by the replica manager -------------------------------------------------------------------------------
 
     def image_changed(self, before: MetadataImage, image: MetadataImage) -> None:
-        """Give the logs their new pointers."""
+        """Give each log its ``RemotePointer`` if that has changed between these two metadata images."""
         if before.remote.store_id != image.remote.store_id:
             self.store.recheck()
         old, new = before.remote.pointers, image.remote.pointers
@@ -213,7 +213,7 @@ class RemoteLogManager:
                     self.attach(replica)
 
     def attach(self, replica: Replica) -> None:
-        """Give a log the pointer in the newest image."""
+        """Give a replica's log its ``RemotePointer`` from the newest metadata image."""
         pointer, replica.trim_remote = self._pointer(replica), self.trim
         if pointer is not NO_POINTER and pointer is not replica.pointer:
             remote = RemoteLog(self._access, self._folder(replica), pointer) if pointer.has_records else None
@@ -464,7 +464,7 @@ class RemoteLogManager:
             replica.log.add_remote_epochs(decode_epochs(footer.epochs))
 
     async def _rebuild(self, replica: Replica) -> None:
-        """Drop a replica's log, and let it begin at the remote end with the epochs and producers there."""
+        """Drop a replica's log, and restart it after the last uploaded part, with that part's epochs and producers."""
         pointer, epochs, producers = replica.pointer, b"", b""
         if pointer.newest is not None and pointer.has_records:
             footer = await replica.loader.read(RemoteLog(self._access, self._folder(replica), pointer).newest_footer)

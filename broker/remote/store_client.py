@@ -212,7 +212,7 @@ class StoreClient:
         return owner == own
 
     async def owner_of(self, folder: str) -> str:
-        """Return the folder of the topic that may delete in a topic's folder. This verifies the store, too."""
+        """Return the topic folder of the topic that owns ``folder``, and so may delete in it. Verifies the store id."""
         owner = await read_owner(self, folder)
         await self.verify()
         return owner.folder

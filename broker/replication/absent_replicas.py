@@ -33,7 +33,7 @@ log = structlog.get_logger(__name__)
 
 
 class AbsentReplicas:
-    """Applies both rules to the replicas of one broker. ``image`` returns the newest metadata."""
+    """Decides on removal notices and postponed removals for one broker. ``image`` returns the newest metadata."""
 
     def __init__(self, image: Callable[[], MetadataImage]) -> None:
         self.fresh_starts = 0

@@ -46,7 +46,7 @@ class DirectorySpace(NamedTuple):
 def next_directory_move(
     spaces: Mapping[Path, DirectorySpace], sizes: Mapping[Path, Mapping[R, int]], limit: float
 ) -> tuple[R, Path] | None:
-    """Return a replica that leaves a directory above the share ``limit``, and its target. None if none can or must.
+    """Return a replica to move out of a directory that is fuller than the fraction ``limit``, and its target, or None.
 
     ``sizes`` has the replicas that may move, by directory. The smallest one that brings its directory down to
     ``limit`` moves, or else the largest one that fits. Directories of one file system are equally full, so nothing
@@ -85,7 +85,7 @@ class DirectoryBalancer:
         return status if any(status) else None
 
     def poll(self, status: BalanceStatus) -> None:
-        """Check the directories if it is time."""
+        """Start a check of the directories every MEASURE_S, and as soon as the last automatic move has ended."""
         now_s = self._manager.clock.monotonic()
         is_due = now_s >= self._due_s or (self._has_moved and self._moves.is_idle)
         if is_due and len(self._logs.managers) > 1 and (self._checking is None or self._checking.done()):

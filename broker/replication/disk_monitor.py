@@ -37,12 +37,12 @@ class DiskMonitor:
         self._due_s = 0.0
 
     def report(self) -> tuple[DiskUsage | None, ReplicaSizes | None]:
-        """Return the last usage, and the sizes if they were not sent yet."""
+        """Return the last measured disk usage, and the replicas' sizes unless an earlier call has returned them."""
         sizes, self._sizes = self._sizes, None
         return self._usage, sizes
 
     def poll(self, *, with_sizes: bool) -> None:
-        """Measure if it is time, or if the controller wants the sizes."""
+        """Start to measure the disks every MEASURE_S, or at once if the controller wants the replicas' sizes."""
         now_s = self._manager.clock.monotonic()
         is_due = now_s >= self._due_s or (with_sizes and self._sizes is None)
         if is_due and (self._measuring is None or self._measuring.done()):

@@ -185,7 +185,7 @@ class LogCleaner:
         return space.free_bytes < (1 - OFFLOAD_SHARE) * space.total_bytes
 
     def _offloaded_count(self, partition_log: PartitionLog, is_disk_full: bool) -> int:
-        """Return how many segments a tiered log deletes. The producers' snapshot after them must be durable."""
+        """Return how many local segments a tiered log may delete. The producer snapshot after them must be written."""
         remote, now_ms, segments = partition_log.remote, self._clock.now_ms(), partition_log.segments
         end = Offset(0)
         if remote is not None and not remote.pointer.is_unverified:
@@ -202,7 +202,7 @@ class LogCleaner:
         )
 
     async def _load_timestamps(self, partition_log: PartitionLog) -> None:
-        """Let the segments read their timestamps, which they keep, without blocking. The next use reports errors."""
+        """Load and cache the segments' timestamps without blocking the event loop. Their next use reports errors."""
         with suppress(LogError, OSError):
             await self._loader.read(partition_log.facts)
 
@@ -443,7 +443,7 @@ class LogCleaner:
         return self._others.awaited(partition_log) if self._others is not None and is_in_use else []
 
     async def _announce(self, partition_log: PartitionLog, removed_below: Offset | None) -> bool:
-        """Record that tombstones and markers below this offset will go. Returns False if they must stay.
+        """Store that compaction removes tombstones and markers below this offset. Returns False if they must stay.
 
         Raises OSError.
         """
@@ -456,7 +456,7 @@ class LogCleaner:
         return True
 
     async def _store_removals(self, partition_log: PartitionLog) -> None:
-        """Write the log's removals unless its file has them. Raises OSError."""
+        """Persist the offset below which tombstones and markers may be gone, unless it is stored. Raises OSError."""
         removals, directory = partition_log.removals, partition_log.directory
         if self._others is None or self._high_watermark(partition_log) is None:
             return

@@ -48,7 +48,7 @@ class EffectiveConfig(NamedTuple):
 
 
 def topic_settings(image: MetadataImage, topic: Topic, broker: BrokerId) -> dict[str, EffectiveConfig]:
-    """Return all effective configs of a topic on ``broker``, by name. Those of later levels are left out."""
+    """Return a topic's effective configs on ``broker`` by name, without those that need a higher feature level."""
     return {name: _topic_setting(image, topic, broker, name) for name in sorted(tables_at(level_to_use(image)).topic)}
 
 

@@ -1,6 +1,6 @@
 """The lag of each mirror, which the nodes report so that it keeps growing while the mirror's process is down.
 
-The process stamps each record of its state topic with the time of its last cut.
+The process stamps each record of its state topic with the time of its last cut, a consistent point of its copy.
 """
 
 from collections.abc import Iterable

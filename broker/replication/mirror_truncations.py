@@ -135,7 +135,7 @@ class MirrorTruncations:
             replica.truncated_epoch = epoch
 
     async def _cut(self, replica: Replica) -> LeaderEpoch | None:
-        """Truncate the log, and return the last applied truncation's epoch. None: none is due, or the replica left."""
+        """Truncate the log and return the last truncation's epoch, or None if none is due or the replica is gone."""
         own = replica.log
         try:
             while self._exists(replica) and (unapplied := self._unapplied(replica)):

@@ -308,12 +308,12 @@ class Replica:
         return log.log_end_offset
 
     def require_writer(self, writer: str) -> None:
-        """Raise ApiError unless the topic is mirrored, and has this writer."""
+        """Raise ApiError unless the topic is mirrored, and ``writer`` is the mirror process that may write to it."""
         if (reason := writer_error(self.name.topic, self.log.config.mirror_writer, writer)) is not None:
             raise ApiError(ErrorCode.POLICY_VIOLATION, reason)
 
     def append_mirrored(self, offset: int | None, start: Offset, batches: Buffer) -> Offset:
-        """Append a piece from ``copied_pieces``, and return the new end of the log. Raises ApiError and LogError.
+        """Append a mirror's batches with their own offsets, and return the new log end. Raises ApiError and LogError.
 
         The log must end at ``offset``, unless that is None. A log that ends at 0 begins with the first batch, or at
         ``start`` if there are no batches.
@@ -471,7 +471,7 @@ class Replica:
             self.wake_readers()
 
     def set_pointer(self, pointer: RemotePointer, remote: RemoteRecords | None) -> None:
-        """Apply a committed pointer. ``remote`` reads its records, and is None if it has none."""
+        """Apply the committed pointer to the log's remote records. ``remote`` reads them, or is None if none exist."""
         start, self.pointer = self.log.log_start_offset, pointer
         self.log.set_remote(pointer, remote)
         self._high_watermark = max(self._high_watermark, self.log.log_start_offset)
@@ -712,7 +712,7 @@ def check_position(replica: Replica, fetch: FetchPartition) -> DivergingEpoch | 
 def read(
     replica: Replica, fetch: FetchPartition, max_bytes: int, committed: bool = False, skips_empty: bool = False
 ) -> PartitionRead:
-    """Handle a consumer's fetch with at most ``max_bytes`` below the high watermark, or with one larger batch.
+    """Handle a consumer's fetch: read at most ``max_bytes`` below the high watermark, or one larger batch.
 
     If ``committed`` is true, the records end below the last stable offset. Errors are part of the response; they are
     not raised.
@@ -754,7 +754,7 @@ def _range_of(aborted: AbortedTransaction) -> AbortedRange:
 def read_data(
     replica: Replica, fetch: FetchPartition, max_bytes: int, limit: Offset, skips_empty: bool = False
 ) -> Content:
-    """Return the records below ``limit`` for a checked reader. Raises LogError, OSError and ReadPending.
+    """Return the batches below ``limit`` for a fetch that was validated. Raises LogError, OSError and ReadPending.
 
     ``skips_empty`` is explained at ``PartitionLog.read_without_empty``. The caller counts the bytes if it sends them.
     """

@@ -328,7 +328,7 @@ class ReplicaComparison:
     # --- requests ----------------------------------------------------------------------------------------------------
 
     async def _step(self, scrub: _Scrub, step: ScrubStep) -> dict[BrokerId, ReplicaFacts]:
-        """Execute a step on all replicas that take part. Those on which it fails take part no more."""
+        """Execute a step on ``scrub.nodes`` and return their reports. Failed or damaged replicas leave the scrub."""
         nodes, request = list(scrub.nodes), replace(scrub.request, step=step)
         found = {}
         for node, facts in zip(nodes, await asyncio.gather(*(self._execute(n, request) for n in nodes)), strict=True):
@@ -348,7 +348,7 @@ class ReplicaComparison:
         return not any(isinstance(each, str) for each in results)
 
     async def _execute(self, node: BrokerId, request: ScrubReplicaRequest) -> ReplicaFacts | str:
-        """Return the facts after a step on one replica, or why it has failed."""
+        """Execute a step on one replica. Returns the replica's report, or the reason why the step has failed."""
         while True:
             response: Response | str
             if node != self._manager.local:

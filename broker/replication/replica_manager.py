@@ -172,10 +172,10 @@ class RemoteLogs(Protocol):
     """Tiered storage (remote/manager.py)."""
 
     def image_changed(self, before: MetadataImage, image: MetadataImage) -> None:
-        """Give the logs their new pointers."""
+        """Give each log its ``RemotePointer`` if that has changed between these two metadata images."""
 
     def attach(self, replica: Replica) -> None:
-        """Give a log the pointer in the newest image."""
+        """Give a replica's log its ``RemotePointer`` from the newest metadata image."""
 
     def may_lead(self, replica: Replica, epoch: LeaderEpoch) -> bool:
         """Return whether an elected replica may lead now. If not, ``apply_role`` is called once it may."""
@@ -448,7 +448,7 @@ class ReplicaManager:
             self._log_leaderships()
 
     def _remove_forgotten(self) -> None:
-        """Remove replicas of topics that were deleted while this broker had no roles, when images are not compared."""
+        """Remove the replicas of topics that were deleted before ``activate``, while changes of images were ignored."""
         for key in [key for key in self.offline if self.image.topic_by_id(key.topic_id) is None]:
             del self.offline[key]
         for key, replica in list(self.replicas.items()):
@@ -564,7 +564,7 @@ class ReplicaManager:
     def restart_log(
         self, replica: Replica, offset: Offset, epochs: Sequence[EpochStart], producers: list[SnapshotEntry]
     ) -> None:
-        """Let a replica that does not lead begin anew after remote records; see ``PartitionLog.restart_at``."""
+        """Drop a non-leader's log and restart it at ``offset``, after its remote records: ``Replica.restart_at``."""
         self._unfollow(replica)
         try:
             replica.restart_at(offset, epochs, producers)
@@ -789,7 +789,7 @@ class ReplicaManager:
     def out_of_service(self) -> list[TopicIdPartition]:
         """Return the replicas that this broker cannot serve.
 
-        A full disk does not count: it may recover.
+        Replicas that are offline because of a full disk are left out, since they may recover.
         """
         return sorted(key for key, error in self.offline.items() if not isinstance(error, StorageFull))
 

@@ -236,7 +236,7 @@ class ReplicaSession:
         return FetchResponse((*results, *errors.values())), parts
 
     def collect_short(self, budget: int) -> tuple[list[ShortResult], list[Content]]:
-        """Return the partitions of the next response, and the batches of the first ones. Errors stay in ``errors``.
+        """Return the next response's partitions, those with batches first, and the batches. Leaves ``errors`` unsent.
 
         The response has up to ``budget`` bytes, or one larger batch, and all offsets that have changed.
         """

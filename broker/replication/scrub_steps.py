@@ -35,7 +35,7 @@ T = TypeVar("T")
 
 
 async def wait_until(condition: Callable[[], bool]) -> bool:
-    """Wait for at most ``WAIT_S``, and return the condition."""
+    """Wait up to ``WAIT_S`` for ``condition`` to become true, and return whether it has."""
     for _ in range(int(WAIT_S / 0.05)):
         if condition():
             return True
@@ -50,7 +50,7 @@ class PolledWork(Generic[T]):
         self._running: dict[Hashable, tuple[asyncio.Task[T], asyncio.TimerHandle]] = {}
 
     async def poll(self, key: Hashable, work: Callable[[], Coroutine[Any, Any, T]]) -> T | None:
-        """Return the result, or None if there is none within ``POLL_S``."""
+        """Start ``work`` unless it already runs under ``key``. Returns its result, or None after ``POLL_S``."""
         if key in self._running:
             task, timer = self._running[key]
             timer.cancel()

@@ -68,7 +68,7 @@ def rate_of(image: MetadataImage, broker: BrokerId, name: str) -> int | None:
 
 
 def throttled_partitions(configs: Mapping[str, str], name: str, broker: BrokerId) -> Container[int] | None:
-    """Return the partitions whose replica on ``broker`` is in a topic's list. None: the topic has no such list."""
+    """Return the partitions whose replica on ``broker`` is in the topic config ``name``, or None if that is not set."""
     replicas = configs.get(name)
     return _partitions_on(broker, replicas) if replicas else None
 

@@ -58,7 +58,7 @@ def raise_file_limit() -> int:
 
 
 class FileBudget:
-    """Decides who gets the next file. The logs must use ``storage``, which counts their files."""
+    """Divides the limit of open files between logs and connections. Logs must use ``storage``, which counts theirs."""
 
     def __init__(self, clock: Clock, limit: int = LIMIT_MAX) -> None:
         self.limit = limit
@@ -90,7 +90,7 @@ class FileBudget:
             raise OSError(errno.EMFILE, f"{self.reason}, of which {self.storage.open_files} are logs. {HINT}")
 
     def problem(self) -> str:
-        """Return what the limit prevents now, or an empty string."""
+        """Return a message if the limit of open files makes writes or connections fail now, else an empty string."""
         if self.storage.open_files >= self.segments_max:
             return f"its logs have all the files that its limit of {self.limit} open files allows, so writes fail"
         if self._clock.monotonic() < max(self._quiet_until_s.get(what, 0) for what in ("connection", "segment")):

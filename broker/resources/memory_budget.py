@@ -266,7 +266,7 @@ class MemoryBudget:
         self._update()
 
     def watch(self, reservation: Reservation, transport: asyncio.WriteTransport) -> None:
-        """Watch the progress of a client. If unsent responses are far above their share, disconnect the oldest now."""
+        """Watch a client's progress. If unsent responses exceed half the budget, disconnect the oldest large ones."""
         if _is_large_response(reservation) and self.held_bytes("responses") > self.limit // 2:
             others = [each for each in self.clients if _is_large_response(each)]
             for oldest in others[: max(0, len(others) + 1 - UNSENT_RESPONSES_MIN)]:

@@ -39,7 +39,7 @@ def is_private(host: str, *, has_tls: bool) -> bool:
 
 
 class AccessControl:
-    """Decides about permissions. Only in mode ``on`` is anything refused.
+    """Authorizes requests. They are refused only in security mode ``on``, and never in ``open`` or ``trial``.
 
     Decisions are remembered until users or ACLs change. Refusals are noted in ``log``.
     """
@@ -75,7 +75,7 @@ class AccessControl:
     def allows_with_any(
         self, principal: str, host: str, operation: Operation, resource_type: ResourceType, roles: frozenset[str]
     ) -> bool:
-        """Return whether there is an entry that lets the principal do this with some resource, in any mode."""
+        """Return whether the ACLs allow the operation on any resource of this type, whatever the security mode is."""
         return any(
             self.allows(principal, host, operation, resource_type, entry.name, roles)
             for entry in self._security().acls
@@ -91,7 +91,7 @@ class AccessControl:
         *,
         or_cluster: bool,
     ) -> bool:
-        """Return whether a request may do this, and note a refusal. In mode ``trial``, it may, but is noted too."""
+        """Return whether the operation is allowed, and audit a refusal. Mode ``trial`` only records, and allows it."""
         mode = self._security().mode
         if mode == "open":
             return True
@@ -144,7 +144,7 @@ class AccessControl:
         name: str,
         roles: frozenset[str] = NO_ROLES,
     ) -> bool:
-        """Return whether the principal may do this from the host with this IP address."""
+        """Return whether the ACLs allow the operation from the IP address ``host``, or are not enforced at present."""
         return not self.is_on or self.allows(principal, host, operation, resource_type, name, roles)
 
     def allows(
@@ -156,7 +156,7 @@ class AccessControl:
         name: str,
         roles: frozenset[str] = NO_ROLES,
     ) -> bool:
-        """Return whether the ACLs allow this, in any mode."""
+        """Return whether the ACLs allow the operation, whatever the security mode is."""
         security = self._security()
         if security is not self._indexed:
             self._authorizer, self._indexed = Authorizer(security), security
@@ -238,12 +238,12 @@ class Caller:
 
     @property
     def mode(self) -> Mode:
-        """The cluster's mode, as far as it concerns this caller. Nodes are never checked."""
+        """The cluster's security mode, or ``open`` if the caller is a node, since nodes are never checked."""
         return "open" if self.is_node else self._access.mode
 
     @property
     def is_checked(self) -> bool:
-        """Whether the caller needs permissions now."""
+        """Whether the caller's permissions are enforced: it is not a node, and the security mode is ``on``."""
         return not self.is_node and self._access.is_on
 
     @property
@@ -257,7 +257,7 @@ class Caller:
         return self.is_checked and self.principal == ANONYMOUS
 
     def note_login(self) -> None:
-        """Note whether the caller has logged in, for the list of clients that mode ``on`` would refuse."""
+        """Record the caller if it has not logged in, for the list of clients that security mode ``on`` would refuse."""
         if self.principal == ANONYMOUS:
             self._access.log.not_logged_in(self._access.mode, self)
 
@@ -286,7 +286,7 @@ class Caller:
     def is_permitted(
         self, operation: Operation, resource_type: ResourceType, name: str, *, or_cluster: bool = False
     ) -> bool:
-        """Return whether a request of the caller may do this. If not, the refusal is noted.
+        """Return whether the caller may perform the operation on this resource. A refusal goes to the audit log.
 
         With ``or_cluster``, the same permission for the cluster is enough.
         """
@@ -306,7 +306,7 @@ class Caller:
         return self._access.in_flight.while_authorized(authorize)
 
     def may(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
-        """Return whether the caller may do this, by the newest ACLs. Nothing is noted, so use this to filter."""
+        """Return whether the caller may perform the operation. Nothing is audited, so use this to filter responses."""
         if not self.is_checked:
             return True
         if resource_type == "transactional-id" and name.startswith(own_transactions(self.principal)):
@@ -314,7 +314,7 @@ class Caller:
         return self._access.may(self.principal, self.host, operation, resource_type, name, self.roles)
 
     def is_allowed(self, operation: Operation, resource_type: ResourceType, name: str, host: str) -> bool:
-        """Return whether the ACLs allow the caller this from ``host``. Without a login, only mode ``on`` forbids it."""
+        """Return whether the ACLs allow the operation from ``host``. Anonymous callers are refused only in mode on."""
         if self.is_node:
             return True
         if self.principal == ANONYMOUS:
@@ -322,13 +322,13 @@ class Caller:
         return self._access.allows(self.principal, host, operation, resource_type, name, self.roles)
 
     def is_allowed_with_any(self, operation: Operation, resource_type: ResourceType) -> bool:
-        """Return whether the ACLs allow this with some resource of the type, as in ``is_allowed``."""
+        """Return whether the ACLs allow the operation on some resource of the type, as in ``is_allowed``."""
         return self.is_allowed(operation, resource_type, "*", self.host) or self._access.allows_with_any(
             self.principal, self.host, operation, resource_type, self.roles
         )
 
     def may_with_any(self, operation: Operation, resource_type: ResourceType) -> bool:
-        """Return whether the caller may do this with some resource of the type."""
+        """Return whether the caller may perform the operation on some resource of the type. Nothing is audited."""
         return not self.is_checked or self._access.allows_with_any(
             self.principal, self.host, operation, resource_type, self.roles
         )

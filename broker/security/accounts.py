@@ -1,4 +1,4 @@
-"""The users as a login sees them: an unknown user looks like any other whose password is wrong."""
+"""Looks up users' credentials for logins. To a client, an unknown user looks the same as a wrong password."""
 
 import hmac
 from collections.abc import Callable
@@ -88,7 +88,7 @@ class Accounts:
         return self._security()
 
     def credential(self, name: str, mechanism: Mechanism | None = None) -> Credential:
-        """Return what a password is checked with: for this mechanism, or for any.
+        """Return the user's SCRAM credential for ``mechanism``, or for any mechanism if that is None.
 
         Unknown users have a credential that no password fits. It is always the same, so that it does not show that
         there is no such user.

@@ -24,7 +24,7 @@ acting: ContextVar[TrialSender | None] = ContextVar("acting", default=None)
 
 
 class AuditLine(NamedTuple):
-    """Something that a client has done, or wanted to do."""
+    """One entry of the audit log: an operation that a client or a node has performed or attempted."""
 
     time_ms: int
     principal: str
@@ -145,7 +145,7 @@ class SecurityLog:
         )
 
     def mode_is(self, mode: Mode) -> None:
-        """Forget the refusals that a trial has noted, unless the cluster's mode is ``trial``."""
+        """Forget the refusals that were recorded in security mode ``trial``, unless ``mode`` is still ``trial``."""
         if mode != "trial":
             self.trial.forget()
 

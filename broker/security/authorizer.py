@@ -108,7 +108,7 @@ class Authorizer:
         name: str,
         roles: frozenset[str] = NO_ROLES,
     ) -> AuthorizationResult:
-        """Return whether ``principal``, such as User:alice, may do this from the host with this IP address.
+        """Return whether ``principal``, such as User:alice, may perform the operation from the IP address ``host``.
 
         Entries for the user's ``roles`` count like those for the user. If several entries decide, the same one is named
         on every node.

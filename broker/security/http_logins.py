@@ -38,14 +38,14 @@ class UsersNotLoaded(Exception):
 
 
 class Challenge(NamedTuple):
-    """The server's first message, and when it was created."""
+    """The server's first SCRAM message, and when it was created."""
 
     text: str
     made_ms: int
 
 
 class ScramResult(NamedTuple):
-    """The server's last message, and a token that opens connections."""
+    """The server's final SCRAM message, and a short-lived session token with which the client opens connections."""
 
     text: str
     token: str
@@ -116,8 +116,8 @@ class HttpLogins:
     ) -> Caller:
         """Return the sender of a request with this ``Authorization`` header. Raises LoginFailed or TooManyLogins.
 
-        Without the header, it is the ``certified`` user, whom the client's certificate names. In mode ``open`` neither
-        counts. ``program`` is how the sender calls itself.
+        Without the header, it is the ``certified`` user, whom the client's certificate names. Security mode ``open``
+        ignores both, and the sender is anonymous. ``program`` is the name that the client's software reports.
         """
         if authorization is None or self.access.mode == "open":
             login = None if self.access.mode == "open" else certified_login(certified)

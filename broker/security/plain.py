@@ -103,7 +103,7 @@ class Passwords:
         self._hashing = hashing
 
     async def check(self, sent: Password) -> Authentication:
-        """Return the login. Raises LoginFailed or TooManyLogins."""
+        """Verify a user's password, and return the user's login. Raises LoginFailed or TooManyLogins."""
         digest = hmac.digest(self._key, sent.user.encode() + b"\0" + sent.password, "sha256")
         known = self._good.get(digest)
         if known is not None and self._accounts.is_valid(known.login) and self._now_s() < known.until_s:

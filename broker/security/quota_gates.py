@@ -177,7 +177,7 @@ class QuotaGates:
 
 
 class QuotaGate:
-    """The use of one quota by one connection. Without such a quota, everything passes.
+    """Admits one connection's bytes at the rate of one quota. If the client has no such quota, all bytes pass.
 
     ``on_paid`` is called in a later turn of the event loop when the gate has stopped waiting.
     """
@@ -213,7 +213,7 @@ class QuotaGate:
         return self._gates.meter.account(self.name, self.user, self.client, self._gates.now_s())
 
     def reserve(self, size: int) -> bool:
-        """Take enough from the allowance for a credit of ``size`` bytes. If it is short, queue and return False."""
+        """Raise the credit to ``size`` bytes from the allowance. If that is short, queue the gate and return False."""
         account = self._account()
         if account is None or self.credit >= size:
             self._leave_queue()
@@ -229,7 +229,7 @@ class QuotaGate:
         return not self.is_waiting
 
     def admit(self, size: int) -> bool:
-        """Spend ``size`` bytes if they can be reserved now. If not, the gate waits until they are."""
+        """Spend ``size`` bytes and return True if they can be reserved now. Else queue the gate and return False."""
         if is_reserved := self.reserve(size):
             self.credit -= size
         return is_reserved

@@ -147,7 +147,7 @@ class QuotaManager:
             self.on_change()
 
     def use(self, name: str, user: str, client: str, amount: float, now_s: float) -> float:
-        """Count what a client uses, and return for how many seconds it is over its quota. 0 if it has none."""
+        """Charge ``amount`` to a client's quota ``name``. Returns the throttle time in seconds, 0 without a quota."""
         account = self.account(name, user, client, now_s)
         return 0.0 if account is None else account[0].use(amount, account[1], now_s)
 

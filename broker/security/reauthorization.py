@@ -1,4 +1,4 @@
-"""Authorizes requests again while they wait or stream, whenever users, ACLs or the mode change.
+"""Authorizes requests again while they wait or stream, whenever users, ACLs or the security mode change.
 
 A request that delivers something, such as records, jobs or an assignment, is cancelled as soon as it loses a
 permission, exactly as if its client had disconnected. So jobs that it has just acquired become available again.

@@ -1,4 +1,4 @@
-"""Remembers on disk that the cluster is in mode ``on``, so that a starting node knows it before it has the metadata."""
+"""Stores on disk that the security mode is ``on``, so that a starting node knows it before it has the metadata."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -42,7 +42,7 @@ class RememberedMode:
         return self._newest() is not None
 
     def security(self) -> Security:
-        """Return the users and permissions that count now."""
+        """Return the newest security state. Before the metadata is read, it has only the presumed or stored mode."""
         newest = self._newest()
         if newest is None and self.presumed is not None:
             return next(locked for locked in _LOCKED.values() if locked.mode == self.presumed)
@@ -51,7 +51,7 @@ class RememberedMode:
         return newest
 
     def follow(self) -> None:
-        """Store the mode. Blocks. If the disk refuses, the next start begins with the former mode."""
+        """Store the current security mode. Blocks. If the write fails, the next start begins with the former mode."""
         mode = self.security().mode
         wanted = next((text for text, locked in _LOCKED.items() if locked.mode == mode), b"")
         if wanted == self._stored:

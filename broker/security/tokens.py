@@ -30,7 +30,7 @@ class Tokens:
         self._issued = issued
 
     async def login(self, token: bytes) -> Authentication:
-        """Return the login. Raises LoginFailed or TooManyLogins."""
+        """Verify a token, and return the login of its user. Raises LoginFailed or TooManyLogins."""
         if token.count(b".") != 2:
             own = login_by_token(self._accounts, token, self._now_ms())
             if own is None:
@@ -45,7 +45,7 @@ class Tokens:
 
 
 class BearerExchange:
-    """One login. ``login`` maps a token to a login. It raises LoginFailed or TooManyLogins."""
+    """One SASL OAUTHBEARER exchange. ``login`` maps a token to a login, or raises LoginFailed or TooManyLogins."""
 
     def __init__(self, login: Callable[[bytes], Awaitable[Authentication]]) -> None:
         self._login = login

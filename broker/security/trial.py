@@ -1,4 +1,4 @@
-"""The requests that mode ``on`` would refuse, as a node in mode ``trial`` sees them."""
+"""Records, in security mode ``trial``, the requests that are served but that mode ``on`` would refuse."""
 
 from collections.abc import Callable, Iterator
 from typing import NamedTuple, Protocol

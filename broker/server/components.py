@@ -635,7 +635,7 @@ class Components(QuorumComponents):
         return RpcChannel(stream, encode, decode_response, f"node {broker_id}")
 
     def _client_dialer(self, who: Principal) -> Dial:
-        """Return how this node's SDK connects to nodes when it sends requests for ``who``."""
+        """Return the function with which this node's SDK client opens streams to nodes, for requests of ``who``."""
 
         async def dial(address: Address) -> WebSocketStream | None:
             if level_to_use(self.manager.image) < 2:

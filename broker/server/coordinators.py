@@ -358,7 +358,7 @@ def _may_repeat(request: SchemasRequest, response: SchemasResponse) -> bool:
 
 
 class SchemaComponents:
-    """The schema registry, and what it needs. ``confirm`` is ``TransactionComponents.confirm``."""
+    """This node's part of the schema registry. ``confirm`` waits until the node has applied all earlier metadata."""
 
     def __init__(
         self,

@@ -48,7 +48,7 @@ class NodeCertificate:
             certificates.problem = "the nodes have no secret, from which they would derive a CA"
 
     async def begin(self, identity: DirectoryIdentity, security: Security) -> None:
-        """Serve TLS if the settings name a certificate, or if the mode is not ``open``.
+        """Serve TLS if the settings name a certificate, or if the security mode is not ``open``.
 
         ``identity`` identifies this node, if it is in a cluster. Raises BadCertificate if the files of the settings
         cannot be used.

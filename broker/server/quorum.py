@@ -158,7 +158,7 @@ class QuorumComponents(ABC):
 
     @abstractmethod
     def _take(self, image: MetadataImage, changes: Sequence[PartitionChanged] | None = None) -> None:
-        """Apply the roles and settings in ``image``. ``changes`` are all those of its topics, if they are known."""
+        """Apply the roles and settings in ``image``. ``changes`` has all changes of its topics, or None if unknown."""
 
     @abstractmethod
     def _log_ends(self) -> list[LogEnd]:
@@ -395,7 +395,7 @@ class QuorumComponents(ABC):
         return self._was_old_copy or self.quorum.went_back
 
     async def note_registered(self) -> None:
-        """Note that the quorum knows whether this run began on an old copy. Raises OSError."""
+        """Remove the old-copy marker file, if any, now that the registration has told the quorum. Raises OSError."""
         self._is_registered = True
         if self.is_old_copy:
             await self._note_old_copy(is_old=False)

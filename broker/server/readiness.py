@@ -90,7 +90,7 @@ class IsrCatchUp:
         return f"{count:,} of its replicas are not in sync yet, such as {name}-{min(numbers)}"
 
     def has_leaders(self, image: MetadataImage) -> bool:
-        """Return whether any of these replicas has a leader with which it can catch up."""
+        """Return whether any replica that must still join its ISR has a leader with which it can catch up."""
         return any(
             image.topics[name].partitions[number].leader is not None
             for name, numbers in self._waiting.items()
@@ -214,7 +214,7 @@ class Readiness:
                 )
 
     def _held_by(self, broker: BrokerId) -> tuple[int, list[str]]:
-        """Return how many of a broker's partitions have a leader or are about to, and the names of the others."""
+        """Return how many of a broker's partitions have a leader or soon will, and the names of the leaderless ones."""
         total = self._machine.replicas.load.replicas[broker]
         leaderless = [
             f"{topic.name}-{number}"

@@ -1,4 +1,4 @@
-"""Founds a cluster in mode ``on``, if one of its founders has the setting ``admin.password.file``.
+"""Founds a cluster in security mode ``on``, if one of its founders has the setting ``admin.password.file``.
 
 The founders agree on this while they form the cluster, and every member stores it in its identity. The metadata of
 such a cluster begin in mode ``on`` with TLS and without users. So there is no moment at which it is open, whichever
@@ -71,7 +71,7 @@ class SecuredStart:
             raise self._problem
 
     async def formed(self, run_blocking: RunBlocking, *, requires_login: bool) -> None:
-        """Store the mode of the cluster that this node has formed or joined. Raises OttlaError."""
+        """Store the security mode of the cluster that this node has formed or joined. Raises OttlaError."""
         if self._is_founding:
             self.check_founder()
         if self._is_first_run and (self._is_founding or requires_login):

@@ -91,7 +91,7 @@ def exposed_files(settings: Settings) -> Iterator[tuple[str, str]]:
 
 
 def check_secrets_are_hidden(settings: Settings, *, is_on: bool) -> None:
-    """Warn if every user of the machine could pose as this node. Raises NodeStopped in mode ``on``."""
+    """Warn of secret files that every user of the machine can read. In security mode ``on``, raise NodeStopped."""
     for setting, path in exposed_files(settings):
         hint = READABLE_HINT.format(path=path)
         if is_on:
@@ -111,7 +111,7 @@ def lock_directory(stack: ExitStack, path: Path, storage: Storage, rng: RandomSo
 
 
 def free_space(settings: Settings, storage: Storage) -> None:
-    """Delete the ballast if the disk is too full for what a start must write. Raises NodeStopped."""
+    """Delete the ballast file, which reserves space, if the disk is too full for a start. Raises NodeStopped."""
     path = Path(settings.data)
     try:
         if storage.free_bytes(path) < settings.disk_ballast_bytes and release_ballast(storage, path):

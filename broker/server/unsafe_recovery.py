@@ -65,7 +65,7 @@ class UnsafeRecovery:
         self._is_over = False  # the node ends, and another one follows
 
     async def look(self, challenge: str) -> Survivor:
-        """Return the description of this node."""
+        """Describe this node's view of the quorum: its last log entry, the leader, the voters and the members."""
         components, identity = self._components, self._handler.directory.identity
         last = components.quorum.last_entry if components.quorum.takes_part else await components.copies.newest()
         leader = components.quorum.leader_id

@@ -60,7 +60,7 @@ def trusting_context(uri: str, ca: bytes | None) -> ssl.SSLContext:
 
 
 class TlsBetweenNodes:
-    """Nodes use TLS with each other from mode ``trial`` on. In mode ``on-tls`` they require it."""
+    """Nodes use TLS with each other in every security mode but ``open``. In mode ``on-tls`` they require it."""
 
     def __init__(self, certificates: Certificates, security: Callable[[], Security], secret: bytes | None) -> None:
         self.secret = secret

@@ -105,7 +105,7 @@ def _escaped(value: str) -> str:
 
 
 def common_name(certificate: Mapping[str, Any]) -> str:
-    """Return the only common name of the subject, or ""."""
+    """Return the common name of the certificate's subject, or "" if it has none or several."""
     names = [value for together in certificate.get("subject", ()) for kind, value in together if kind == "commonName"]
     return str(names[0]) if len(names) == 1 else ""
 

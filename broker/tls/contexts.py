@@ -91,7 +91,7 @@ def load(files: CertificateFiles, clients: ClientCertificates = NO_CLIENT_AUTH) 
 def _noting_other_ca(
     user_of: Callable[[Mapping[str, Any]], str], issuer: object, users: set[str]
 ) -> Callable[[Mapping[str, Any]], str]:
-    """Return ``user_of``, which also adds the users of certificates from another issuer to ``users``."""
+    """Wrap ``user_of`` so that it also adds a certificate's user to ``users`` if its CA is not ``issuer``."""
 
     def noting(certificate: Mapping[str, Any]) -> str:
         user = user_of(certificate)

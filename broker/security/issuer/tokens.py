@@ -30,7 +30,7 @@ RunVerification = Callable[[Callable[[], "Verified"]], Awaitable["Verified"]]
 
 
 def issued_tokens(settings: Settings, clock: Clock, run: RunVerification) -> "IssuedTokens | None":
-    """Return what checks the tokens of the issuer in the settings, or None without one. Blocks. Raises ConfigError."""
+    """Return the verifier of the configured OAuth issuer's tokens, or None without one. Blocks. Raises ConfigError."""
     source = settings.oauth_jwks
     if source is None:
         return None
