@@ -148,7 +148,7 @@ def decode_backup(name: str, data: bytes) -> Backup:
 
 
 def _completeness_error(log: LogManifest) -> str | None:
-    """Return why the parts are not the whole log, or None."""
+    """Return an error message if the log's parts do not cover all its offsets, or None if they do."""
     if log.remote is not None and log.remote.end_offset != log.start:
         return f"its remote records end at {log.remote.end_offset}, not at {log.start}"
     if not log.parts:

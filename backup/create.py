@@ -234,7 +234,7 @@ async def backup_with_retries(
 
 
 async def make_backup(client: "Client", location: BackupLocation, wanted: BackupSelection) -> tuple[str, Backup, int]:
-    """Create a backup. Returns its name, its manifest, and the bytes that were new. Raises OttlaError."""
+    """Create a backup. Returns its name, its manifest, and the number of newly stored bytes. Raises OttlaError."""
     nodes, clock = Nodes(client), client.cluster.clock
     await nodes.refresh()
     damaged = await marked_files(location)
@@ -292,7 +292,7 @@ async def make_backup(client: "Client", location: BackupLocation, wanted: Backup
 
 
 def _pointers(location: BackupLocation, image: MetadataImage) -> RemoteStorage:
-    """Return the remote pointers, whose records a backup in the remote store need not copy. Raises Interrupted."""
+    """Return the pointers to uploaded records if ``location`` is the remote store, else none. Raises Interrupted."""
     if not isinstance(location, StoreLocation):
         return NO_REMOTE_STORAGE
     if any(each.is_unverified for topic in image.remote.pointers.values() for each in topic.values()):

@@ -204,9 +204,9 @@ async def locations_in(store: RetryingStore) -> dict[StoreLocation, list[str]]:
 async def choose_location(
     store: RetryingStore, cluster_id: str | None, name: str | None = None, *, target_id: str | None = None
 ) -> StoreLocation:
-    """Return the location of ``cluster_id``, else of the backup ``name``, else of the only cluster but the target.
+    """Return the location of one cluster: ``cluster_id``, else that with backup ``name``, else the only other one.
 
-    ``target_id`` is the cluster into which the backup is restored. Raises NotFound and UsageProblem.
+    "Other" excludes ``target_id``, the cluster into which the backup is restored. Raises NotFound and UsageProblem.
     """
     found = await locations_in(store)
     if cluster_id is not None:

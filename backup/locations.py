@@ -152,7 +152,7 @@ async def read_backup(location: BackupLocation, name: str | None = None) -> tupl
 
 
 async def newest_backups(location: BackupLocation, count: int) -> list[Backup]:
-    """Return the newest backups, the newest first. Damaged ones are left out."""
+    """Return the newest ``count`` backups, the newest first. Those with a damaged manifest are left out."""
     found = []
     for name in reversed((await names_of(location))[-count:]):
         with suppress(BackupDamaged):
@@ -161,12 +161,12 @@ async def newest_backups(location: BackupLocation, count: int) -> list[Backup]:
 
 
 async def newest_with_records(location: BackupLocation) -> str | None:
-    """Return the name of the newest backup that has more than metadata, or None. Damaged ones are left out."""
+    """Return the name of the newest backup that has records and an intact manifest, or None."""
     return await _newest(location, lambda backup: backup.has_records)
 
 
 async def newest_complete(location: BackupLocation) -> str | None:
-    """Return the name of the newest intact backup that has the records of all topics, or None."""
+    """Return the name of the newest backup that has the records of all topics and an intact manifest, or None."""
     return await _newest(location, lambda backup: backup.has_records and backup.pattern is None)
 
 

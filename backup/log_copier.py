@@ -66,7 +66,7 @@ def known_aborted(before: LogManifest | None, start: Offset, kept_end: Offset) -
 
 
 class LogSplitter:
-    """Cuts a log into parts of up to PART_BYTES. The parts of equal logs are equal."""
+    """Cuts a log into files (parts) of up to PART_BYTES. The same batches always give the same parts."""
 
     def __init__(self, start: Offset) -> None:
         self.end = start  # of the batches that were added
@@ -232,7 +232,7 @@ class LogCopier:
     # --- Reading ------------------------------------------------------------------------------------------------------
 
     async def _read(self, log: DescribedLog, offset: Offset) -> list[RecordBatch]:
-        """Return the next batches of a log; nothing at its end. Raises TopicGone and OttlaError."""
+        """Return a log's batches from ``offset`` on, or an empty list at its end. Raises TopicGone and OttlaError."""
         if offset >= log.end:
             return []
         request = ReadLogRequest(log.topic_id, log.partition, offset, log.end, READ_BYTES)
@@ -266,7 +266,7 @@ class LogCopier:
             raise TopicGone
 
     def _replicas(self, log: DescribedLog) -> list[BrokerId]:
-        """Return the in-sync followers of the log, and last its leader, which has more to do."""
+        """Return the nodes to read from, in order: the in-sync followers, and last the leader, which is busier."""
         topic = self._nodes.topics.get(log.topic_id)
         if topic is None:
             return []

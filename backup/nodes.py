@@ -137,7 +137,7 @@ class Nodes:
     async def describe_logs(
         self, topic_partitions: Collection[TopicIdPartition]
     ) -> dict[TopicIdPartition, DescribedLog]:
-        """Query the leaders for the extent of logs. Those that no longer exist are left out. Raises OttlaError."""
+        """Ask the leaders for the offset ranges of these partitions. Deleted topics are left out. Raises OttlaError."""
         until_s = self.clock.monotonic() + LEADER_TIMEOUT_S
         report_s = self.clock.monotonic() + LEADER_REPORT_S
         found: dict[TopicIdPartition, DescribedLog] = {}

@@ -1,4 +1,4 @@
-"""Reads the parts of one partition from outside the nodes: their listing, their footers and the footers' index."""
+"""Reads a partition's parts (objects with a range of its log) in the remote store, and the index in their footers."""
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from functools import partial
@@ -36,9 +36,9 @@ class UnusablePart(Exception):
 
 
 class IndexedPart(NamedTuple):
-    """A part that a walk of the index has reached, and why it cannot be used, if so.
+    """A part that ``PartitionParts.walk`` has reached. ``problem`` is set if it is missing or damaged.
 
-    With ``hides_earlier``, the entry may summarize a group of parts, of which the last one has the problem.
+    With ``hides_earlier``, ``part`` may summarize several consecutive parts, and the problem is that of the last one.
     """
 
     part: RemotePart
@@ -74,7 +74,7 @@ class PartitionParts:
         self.sizes |= await list_parts(self._store, self.folder, max(restored, self.pointer.kept_number))
 
     async def walk(self, newest: RemotePart, start: Offset) -> AsyncGenerator[IndexedPart, None]:
-        """Yield the parts from ``newest`` back to the one with ``start``. This reads about one footer in 32."""
+        """Yield the parts from ``newest`` back to the one with the offset ``start``. Reads about one footer in 32."""
         entries = [newest]
         while entries:
             part, problem = entries.pop(), None

@@ -125,7 +125,7 @@ async def add_later_parts(
 async def _partitions(
     nodes: Nodes, cluster: MetadataImage, image: MetadataImage, backup: str, topics: Sequence[RestoreTarget]
 ) -> list[_Partition]:
-    """Return all partitions, or none if a topic cannot be the result of a finished restore."""
+    """Return the partitions of ``topics``, or an empty list if one topic cannot come from a finished restore."""
     logs: dict[TopicIdPartition, tuple[RestoreTarget, LogManifest]] = {}
     for each in topics:
         found = cluster.topics.get(each.name)

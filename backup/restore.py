@@ -60,7 +60,7 @@ CONCURRENCY = 4
 class RestoreSelection(NamedTuple):
     """What to restore: the backup ``name`` or the newest one, and all topics or those that match ``pattern``.
 
-    Topics and groups get ``prefix`` before their names, and the topics ``configs`` besides their own. The last three
+    Topic and group names get ``prefix``, and ``configs`` override the topics' backed-up configs. The last three
     fields are for backups in a remote store (restored_parts.py).
     """
 
@@ -97,7 +97,7 @@ async def lost_parts(location: StoreLocation, name: str, now_ms: int) -> list[st
 
 
 async def _after_damage(client: "Client", location: BackupLocation, name: str) -> str:
-    """Return the hint on how to continue with another backup."""
+    """Return the hint for the error that the backup ``name`` is damaged: how to restore another one instead."""
     hint = f"Find an intact backup with: ottla backup verify {location} --backup NAME. Restore it with --backup NAME."
     with suppress(OttlaError):  # the damage is the error to report
         if unfinished := await unfinished_topics(client, name):
@@ -181,7 +181,7 @@ def _summary(topics: list[RestoreTarget], registry: list[RestoreTarget]) -> str:
 
 
 async def _warn_of_differences(client: "Client", image: MetadataImage, topics: Sequence[RestoreTarget]) -> None:
-    """Report the placement and the security mode, which depend on the new cluster and so are not restored."""
+    """Warn if the replication factor, the pinning of partitions or the security mode could not be restored."""
     machines = count_machines(client)
     if fewer := [target.name for target in topics if target.topic.replication_factor > machines]:
         eprint(f"The replication factor of {some_of(fewer)} is now {machines}: one replica for each machine.")
@@ -236,7 +236,7 @@ async def _check_schemas(
     chosen: Sequence[RestoreTarget],
     wanted: RestoreSelection,
 ) -> OttlaError | None:
-    """Return the error for the schemas that the restored topics will lack, or None. Raises BackupDamaged."""
+    """Return an error if the restored topics will lack schemas that they need, else None. Raises BackupDamaged."""
     if registry is None:
         return await check_without_registry(location, chosen) if SCHEMA_TOPIC in image.topics else None
     if not has_registry(nodes):
@@ -286,7 +286,7 @@ def _name_mirror_states(backup: Backup, image: MetadataImage, wanted: RestoreSel
 
 
 def _chosen(backup: Backup, image: MetadataImage, wanted: RestoreSelection) -> list[RestoreTarget]:
-    """Return the topics to restore, without the registry. Raises NotFound if none matches."""
+    """Return the topics to restore, without the schema registry's topic. Raises NotFound if none matches."""
     copies = {topic.name: topic.logs for topic in backup.topics}
     chosen = [name for name in _matching(backup, image, wanted) if not name.startswith(STATE_PREFIX)]
     if wanted.pattern is not None and not chosen:

@@ -29,7 +29,7 @@ from .nodes import Nodes
 class BackedUpGroups(NamedTuple):
     """The progress of all groups in a backup.
 
-    ``offsets`` has committed offsets by group, topic and partition. ``queues`` has the value of a snapshot's record by
+    ``offsets`` has committed offsets by group, topic and partition. ``queues`` has encoded ShareSnapshot values by
     group, topic id and partition.
     """
 

@@ -1,6 +1,6 @@
-"""Stores the origin of restored topics, by which sinks and Streams continue where they were: see client/origins.py.
+"""Stores which topic a restored one is a copy of (its origin), so that sinks and Streams resume: client/origins.py.
 
-An origin is stored while its topic takes no other records, so a finished restore has it.
+The origin is stored while the topic still refuses producers, so every topic of a finished restore has one.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence

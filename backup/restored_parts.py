@@ -63,7 +63,7 @@ LINES_MAX = 10
 
 
 class _Chain(NamedTuple):
-    """The intact parts at the end of an index, as a pointer, and the missing or damaged part before them."""
+    """A pointer to the newest unbroken sequence of intact parts, and the missing or damaged part before it, if any."""
 
     pointer: RemotePointer | None
     broken: IndexedPart | None
@@ -182,7 +182,7 @@ class _LogPlanner:
         return found
 
     def _continues(self, chain: _Chain) -> bool:
-        """Return whether a chain of later parts reaches those of the backup, or the oldest one that still exists."""
+        """Return whether parts uploaded after the backup reach back to the backup's parts, or the oldest stored one."""
         if chain.broken is None:
             return True
         part, newest = chain.broken.part, self._old.newest
@@ -363,7 +363,7 @@ async def restored_names(nodes: Nodes, wanted: Collection[str]) -> list[str]:
 
 
 async def take_over(nodes: Nodes, names: Collection[str]) -> OttlaError | None:
-    """Let these topics own the parts that they were restored from. Returns an error if any was refused, else None."""
+    """Make these topics the owners of the parts that they were restored from. Returns an error if any is refused."""
     _, image = await nodes.read_metadata()
     refused: dict[str, list[str]] = defaultdict(list)
     taken = []

@@ -57,9 +57,9 @@ async def check_without_registry(location: BackupLocation, topics: Sequence[Rest
 async def compare_registries(
     nodes: Nodes, location: BackupLocation, registry: RestoreTarget, topics: Sequence[RestoreTarget] | None
 ) -> OttlaError | None:
-    """Return the error for schemas that the cluster lacks or has under other ids, or None. Raises OttlaError.
+    """Return an error if backed-up schemas are missing in the cluster or have other ids, else None. Raises OttlaError.
 
-    Only the schemas of ``topics`` count: those of their subjects and of their records. None: all count.
+    Only schemas in the subjects of ``topics``, or that their records use, are compared. With None, all are compared.
     """
     stored = _versions([record async for record in _stored_records(location, registry.logs)])
     present = _versions([record async for record in _present_records(nodes)])
@@ -130,7 +130,7 @@ def _missing_subjects(
 def _meaning(
     version: SchemaVersion, versions: VersionsBySubject, path: tuple[SchemaVersion, ...] = ()
 ) -> tuple[object, ...]:
-    """Return what decides how a record is decoded: the schema, and those that it refers to."""
+    """Return a value for comparing schemas: the version's type and text, and those of all schemas it refers to."""
     referred = []
     for each in version.references:
         other = versions.get((in_context(context_of(version.subject), each.subject), each.version))

@@ -142,7 +142,7 @@ def _limits(denial: AclEntry, entry: AclEntry) -> bool:
 
 
 def shown_acl(entry: AclEntry | requests.AclEntry) -> str:
-    """Return an entry in the words of `ottla acl grant`."""
+    """Format an ACL entry for a message, with the terms that `ottla acl grant` uses."""
     resource = f"{entry.resource_type}:{entry.name}{'*' if entry.pattern_type == 'prefixed' else ''}"
     host = "" if entry.host == ANY else f" from {entry.host}"
     return f"{entry.permission} {entry.principal} {entry.operation} {resource}{host}"

@@ -91,7 +91,7 @@ async def begin_topics(
 
 
 def _exists(name: str, mark: str) -> TopicExists:
-    """Return the error for a name that is taken. It never advises a removal: the topic may own the only parts."""
+    """Return the error that a topic exists. It never advises deleting it: it may own the only copy of remote data."""
     problem = f"there is a topic {name} already, so nothing was restored."
     if not mark:
         return TopicExists(problem, hint="Restore beside it with --as PREFIX, or choose other topics with --topic.")
@@ -256,7 +256,7 @@ class LogRestorer:
 
 
 def chunks(data: bytes, log: LogManifest, end: Offset) -> Iterator[bytes]:
-    """Yield the batches from ``end`` on as the new cluster stores them, some at a time. Raises BackupDamaged."""
+    """Yield the batches from the offset ``end`` on, in chunks, converted for the new cluster. Raises BackupDamaged."""
     waiting: list[Buffer] = []
     size = 0
     try:

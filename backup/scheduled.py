@@ -59,7 +59,7 @@ async def back_up_and_prune(client: Client, store: RetryingStore) -> str:
 
 
 def failure_of(error: OttlaError, created: str = "") -> BackupFailed:
-    """Return the failure of a backup, with the code of the store's error that has caused it."""
+    """Convert an error to BackupFailed, with the store's error code. ``created`` names the new backup, if any."""
     cause: BaseException | None = error
     while cause is not None and not isinstance(cause, StoreError):
         cause = cause.__cause__
@@ -92,7 +92,7 @@ async def _require_one_history(location: StoreLocation, name: str, backup: Backu
 
 
 async def _remove_manifests(location: StoreLocation, name: str, backup: Backup) -> set[str]:
-    """Remove all but this backup and the newest others, and return the files of those that stay."""
+    """Remove all manifests but this backup's and the newest others, KEPT in all. Returns the files that those use."""
     needed, kept = set(backup.files()), 1
     for other in reversed(await names_of(location)):
         if other == name:

@@ -417,7 +417,7 @@ _REWORDINGS = (
 
 
 def ours_for(word: str, group: Any) -> str | None:
-    """Return the command of a click or typer ``group`` that means the same as ``word``, or None."""
+    """Return the command in a typer ``group`` that corresponds to ``word``, another tool's command name, or None."""
     commands = getattr(group, "commands", {})
     if getattr(group, "name", None) == "config" and word.lower() in COMMAND_ALIASES["show"]:
         return "ls"  # `config show` is about the settings of a node that is not running
@@ -427,7 +427,7 @@ def ours_for(word: str, group: Any) -> str | None:
 
 
 def our_option_for(option: str, command: Any) -> str | None:
-    """Return the option of a click or typer ``command`` that means the same as ``option``, or None."""
+    """Return the option or argument of a typer ``command`` that corresponds to another tool's ``option``, or None."""
     parameters = getattr(command, "params", ())
     for parameter in parameters:  # `consume --topic t` is `consume t`
         if parameter.param_type_name == "argument" and parameter.name.startswith(option.strip("-")):

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def check_partitions(topic: str, numbers: Sequence[int], what: str) -> None:
-    """If ``numbers`` has any partitions, raise the OttlaError that their ``what``, such as "offsets", are unknown."""
+    """Unless ``numbers`` is empty, raise an OttlaError that says that ``what`` of these partitions is unknown."""
     if numbers:
         raise incomplete(f"the {what} of {some_of([f'{topic}-{number}' for number in numbers])} are unknown.")
 

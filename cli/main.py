@@ -76,7 +76,7 @@ def run(arguments: Sequence[str]) -> int:
 def _after_broken_pipe(arguments: Sequence[str]) -> int:
     """Return the exit code if the reader of the output has ended, as in `ottla consume t | head`.
 
-    That is no failure of a command that only prints. Another one may not have made its change or reached its verdict.
+    It is 0 for a command that only prints. Others get EXIT_BROKEN_PIPE: their change or check may be unfinished.
     """
     from .problems import EXIT_BROKEN_PIPE, EXIT_DONE
 

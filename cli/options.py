@@ -118,7 +118,7 @@ def examples(*commands: str) -> str:
 
 
 def checked_pattern(pattern: str | None) -> str | None:
-    """Return the pattern. Raises UsageProblem if it is invalid."""
+    """Validate a regular expression for topic names, and return it. Raises UsageProblem if it is invalid."""
     from ottla.protocol.topic_patterns import BadPattern, check_pattern
 
     try:

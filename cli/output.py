@@ -89,7 +89,7 @@ def show_table(rows: Sequence[Row], columns: Sequence[str], spare: Sequence[str]
 
 
 def _aligned(cells: list[list[str]], numeric: list[bool], width: int) -> list[str]:
-    """Return the lines of a table, or none if cells would have to wrap or have characters of other widths."""
+    """Return the lines of a table, or an empty list if it is wider than ``width`` or has non-ASCII characters."""
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
     if sum(widths) + GAP * (len(widths) - 1) > width or not all("".join(row).isascii() for row in cells):
         return []

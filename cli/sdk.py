@@ -120,7 +120,7 @@ async def missing_permission(client: "Client", operation: "Operation", resource:
 
 @contextmanager
 def validating() -> Iterator[None]:
-    """Run the requests of a dry run. During an upgrade, a node may not know them: warn of that, and continue."""
+    """Wrap the requests of a dry run. If an older node does not support them, print a warning instead of failing."""
     from ottla.client.administration.permissions import is_unknown_request
 
     try:
@@ -150,7 +150,7 @@ def _owner(secret_file: Path) -> tuple[str, str]:
 
 @contextmanager
 def advised(servers: str, is_removal: bool = False) -> Iterator[None]:
-    """Let the hints of errors name commands and options: see ``advise``."""
+    """Replace the hint of an OttlaError from the block by one that names commands and options: see ``advise``."""
     try:
         yield
     except OttlaError as error:

@@ -47,5 +47,5 @@ def queue_retry_group(topic: str, group: str) -> str:
 
 
 def records_retries(group: str, topic: str) -> bool:
-    """Whether a group's offsets in a topic record retries. These must not expire, or the retries would repeat."""
+    """Whether a group's offsets in ``topic`` mark retried dead letters. If they expired, the retries would repeat."""
     return group.endswith(_SUFFIX) and topic.startswith("dlq.")

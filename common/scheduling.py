@@ -1,4 +1,4 @@
-"""Scheduling on the event loop: blocking calls in executors, aligned timers, and long work in slices."""
+"""Scheduling on the event loop: executors, aligned timers, and long work split over loop iterations (turns)."""
 
 import asyncio
 import time

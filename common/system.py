@@ -212,7 +212,7 @@ an error with a count, and may fail with EBUSY, which would count as a failure o
 
 
 def tcp_bytes(connection: socket.socket) -> tuple[int, int] | None:
-    """Return the bytes that the peer has acknowledged and those received, or None if they cannot be queried."""
+    """Return the counts of sent bytes that the peer has acknowledged and of received bytes, or None if unknown."""
     if not IS_LINUX:
         return None
     size = _ACKED_AT + _ACKED_AND_RECEIVED.size

@@ -50,7 +50,7 @@ def binary_refusal(name: str) -> str:
 
 
 class NotText(ValueError):
-    """The bytes are not the text that they should be. The message names the line."""
+    """The bytes are not valid text in the expected encoding. The message has the reason."""
 
 
 class MarkedText:

@@ -62,7 +62,7 @@ class CreatePartitionsRequest(Message, tag="create_partitions"):
 class TopicChanged(Message, tag="topic_changed"):
     """Response to a successful topic change.
 
-    A later request that names ``metadata_index`` sees the change.
+    A later request with ``metadata_index`` as its ``min_metadata_index`` sees the change.
     """
 
     name: str
@@ -233,7 +233,7 @@ BrokerName = Annotated[str, msgspec.Meta(pattern=r"\A([1-9][0-9]{0,9})?\Z")]
 
 
 class AlterConfigsRequest(Message, tag="alter_configs"):
-    """Change the configs of a group, of a topic, or of a broker if both are None.
+    """Change the configs of ``group``, of ``topic``, or of ``broker`` if both ``group`` and ``topic`` are None.
 
     ``replace`` removes all configs that are not in ``changes``.
     """
@@ -248,13 +248,13 @@ class AlterConfigsRequest(Message, tag="alter_configs"):
 
 
 class ConfigsAltered(Message, tag="configs_altered"):
-    """Response to a successful config change. A later request that names ``metadata_index`` sees the change."""
+    """Response to a successful change. A request with ``metadata_index`` as ``min_metadata_index`` sees it."""
 
     metadata_index: int
 
 
 class DescribeConfigsRequest(Message, tag="describe_configs"):
-    """Request the configs of a group, of a topic, or of a broker if both are None.
+    """Request the configs of ``group``, of ``topic``, or of ``broker`` if both ``group`` and ``topic`` are None.
 
     Only the broker itself knows the settings it was started with. ``min_metadata_index`` is as in MetadataRequest.
     """

@@ -112,7 +112,7 @@ class MetadataRead(Message, tag="metadata_read"):
 
 
 class DescribeLogsRequest(Message, tag="describe_logs"):
-    """Request the extent of logs. Only their leaders handle it.
+    """Request the offset ranges, leader epochs and uncommitted transactions of logs. Only their leaders handle it.
 
     With ``is_local``, the response does not wait for the remote store, and lacks the transactions that are only there.
     """
@@ -122,7 +122,7 @@ class DescribeLogsRequest(Message, tag="describe_logs"):
 
 
 class DescribedLog(Message):
-    """The extent of one log.
+    """The offset range of one log, with its leader epochs and its uncommitted transactions.
 
     ``end`` is the high watermark. ``epochs`` has each leader epoch with its first offset. ``uncommitted`` has the
     producers of transactions that were aborted or are still open, each with the offsets between which their records
@@ -198,7 +198,7 @@ _ObjectName = Annotated[str, msgspec.Meta(max_length=1_024)]
 
 
 class RestorePointersRequest(Message, tag="restore_pointers"):
-    """Let partitions of a topic that is being restored begin with parts in the remote store, unless they have some.
+    """Point partitions of a topic that is being restored at records in the remote store. Existing pointers are kept.
 
     Producers then get ids from ``next_producer_id`` on.
     """
@@ -264,7 +264,7 @@ class ListDeletionsRequest(Message, tag="list_deletions"):
 
 
 class PendingDeletion(msgspec.Struct, frozen=True):
-    """A deletion note, stored as the object ``name``. The number and size of its remaining parts replace their list."""
+    """A pending deletion, noted in the object ``name``. ``parts`` and ``size_bytes`` count the objects still there."""
 
     name: str
     note: DeletionNote

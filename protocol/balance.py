@@ -98,7 +98,7 @@ class ReplacedNode(msgspec.Struct, array_like=True, frozen=True):
 
 
 class BalanceProblem(NamedTuple):
-    """A pause or an obstacle by its name, with a sentence about it and the remedy."""
+    """A reason why automatic moves do not run. ``name`` is a key of PAUSES or OBSTACLES, and ``text`` explains it."""
 
     name: str
     text: str

@@ -1,4 +1,4 @@
-"""Requests and responses for committed offsets, which both group protocols share."""
+"""Requests and responses for committed offsets, which the classic, consumer and streams group protocols share."""
 
 from typing import Annotated
 

@@ -8,7 +8,7 @@ from .message import FetchOffset, Message, Name
 
 
 class ConnectAccessRequest(Message, tag="connect_access"):
-    """Ask which of Connect's topics the caller may use for a connector. Unlike trying them, it audits no refusal."""
+    """Ask which of Connect's topics the caller may use for a connector. A missing permission is not audited."""
 
     connector: Name
 
@@ -43,9 +43,9 @@ class StoredPositions(Message, tag="stored_positions"):
 
 
 class ReadTablesRequest(Message, tag="read_tables"):
-    """Read the descriptions in ``connect-tables`` of the topics that the caller may read.
+    """Read the table descriptions in ``connect-tables`` of the topics that the caller may read.
 
-    ``start`` counts only if the topic still has the id ``topic_id``.
+    Reading begins at the offset ``start`` only if ``connect-tables`` still has the id ``topic_id``.
     """
 
     topic_id: Name

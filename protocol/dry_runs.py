@@ -1,4 +1,4 @@
-"""Requests that run the decision of a change, with its permissions, but change nothing.
+"""Dry-run requests: a node validates a change and checks its permissions, but changes nothing.
 
 Each has the fields and the response of its base class. It is a message of its own and not a ``validate_only`` field,
 because a node of an earlier release would ignore such a field and make the change. It refuses an unknown message.
@@ -31,11 +31,11 @@ class ValidateDeleteRecordsRequest(DeleteRecordsRequest, tag="validate_delete_re
 
 
 class ValidateSchemasRequest(SchemasRequest, tag="validate_schemas"):
-    """Request the registry's response to a change. A schema with an id is checked as in mode IMPORT."""
+    """Request the registry's response to a change, without making it. Schemas with ids are checked as imports."""
 
 
 class CheckPermissionRequest(Message, tag="check_permission"):
-    """Check whether the caller has a permission. Without it, the response is the error of any request that needs it.
+    """Check whether the caller has a permission. If not, the response is the usual authorization error.
 
     For topics, ``ALL`` means each one that exists.
     """

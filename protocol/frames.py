@@ -243,7 +243,7 @@ def decode_short_response(message: Buffer) -> ShortResponse:
 
 
 class PartitionNumbers:
-    """The numbers of the partitions on one stream."""
+    """Assigns the numbers that stand for partitions in the short fetch messages of one follower's connection."""
 
     def __init__(self) -> None:
         self._numbers: dict[TopicIdPartition, int] = {}

@@ -115,7 +115,7 @@ class TakenJobs(Message):
 
 
 class TakeResult(Message):
-    """The jobs of one partition; ``size`` bytes of batches follow the header. They have no other records.
+    """The jobs of one partition. ``size`` bytes of batches follow the header, and contain only these jobs' records.
 
     Partitions without jobs and errors are left out.
     """
@@ -182,7 +182,7 @@ class BlockingKey(Message):
 class DescribedJobs(Message):
     """The progress in one partition.
 
-    ``waiting`` jobs can be taken now, ``delayed`` ones later. ``dying`` ones have no dead letter yet. ``oldest_ms`` is
+    ``waiting`` jobs can be taken now, ``delayed`` ones later. ``dying`` ones await their dead letter. ``oldest_ms`` is
     the timestamp of the first unfinished job. ``held`` has the jobs with the oldest locks.
 
     In an ordered queue, ``blocked`` of the waiting and delayed jobs are known to wait for an earlier one with their
@@ -223,7 +223,7 @@ class DeadJob(Message):
 
 
 class ReviveJobsRequest(Message, tag="revive_jobs"):
-    """Make dead jobs available again to this group, with all their attempts."""
+    """Make dead-lettered jobs available to this group again, with their attempt counts reset."""
 
     group_id: GroupId
     topic_id: TopicId

@@ -1,6 +1,6 @@
 """Requests about single keys of a topic with ``key.index``: read their records, and append under a condition.
 
-A request has the calls that a client has made for one leader at the same time. Each has a result of its own.
+A request batches a client's concurrent lookups or appends for one leader. Each of them gets a result of its own.
 """
 
 from collections.abc import Mapping

@@ -63,7 +63,7 @@ class GroupPosition(msgspec.Struct, array_like=True, frozen=True):
 
 
 class PartitionCut(msgspec.Struct, array_like=True, frozen=True):
-    """The extent of a partition in a cut.
+    """The offset range of a partition in a ``Cut``, which is a completely copied point in the source's history.
 
     ``holes`` has the base offsets of those batches below ``end`` whose transactions were still open, in their order.
     """
@@ -114,7 +114,7 @@ class Check(msgspec.Struct, frozen=True):
 
 
 class Promotion(msgspec.Struct, frozen=True):
-    """A running promotion; no cut is stored meanwhile. ``stamp`` is its time, in the names of the topics it creates."""
+    """A promotion in progress, during which no Cut is stored. ``stamp``, its time, is in the names of new topics."""
 
     topics: tuple[str, ...]
     is_forced: bool

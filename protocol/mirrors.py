@@ -46,7 +46,7 @@ def writer_error(topic: str, present: str, writer: str) -> str | None:
 
 
 class TopicOrigin(msgspec.Struct, frozen=True, array_like=True):
-    """The topic of which another one is a copy with equal offsets.
+    """The origin of a mirrored or restored topic: the topic from which it was copied with equal offsets.
 
     Below its offset in ``forks``, a partition has the committed records of the origin, and is never truncated by a
     promotion. A partition without an entry has the fork offset 0. While a topic is mirrored, these offsets lag behind
@@ -96,7 +96,7 @@ class AlterOriginsRequest(Message, tag="alter_origins"):
 
 
 class OriginsAltered(Message, tag="origins_altered"):
-    """``refused`` has the topics that do not exist, or have another writer."""
+    """Response to AlterOriginsRequest. ``refused`` has the topics that do not exist, or have another writer."""
 
     metadata_index: int
     refused: tuple[TopicId, ...] = ()
@@ -121,7 +121,7 @@ class OriginsDescribed(Message, tag="origins_described"):
 
 
 class MirroredAppend(Message):
-    """Append ``size`` bytes of batches without producers, if the log ends at ``offset`` or that is None.
+    """Append ``size`` bytes of batches without producer ids. Unless ``offset`` is None, the log must end there.
 
     The batches keep their offsets and timestamps, and have no gaps. An empty log that ends at 0 begins with its first
     batch, or without one at ``start``. The log start offset rises to ``start``, as far as that is committed.
@@ -224,7 +224,7 @@ class ReadQueuesRequest(Message, tag="read_queues"):
 
 
 class QueuesRead(Message, tag="queues_read"):
-    """The progress in the loaded partitions ``shards``. Equal progress has equal bytes, whenever it is read."""
+    """Share group progress in ``shards``, the loaded partitions of the state topic. Equal progress has equal bytes."""
 
     shards: tuple[int, ...]
     progress: tuple[QueueProgress, ...]

@@ -32,7 +32,7 @@ class KafkaMetricsResponse(Message, tag="kafka_metrics"):
 
 
 class HistoryRequest(Message, tag="history"):
-    """Request the receiving node's metrics of the last ``steps``: those of a topic, or its own."""
+    """Request the receiving node's last ``steps`` metric samples: those of ``topic``, or the node's own if it is ""."""
 
     topic: Name = ""
     steps: Annotated[int, msgspec.Meta(ge=1, le=180)] = 180
@@ -190,7 +190,7 @@ class ReportingClient(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ClientMetricsRequest(Message, tag="client_metrics"):
-    """Request the clients that report their metrics to the receiving node. Only ``instance`` comes with metrics."""
+    """List the clients that push metrics to the receiving node, with the values only of the client ``instance``."""
 
     instance: Name = ""
 

@@ -52,7 +52,7 @@ class Cursor:
     what = "request"
 
     def __init__(self, data: Buffer, position: int = 0, elements_max: int = ELEMENTS_MAX) -> None:
-        """``elements_max`` limits the elements of all arrays that ``counted`` reads."""
+        """Start at ``position``. ``elements_max`` limits the total number of elements in all arrays that are read."""
         self._data = data
         self._size = len(data)
         self.position = position

@@ -61,7 +61,7 @@ def without_context(subject: str) -> str:
 
 
 def split_path(path: tuple[str, ...]) -> tuple[str, tuple[str, ...]]:
-    """Return the context before a path such as ``/contexts/.staging/subjects``, and the rest."""
+    """Split a path such as ``/contexts/.staging/subjects`` into its context, or the default one, and the rest."""
     if len(path) < 3 or path[0] != "contexts":
         return DEFAULT_CONTEXT, path
     return f".{path[1].strip(':').removeprefix('.')}", path[2:]

@@ -85,7 +85,7 @@ class StreamsGroupHeartbeatRequest(Message, tag="streams_group_heartbeat"):
     To leave, ``member_epoch`` is -1, or -2 for a static member that will return. None means unchanged since the last
     heartbeat. A joining member must send ``topology`` and ``rebalance_timeout_ms``, and owns no tasks.
 
-    ``process_id`` is the same for all members of one process. ``endpoint_epoch`` is the last one that the member got.
+    All members of one process share a ``process_id``. ``endpoint_epoch`` is the one from the member's last response.
     ``shutdown_application`` asks all members of the group to stop.
     """
 
@@ -200,7 +200,7 @@ class DescribedStreamsMember(Message):
 class DescribedStreamsGroup(Message):
     """The state of one group: Empty, NotReady, Assigning, Reconciling or Stable.
 
-    It is not ready while topics are missing or have the wrong number of partitions. Otherwise ``topology`` has the
+    The state is NotReady while topics are missing or have wrong partition counts. In other states, ``topology`` has the
     number of partitions of each internal topic.
     """
 

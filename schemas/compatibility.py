@@ -36,7 +36,7 @@ def compare(
 ) -> Iterable[CompatibilityResult]:
     """Yield the conflicts of ``new`` with the versions that ``level`` covers. ``versions`` has the newest last.
 
-    ``breaks`` compares a reader's schema with a writer's. Direction describes ``lenient``.
+    ``breaks`` compares a reader's schema with a writer's. For ``lenient``, see model.Direction.
     """
     direction, _, scope = level.partition("_")
     for number, old in reversed(versions if scope else versions[-1:]):

@@ -28,7 +28,7 @@ class Deadlines:
         return len(self._recent) + len(self._wanted)
 
     def add(self, wait_s: float, expired: Callable[[], None]) -> int:
-        """Call ``expired`` after ``wait_s`` seconds, unless the returned number is discarded before.
+        """Call ``expired`` after ``wait_s`` seconds. Returns a number with which ``discard`` cancels the timeout.
 
         ``expired`` must not raise.
         """

@@ -115,14 +115,14 @@ TIGHT_READ_BYTES = 8 << 10
 
 
 class Budget(Protocol):
-    """The memory of all connections."""
+    """The memory budget that all connections share for incomplete messages."""
 
     is_tight: bool
     """Whether memory is short."""
 
 
 class MessageMemory(Protocol):
-    """The reservation of one connection."""
+    """One connection's reservation of memory for the message that it is receiving."""
 
     is_waiting: bool
     """Whether the reservation was requested but is not granted yet. Meanwhile the connection must not be read."""
@@ -302,7 +302,7 @@ class FrameReader:
         self._note_if_idle()
 
     def continues_large(self, size: int) -> bool:
-        """Count ``size`` bytes if they continue a large payload and do not end it. If not, call ``received``."""
+        """Accept ``size`` bytes if they continue a large payload without ending it. On False, call ``received``."""
         head = self._head
         if head is None or self._filled + size == head.size:
             return False
@@ -366,7 +366,7 @@ class FrameReader:
         return len(self._rest)
 
     def pause(self) -> None:
-        """Pass on no more messages, except a large one that is incomplete. Received bytes wait."""
+        """Stop passing on messages until ``resume``. A large message that has begun to arrive is still completed."""
         self.paused, self.is_idle = True, False
 
     def resume(self) -> None:

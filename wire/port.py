@@ -62,7 +62,7 @@ class PortLimits:
     """The bytes that a connection gets before it is closed for lack of file descriptors."""
 
     def is_short_of_files(self, descriptor: int) -> bool:
-        """Return whether clients must not keep a connection with this descriptor."""
+        """Return whether file descriptors are so scarce that a client's connection with this one must be closed."""
         return False
 
     def may_be_of_node(self, descriptor: int) -> bool:
@@ -82,7 +82,7 @@ class PortLimits:
 
 @dataclass(slots=True)
 class _Unproved:
-    """A connection beyond the clients' limit, not yet proved to be a node's. ``close`` ends it, if that is possible."""
+    """A connection above the limit for clients that has yet to prove it is a node's. ``close``, if set, ends it."""
 
     close: Callable[[], object] | None
     accepted_s: float
@@ -90,7 +90,7 @@ class _Unproved:
 
 
 class _CountedSocket(socket.socket):
-    """A socket that reports its end. asyncio closes it, and uvloop detaches it."""
+    """A socket that calls ``on_closed`` once when it is closed, as asyncio does, or detached, as uvloop does."""
 
     on_closed: Callable[[], None] | None = None
 
@@ -198,7 +198,7 @@ class Port:
         self._context = context
 
     def close(self) -> None:
-        """Accept no new connections. Those that have sent nothing are closed."""
+        """Stop listening, and close the connections that still wait for their first bytes or to begin a handshake."""
         if self._awaiting_ipv6 is not None:
             self._awaiting_ipv6.cancel()
         loop = asyncio.get_running_loop()

@@ -44,7 +44,7 @@ def certified_user(transport: asyncio.BaseTransport | None) -> str:
 
 
 def require_uris(context: ssl.SSLContext, accepts: Callable[[Sequence[str]], bool], problem: str) -> None:
-    """Let the handshakes of a client's context fail with ``problem`` unless the server's URIs are accepted.
+    """Make a client's handshakes fail with ``problem`` unless ``accepts`` approves the server certificate's URIs.
 
     This applies to asyncio's connections, before the client sends anything.
     """
@@ -151,7 +151,7 @@ async def _when_ready(sock: ssl.SSLSocket, call: Callable[[], T], turns: asyncio
 class TlsTransport(asyncio.Transport):
     """Connects ``protocol`` to a socket whose handshake is complete. ``on_closed`` is called when it is closed.
 
-    Besides bytes, ``write`` and ``writelines`` accept pieces of files.
+    Besides bytes, ``write`` and ``writelines`` accept FileRegions, which are byte ranges of files.
     """
 
     def __init__(self, sock: ssl.SSLSocket, protocol: asyncio.BaseProtocol, on_closed: Callable[[], None]) -> None:
@@ -219,7 +219,7 @@ class TlsTransport(asyncio.Transport):
             self._lose(error)
 
     def _pass_on_data(self) -> bool:
-        """Pass on all records that the socket has, so that pipelined requests share their replication.
+        """Pass all TLS records in the socket to the protocol at once, so that pipelined requests replicate together.
 
         A read returns one record, and only a read that fails shows that there are no more. Returns whether the
         protocol's buffer was filled.

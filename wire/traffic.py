@@ -1,4 +1,4 @@
-"""The bytes of a TCP connection, as the system counts them. So nothing has to be counted for each request."""
+"""Reads the kernel's byte counters of a TCP connection, so that nothing has to be counted for each request."""
 
 import asyncio
 from typing import NamedTuple

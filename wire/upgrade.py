@@ -111,7 +111,7 @@ def _check(response: aiohttp.ClientResponse, key: str) -> None:
 
 
 def take_over(transport: asyncio.BaseTransport, set_parser: Callable[[Any], object], stream: WebSocketStream) -> None:
-    """Pass a connection from aiohttp to ``stream``. ``set_parser`` of its protocol hands over what it has read."""
+    """Pass a connection from aiohttp to ``stream``. ``set_parser`` makes aiohttp hand over bytes it has read ahead."""
     early = _Early()
     set_parser(early)
     transport.set_protocol(stream)

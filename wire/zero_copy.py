@@ -1,4 +1,4 @@
-"""Sends parts of a message to a connection. Pieces of files go from the page cache into the socket without a copy.
+"""Sends a message's parts to a connection. FileRegions (pieces) go from the page cache to the socket without a copy.
 
 A piece cannot wait in the buffer of an event loop's transport. If the socket is full, the piece and all later parts
 wait in a backlog. A few of their bytes are given to the transport, whose flow control then reports when the socket is
@@ -124,7 +124,7 @@ class PartWriter:
             transport.abort()
 
     def _awaits_load(self, left: list[MessagePart]) -> bool:
-        """Make ``left`` the backlog if one of its pieces is not cached any more. Raises OSError."""
+        """If a piece in ``left`` is not cached, make ``left`` the backlog and return True. Raises OSError."""
         try:
             for part in left:
                 if isinstance(part, FileRegion):

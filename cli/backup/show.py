@@ -184,7 +184,7 @@ async def needed_files(location: BackupLocation, names: Sequence[str]) -> set[st
 
 
 async def loss_of(location: BackupLocation, names: Sequence[str]) -> str:
-    """Return the sentences that say what ``remove`` would delete. Raises BackupDamaged if another backup is damaged."""
+    """Return the text that says what ``remove`` would delete. Raises BackupDamaged if a remaining manifest is bad."""
     needed = await needed_files(location, names)
     size = sum(size or 0 for file, size in (await location.sizes(DATA)).items() if file not in needed)
     loss = f"This deletes {show_bytes(size)} of records, offsets and settings that no other backup has, for good."

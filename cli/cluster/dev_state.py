@@ -104,7 +104,7 @@ class DevState(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def with_process(self, number: int, process: ProcessIdentity | None) -> "DevState":
-        """Return the same cluster with another process for one node."""
+        """Return a copy of this state in which the node ``number`` has this ``process``."""
         nodes = tuple(
             msgspec.structs.replace(node, process=process) if node.number == number else node for node in self.nodes
         )
@@ -117,7 +117,7 @@ class DevState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def new_state(ports: Sequence[int], kafka_ports: Sequence[int] | None = None) -> DevState:
-    """Return a cluster that has not run yet. Without ``kafka_ports`` it does not serve Kafka clients.
+    """Return the state of a new cluster with these HTTP ``ports``. Without ``kafka_ports``, it has no Kafka listeners.
 
     Nodes are numbered in the order of their ports, as the cluster itself numbers its voters.
     """

@@ -63,7 +63,7 @@ ERROR, WARNING, ADVICE = "error", "warning", "advice"
 
 
 class DoctorFinding(NamedTuple):
-    """A problem of the cluster: ``what`` is wrong, and ``then`` the remedy.
+    """A problem of the cluster. ``what`` says what is wrong, and ``then`` is the remedy.
 
     An ``error`` affects clients now, a ``warning`` will after one more failure. ``advice`` suggests an improvement: a
     healthy cluster may have some permanently.
@@ -122,7 +122,7 @@ QueueProblem = tuple[bool, str, str]
 
 
 async def queue_problems(client: "Client", mirrored: Collection[str] = ()) -> list[QueueProblem]:
-    """Return the problems of all queues whose nodes respond. A ``mirrored`` topic without a worker is skipped."""
+    """Return the problems of all queues whose nodes respond. A ``mirrored`` topic is skipped for an empty group."""
     try:
         listed = await client.admin.list_groups()
         groups = [group.group_id for group in listed.groups if group.group_type == SHARE]
@@ -320,7 +320,7 @@ async def _applications(client: "Client", topics: "tuple[TopicMetadata, ...]") -
 
 
 async def _expiring_histories(client: "Client", topics: "tuple[TopicMetadata, ...]") -> list[DoctorFinding]:
-    """Report indexed topics whose retention deletes records. A limit that the topic sets itself may be intended."""
+    """Report topics with a key index whose retention deletes records. A topic's own limit yields only advice."""
     from ottla.client.administration.configs import history_loss
 
     findings, unlimited = [], {RETENTION: "-1", "retention.bytes": "-1", RETENTION_GROUPS: ""}
@@ -453,7 +453,7 @@ def _has_left(node: "NodeDescription", cluster: "ClusterDescription", topics: "t
 
 
 def _left_behind(gone: "list[NodeDescription]", cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
-    """Advise to remove decommissioned nodes, if the cluster can already forget nodes."""
+    """Advise to remove the stopped, empty nodes in ``gone``, if the cluster's feature level allows removing nodes."""
     for node in gone if is_usable(cluster, RETIRE_NODE_LEVEL) else ():
         number = node.endpoint.broker_id
         what = f"n{number} is stopped and has no replicas, but still belongs to the cluster."
@@ -467,7 +467,7 @@ CONNECTORS_S = 5.0
 
 
 async def _connectors(client: "Client", topics: "tuple[TopicMetadata, ...]") -> list[DoctorFinding]:
-    """Report the failing connectors of all worker groups. Without their topics, this sends no request."""
+    """Report the failing connectors of all worker groups. Sends no request if ``topics`` has no worker group's."""
     names = {topic.name for topic in topics}
     groups = sorted(name.removesuffix("-work") for name in names if name.endswith("-work"))
     found = (_of_workers(client, group) for group in groups if {f"{group}-configs", f"{group}-status"} <= names)

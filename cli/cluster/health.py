@@ -105,7 +105,7 @@ def observe(
 
 
 def _best_account(accounts: list[dict[str, Any]]) -> dict[str, Any]:
-    """Return the most current of the nodes' reports in the first cluster. An isolated node's report is outdated."""
+    """Return the most up-to-date node report, among those with the cluster id of the first one that lists voters."""
     informed = [account for account in accounts if account.get("voters")]
     same = [each for each in informed if each.get("cluster_id") == informed[0].get("cluster_id")]
     newest = max(same, key=lambda each: (bool(each.get("quorum_leader")), each.get("applied_index", 0)), default=None)

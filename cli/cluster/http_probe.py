@@ -94,7 +94,7 @@ def why_unsettled(host: str, port: int) -> str | None:
 def _login(host: str, port: int) -> dict[str, str] | None:
     """Log in with the credentials in the environment.
 
-    Returns the headers, or None without a response. Raises AuthenticationFailed.
+    Returns the Authorization header as a dict, or None if the login times out. Raises AuthenticationFailed.
     """
     import asyncio
 
@@ -124,7 +124,7 @@ def _login(host: str, port: int) -> dict[str, str] | None:
 
 
 def _starting_state(host: str, port: int) -> str | None:
-    """Return the state of a node that is unreachable or not ready to check logins, or else None."""
+    """Return "unreachable", "starting", "forming" or "recovering" if the node cannot check logins, else None."""
     response = get(host, port, "/health/live")
     if response is None:
         return "unreachable"

@@ -108,7 +108,7 @@ class _Parent:
         return None
 
     def _stop(self) -> None:
-        """Stop the first process after the others: it may be the only voter, without which they could not hand over."""
+        """Stop all processes but the first, or the first once it is alone: it may be the quorum's only voter."""
         self._is_stopping = True
         others = {pid: child for pid, child in self._children.items() if child.number > 1}
         for pid, child in (others or self._children).items():

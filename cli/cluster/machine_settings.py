@@ -1,7 +1,7 @@
 """The settings of each process of `ottla start --processes N`.
 
-The first process has those of a single node, so that a node can get more processes later. The others count up the
-ports, and have their data in directories below those of the first.
+The first process has the settings of a single node, so that more can be added later. The others use consecutive
+ports, and keep their data in subdirectories of the first one's directories.
 """
 
 from collections import Counter
@@ -61,7 +61,7 @@ def all_settings(settings: Settings) -> list[Settings]:
 
 
 def check_left_behind(settings: Settings) -> None:
-    """Raise OttlaError if this machine has a node with partitions that the settings do not start any more."""
+    """Raise OttlaError if ``processes`` was lowered so that a node that still has partitions would not start."""
     for directory in sorted(Path(settings.data).glob(f"{DIRECTORY}[0-9]*")):
         number = directory.name.removeprefix(DIRECTORY)
         if not number.isdigit() or int(number) <= settings.processes:

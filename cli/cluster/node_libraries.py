@@ -21,7 +21,7 @@ CA_FILE = "SSL_CERT_FILE"
 
 @contextmanager
 def without_unused_parts() -> Iterator[None]:
-    """Leave those parts out while the block imports a node. No other thread may import or use TLS meanwhile."""
+    """Skip unused library parts while the block imports the broker. No other thread may import or use TLS meanwhile."""
     mimetypes.knownfiles.clear()  # aiohttp would read them, but a node names the type of each file that it serves
     with _as_if_missing(OPTIONAL):
         # aiohttp reads all CAs twice, for its default contexts. A node passes its own context whenever it uses TLS.

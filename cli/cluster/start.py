@@ -66,7 +66,7 @@ def start_node(flags: Mapping[str, Any], pairs: Sequence[str], config: Path | No
 
 
 def warn_of_ignored_secret(settings: "Settings", file: bytes, path: Path) -> None:
-    """Warn if an option overrides the file's secret, unless with a copy of the same name, as systemd makes one."""
+    """Warn if the config's ``secret.file`` is overridden, unless by a file of the same name, like systemd's copy."""
     from ottla.broker.config import read_settings_file
 
     named = dict(read_settings_file(file, str(path))).get("secret.file")

@@ -1,7 +1,7 @@
 """Reads the common command lines of `ottla start` without typer.
 
 Typer and the other commands would stay in a node's memory. They take 3 MB, and a tenth of a second to load. Typer still
-defines the command: it gets every line that is not plainly right, and so prints all help and all errors.
+defines the command: it gets every command line that this parser does not accept, so it prints all help and errors.
 """
 
 import os

@@ -171,7 +171,7 @@ def spare_voters(cluster: "ClusterDescription") -> int:
 
 
 def replaced_voters(cluster: "ClusterDescription") -> dict[int, int]:
-    """Return the voters that have lost their data directories, each with the node that runs at its address instead.
+    """Map each voter that has lost its data directory to the node that now runs at its address.
 
     Nodes stay registered after they end, so only a node that responds now counts.
     """
@@ -193,7 +193,7 @@ def replaced_nodes(cluster: "ClusterDescription") -> dict[int, int]:
 
 
 def automatic_replacement(cluster: "ClusterDescription", node: int) -> "ReplacedNode | None":
-    """Return the replacement of a node if the cluster completes it without a command."""
+    """Return the node's ReplacedNode entry if the cluster moves its replicas to a successor by itself, else None."""
     replaced = None if cluster.balance is None else cluster.balance.replacement_of(node)
     return replaced if replaced is not None and replaced.is_automatic else None
 

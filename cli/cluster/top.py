@@ -78,8 +78,8 @@ class GroupCounters(NamedTuple):
 class TopSample(NamedTuple):
     """One sample of all metrics. ``status`` is the document of `ottla status`.
 
-    ``unseen`` is the number of topics and groups that were not sampled, because there are too many. ``is_whole`` says
-    that no topic is among them.
+    ``unseen`` is the number of topics and groups that were not sampled, because there are too many. ``is_whole`` means
+    that all topics were sampled.
     """
 
     at_s: float
@@ -107,7 +107,7 @@ def read_metrics(exposition: str) -> NodeCounters:
 
 
 def with_user_bytes(counters: NodeCounters, exposition: str, internal: Container[str]) -> NodeCounters:
-    """Add the bytes of all topics but the internal ones, from a page of metrics under Kafka's names."""
+    """Return ``counters`` with the bytes in and out of non-internal topics, read from the text of /metrics/kafka."""
     sums = {"in": 0, "out": 0}
     for direction, topic, count in TOPIC_BYTES.findall(exposition):
         if topic not in internal and not topic.startswith("__"):
@@ -139,7 +139,7 @@ def compare(before: TopSample | None, now: TopSample) -> dict[str, Any]:
 
 
 def _total(counter: str, before: TopSample | None, now: TopSample, seconds: float | None) -> float | None:
-    """Return a byte counter's rate, summed over all nodes. Internal topics are left out if both samples allow that."""
+    """Return a byte counter's rate, summed over nodes. Its ``user_`` variant is used if both samples have one."""
     rates = []
     for node, metrics in now.metrics.items():
         earlier = NodeCounters() if before is None else before.metrics.get(node, NodeCounters())
@@ -458,7 +458,7 @@ async def _scrape(session: "aiohttp.ClientSession", url: str, headers: dict[str,
 
 
 async def _ends(client: "Client", topics: "list[TopicMetadata]") -> dict[str, TopicCounters]:
-    """Return the sum of the end offsets of each topic, or None if the leader of one partition does not respond."""
+    """Return each topic's partition count and sum of end offsets. The sum is None if a leader does not respond."""
     from ottla.client.consume.offsets import list_offsets
     from ottla.protocol.offsets import LATEST, OffsetResult
 

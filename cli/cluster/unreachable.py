@@ -18,7 +18,7 @@ POLL_S = 0.25
 def unreachable_nodes(cluster: "ClusterDescription") -> dict[int, str]:
     """Return a message for each node that runs, but cannot be reached at its advertised address.
 
-    A node runs if it gave the description, or is unfenced. The latter counts only while the quorum has a leader.
+    A node counts as running if ``cluster`` is its response, or if it is unfenced and the quorum has a leader.
     """
     return {
         node.endpoint.broker_id: describe_unreachable(node.endpoint, node.problem or "")
@@ -32,7 +32,7 @@ def unreachable_nodes(cluster: "ClusterDescription") -> dict[int, str]:
 
 
 async def describe_after_fencing(client: "Client") -> "ClusterDescription":
-    """Describe all nodes, once those that have just failed are fenced. The caller reports the unreachable ones."""
+    """Describe all nodes, after waiting up to FENCING_S for the controller to fence those that cannot be reached."""
     deadline_s, level = client.cluster.clock.monotonic() + FENCING_S, log.level
     log.setLevel(logging.ERROR)
     try:

@@ -51,7 +51,7 @@ def describe_upgrade(cluster: "ClusterDescription") -> dict[str, Any]:
 
 
 def response_of(node: "NodeDescription") -> "DescribeNodeResponse | None":
-    """Return what a node reports about itself. None if it is silent, or another node responds at its address."""
+    """Return what a node reports about itself. None if it does not respond, or another node is at its address."""
     details = node.details
     return details if details is not None and details.node_id == node.endpoint.broker_id else None
 
@@ -98,7 +98,7 @@ def hindrances(cluster: "ClusterDescription", level: int, without: Collection[in
 
 
 def mixed_for_s(cluster: "ClusterDescription") -> float | None:
-    """Return for how long nodes have run different releases, at least. None if all know the same feature levels."""
+    """Return a lower bound of the seconds for which releases have been mixed. None if all know the same levels."""
     responses = [details for _, details in responses_of(cluster)]
     newest = max((details.levels for details in responses), default=None)
     if all(details.levels == newest for details in responses):

@@ -112,7 +112,7 @@ def _names_in(file: bytes | None) -> set[str]:
 
 
 def _settings(nodes: "Mapping[int, Collection[ConfigEntry]]", here: Collection[str]) -> UpgradeCheck:
-    """Check that both releases know the settings of the running ``nodes``, and those configured ``here``."""
+    """Check that the new release knows the settings of the running ``nodes``, and the old one those set ``here``."""
     from ottla.broker.settings import Settings, setting_name
 
     known = {setting_name(field) for field in Settings.__struct_fields__}
@@ -148,7 +148,7 @@ POLL_S = 0.1
 def finalize(servers: str, without: Sequence[int], yes: bool) -> None:
     """Ask for confirmation, save copies of the metadata, and raise the feature level.
 
-    Raises OttlaError if a node is unfit.
+    Raises OttlaError if a node prevents that: see ``check``.
     """
     cluster = with_client(servers, describe_cluster)
     target = next_level(cluster)
@@ -165,7 +165,7 @@ def finalize(servers: str, without: Sequence[int], yes: bool) -> None:
 
 
 def check(cluster: "ClusterDescription", target: int, without: Sequence[int]) -> None:
-    """Raise OttlaError if a node in ``without`` runs or another one is silent or old; NotFound for an unknown node."""
+    """Raise OttlaError if a node in ``without`` is unknown or runs, or another is down or lacks level ``target``."""
     known = {int(node.endpoint.broker_id) for node in cluster.nodes}
     if unknown := sorted({*without} - known):
         raise NotFound(f"there is no node {unknown[0]}", hint="List all nodes: ottla node ls")

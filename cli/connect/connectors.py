@@ -57,7 +57,7 @@ from .hints import in_group
 
 
 def _source_with(method: str, name: str, properties: Properties) -> Source | None:
-    """Return the source of these settings if it is installed, and overrides this method."""
+    """Build the source connector with these settings. None unless it is installed, and overrides ``method``."""
     use = use_of(properties)
     if is_sink(properties) or use not in installed_connectors():
         return None
@@ -86,7 +86,7 @@ def report_retained(name: str, properties: Properties, servers: str | None = Non
 
 
 def _report_leftovers(name: str, properties: Properties, servers: str, group: WorkerGroup) -> None:
-    """Print what the workers leave in the other system when they remove a source, as far as this user can see."""
+    """Print what removing a source leaves in the external system, such as a replication slot, if that is known."""
 
     async def warning(source: Source, client: Client) -> str:
         source.stored_positions = await stored_positions(client, name, group.offsets, waits=False)

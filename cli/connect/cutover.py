@@ -98,7 +98,7 @@ async def _plan(configured: Configured, offsets_topic: str, groups: list[str], c
 async def _set_offsets(
     plan: "CutoverPlan", client: Client, *, validate_only: bool
 ) -> dict[str, Mapping[tuple[str, int], int | None]]:
-    """Set the offsets, and return the earlier ones. A group for which that fails becomes a refusal of the plan."""
+    """Set the groups' offsets, and return their previous ones. A group that fails is moved to ``plan.refusals``."""
     slots, earlier = asyncio.Semaphore(GROUPS_AT_ONCE), {}
 
     async def set_group(group: str) -> None:

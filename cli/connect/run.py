@@ -75,7 +75,7 @@ def _setting_row(found: SettingDescription) -> Row:
 
 
 def show_offsets(name: str, servers: str, group: str, output: Output) -> None:
-    """Print each unit of a source with its position. Raises NotFound."""
+    """Print each source partition (unit) of a source connector with its stored position. Raises NotFound."""
     rows = [
         {"unit": position_text(unit), "position": position_text(position)}
         for unit, position in _found(name, servers, group)

@@ -1,4 +1,4 @@
-"""`ottla connect start`."""
+"""`ottla connect start`: runs a Connect worker."""
 
 from collections.abc import Collection
 

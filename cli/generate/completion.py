@@ -1,6 +1,6 @@
 """Scripts that let a shell complete commands.
 
-They contain all words, so that the shell does not start Python for each Tab.
+They list all commands, options and choices, so that the shell does not start Python for each Tab.
 """
 
 from collections.abc import Iterable, Iterator

@@ -154,7 +154,7 @@ spec:
 
 
 def manifest(count: int, image: str | None) -> str:
-    """Return the manifest for this many pods. Without ``image``, they use the one that the Compose file builds."""
+    """Return the manifest for ``count`` pods. Without ``image``, they use the image that the Compose file builds."""
     pods = tuple(f"ottla-{number}.ottla-nodes.$(POD_NAMESPACE).svc" for number in range(min(count, FOUNDERS)))
     return MANIFEST.format(
         count=count, image=scalar(image or f"ottla:{VERSION}"), join=addresses(pods), tls_names=",".join(TLS_NAMES)

@@ -85,7 +85,7 @@ def print_files(settings: Mapping[str, str]) -> None:
 
 
 def write_files(settings: Mapping[str, str], directory: Path) -> None:
-    """Write the files of each machine into a directory with its name. Raises OttlaError, also if it exists."""
+    """Write each machine's files into a new subdirectory with its name. Raises OttlaError if one exists already."""
     taken = next((directory / name for name in settings if (directory / name).exists()), None)
     if taken is not None:
         raise OttlaError(f"{taken} exists already.", code="OTTLA-DATA-UNUSABLE", hint="Name a new directory.")

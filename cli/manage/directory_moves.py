@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def check_options(node: int | None, directory: str | None, to: str | None, cancel: bool) -> int:
-    """Return the node of a move between directories. Raises UsageProblem if the options do not describe one."""
+    """Validate the options of a move between log directories, and return ``node``. Raises UsageProblem."""
     if to is not None:
         raise UsageProblem(
             "--to moves a partition to other nodes, and --node with --dir moves it within one node",

@@ -61,7 +61,7 @@ def tiering_loss(name: str, topic: "TopicDescription | None") -> list[str]:
 
 
 def setting_losses(before: Mapping[str, str], changes: Mapping[str, str | None], prefix: str = "") -> list[str]:
-    """Return a warning for each valid change that deletes more records. The cluster's settings have a ``prefix``."""
+    """Return a warning for each change that may delete more records. ``prefix`` is "log." for broker settings."""
     losses = []
     policy = f"{prefix}cleanup.policy"
     old_policy, new_policy = before.get(policy, ""), changes.get(policy, before.get(policy))

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 def second_node_warning(
     name: str, nodes: Collection[int], cluster: "ClusterDescription", topics: "Sequence[TopicMetadata]"
 ) -> str | None:
-    """Return why ``nodes``, which are called ``name``, should not be stopped yet. None if all others are in service.
+    """Return a warning against stopping ``nodes`` while others are out of service, or None. It calls them ``name``.
 
     Other nodes without replicas and without a vote do not count, since nothing depends on them.
     """
@@ -215,7 +215,7 @@ def _leaderless_warning(names: list[str]) -> str:
 
 
 def removal_blocker(cluster: "ClusterDescription", node: int, name: str = "") -> str | None:
-    """Return why the cluster cannot forget a node yet, and the remedy. None if it can once its replicas are moved.
+    """Return why a node could not be removed from the cluster even without replicas, and the remedy, or None.
 
     ``name`` stands for the node in the message, such as the name of its machine.
     """
@@ -311,7 +311,7 @@ async def _carry_out(client: "Client", plan: DecommissionPlan, where: str, by: i
 
 
 def nodes_at_host(name: str, addresses: "Mapping[BrokerId, tuple[str, int]]") -> "list[BrokerId]":
-    """Return the node with this host name, which may lack its domain as a pod's name does, and its predecessors.
+    """Return all node ids registered at the address with this host name, which may lack its domain as a pod's does.
 
     A name that fits several addresses selects nothing.
     """

@@ -62,7 +62,7 @@ async def replicas_of(client: "Client", node: int) -> dict[TopicPartitionKey, Re
 async def replicas_by_node(
     client: "Client", nodes: Iterable[int]
 ) -> tuple[dict[int, dict[TopicPartitionKey, ReplicaLocation]], dict[int, OttlaError]]:
-    """Return the replicas of these nodes, and the errors of those that did not respond. A fenced node has neither."""
+    """Return the replicas by node, and the errors of nodes that did not respond. Fenced nodes are not asked."""
     alive = {number for number, endpoint in client.cluster.brokers.items() if not endpoint.fenced}
     errors: dict[int, OttlaError] = {}
 
@@ -241,7 +241,7 @@ def unpin_partitions(servers: str, topic: str, numbers: Sequence[int], *, dry_ru
 def add_replicas(
     servers: str, topic: str, numbers: Sequence[int], count: int, *, watch: bool, dry_run: bool, output: Output
 ) -> None:
-    """Raise partitions of a topic to ``count`` replicas. ``watch`` waits until these are in sync."""
+    """Add replicas to partitions of a topic until each has ``count``. ``watch`` waits until they are in sync."""
 
     async def work(client: "Client") -> None:
         known = await find_topic(client, topic)

@@ -107,7 +107,7 @@ def without_second_clusters(found: Survivors) -> Survivors:
 
 
 def newest_generation(found: Survivors) -> "dict[str, Survivor]":
-    """Return, by address, the responding nodes of the newest quorum generation. Each node appears once."""
+    """Return, by address, the responding nodes of the newest quorum generation (each recovery begins one)."""
     responses = {address: each for address, each in found.items() if not isinstance(each, str)}
     newest = max((each.generation.number for each in responses.values()), default=0)
     by_id = {each.node_id: address for address, each in responses.items() if each.generation.number == newest}
@@ -157,7 +157,7 @@ def advice(survivors: "Mapping[str, Survivor]") -> str:
 
 
 def _confirm(node: "Survivor", survivors: "Mapping[str, Survivor]", cluster_id: str | None) -> None:
-    """Let the operator type the cluster's id. Raises typer.Exit if it is another one."""
+    """Ask the operator for the cluster's id, unless ``cluster_id`` is given. Raises typer.Exit if it is wrong."""
     best = best_of(survivors)
     if (best.term, best.index) > (node.term, node.index):
         eprint(f"n{best.node_id} has newer metadata, up to entry {best.index}; n{node.node_id} ends at {node.index}.")

@@ -1,1 +1,1 @@
-"""`ottla mirror`."""
+"""`ottla mirror`: copies a Kafka or Ottla cluster into this one, with equal offsets."""

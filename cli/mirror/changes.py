@@ -1,4 +1,4 @@
-"""`ottla mirror promote`, `resync` and `return`: what they ask, and what they report."""
+"""`ottla mirror promote`, `resync` and `return`: the confirmation prompts, and the reports of the results."""
 
 from contextlib import closing
 from pathlib import Path
@@ -39,7 +39,7 @@ async def _opened(client: Client, name: str | None) -> tuple[Destination, StateS
 
 
 async def promote(client: Client, name: str | None, pattern: str | None, *, is_forced: bool, yes: bool) -> None:
-    """Promote topics, or finish the promotion that has begun. Raises OttlaError."""
+    """Stop mirroring topics and make them writable (promote them), or finish a begun promotion. Raises OttlaError."""
     destination, store = await _opened(client, name)
     if (begun := store.state.promotion) is not None:
         kind = "forced" if begun.is_forced else "planned"
@@ -141,7 +141,7 @@ async def go_back(
     appends: bool,
     yes: bool,
 ) -> None:
-    """Send promoted topics back to Apache Kafka. Raises OttlaError."""
+    """Copy the records written since the promotion, and group offsets, back to Apache Kafka. Raises OttlaError."""
     destination, store = await _opened(client, name or (None if file is None else read_settings(file, to).name))
     settings = read_settings(file, to or (store.state.source if file is None else None))
     if store.state.is_from_ottla:

@@ -1,4 +1,4 @@
-"""`ottla mirror show`."""
+"""`ottla mirror show`: prints the state, the lag and the problems of mirrors."""
 
 import sys
 from collections import Counter

@@ -244,7 +244,7 @@ async def measure_consume(client: "Client", topic: str, records: int | None, gro
 
 
 async def _bounds(client: "Client", topic: str, group: str | None) -> tuple[dict[int, int], dict[int, int]]:
-    """Return the first offset to read, and the end, by partition. Raises OttlaError if the group has read all."""
+    """Return the start offsets and the end offsets by partition. Raises OttlaError if the group has read everything."""
     async with client.consumer(topic) as looking:
         begins, ends = await looking.beginning_offsets(), await looking.end_offsets()
     if group is None or begins == ends:

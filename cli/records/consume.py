@@ -116,7 +116,7 @@ async def _commit_positions(
 ) -> None:
     """Keep committing the positions that have advanced without a record to print.
 
-    Those are past transaction markers, aborted records and compacted ones, or the first position in a partition.
+    A position advances past transaction markers, aborted records and compaction gaps, and when it is first set.
     """
     from ottla.client.group_consumer import finished_offsets
 

@@ -186,7 +186,7 @@ class RecordParser(Protocol):
         ...
 
     def end(self) -> Iterable[InputRecord]:
-        """Return the rest at the end of the input."""
+        """Return the remaining records at the end of the input."""
         ...
 
     def location(self, line: int) -> str:
@@ -265,7 +265,7 @@ class LineReader(ABC):
 
 
 class TextReader(LineReader):
-    """Reads each line as a record. As in JSON Lines, blank lines are skipped while all values were JSON objects."""
+    """Reads each line as a record. Blank lines are skipped if there were values before, and all were JSON objects."""
 
     _has_objects = _has_text = False
 
@@ -312,7 +312,7 @@ class FilledLineReader(TextReader):
 class JsonReader(LineReader):
     """Reads each line as a JSON object, and skips empty lines.
 
-    If the first line begins an array, or only an object, the whole input is read as one JSON text.
+    If the first non-empty line begins with ``[``, or is only ``{``, the whole input is parsed as multi-line JSON.
     """
 
     def __init__(self, name: str = "") -> None:
@@ -446,7 +446,7 @@ def open_inputs(files: Sequence[str]) -> Iterator[list[int]]:
 
 
 def check_file(descriptor: int, reader: RecordParser) -> None:
-    """Read a file to its end and go back, so that nothing of it is sent if a line is wrong. Raises BadInputRecord.
+    """Parse a whole file and rewind it, so that nothing of it is sent if a line is invalid. Raises BadInputRecord.
 
     A pipe or terminal can be read only once, and is left alone.
     """
@@ -462,7 +462,7 @@ def check_file(descriptor: int, reader: RecordParser) -> None:
 
 
 def is_utf16(descriptor: int) -> bool:
-    """Return whether a file begins as UTF-16, which may turn out to be damaged further on."""
+    """Return whether the input is a regular file that begins with a UTF-16 byte-order mark."""
     if not stat.S_ISREG(os.fstat(descriptor).st_mode):
         return False
     return os.pread(descriptor, 2, os.lseek(descriptor, 0, os.SEEK_CUR)) in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)

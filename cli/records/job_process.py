@@ -1,6 +1,6 @@
 """The Python functions of `ottla queue work`: loads one, and calls it in child processes.
 
-A child gets one job at a time over a socket, and responds with the outcome. Both are pickled, behind their length.
+A child gets one job at a time over a socket, and responds with the outcome. Both are pickled, with a length prefix.
 It is in a session of its own, so only its parent signals it, and a kill reaches the processes that it has started.
 """
 
@@ -150,7 +150,7 @@ class _Child:
         return None
 
     async def kill(self) -> str:
-        """End the process at once. Returns how it has ended."""
+        """Kill the process and its process group. Returns its exit status as text."""
         signal_group(self.process, signal.SIGKILL)
         self._writer.close()
         return ending_of(await self.process.wait())

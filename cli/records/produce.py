@@ -190,7 +190,7 @@ class InputSender(_Sender["Producer"]):
             eprint(self._summary())
 
     async def _send(self, records: Iterable[InputRecord], reader: RecordParser) -> None:
-        """Send lines of text as columns, which takes a fraction of the time, unless that changes the outcome.
+        """Send records. Once one is acknowledged, lines of text take the faster bulk path ``send_columns_nowait``.
 
         Until a record is stored, the topic's limits may be unknown. The producer would accept the columns, and later
         fail all of them for one bad record.
@@ -199,7 +199,7 @@ class InputSender(_Sender["Producer"]):
             await super()._send(records, reader)
 
     async def _send_columns(self, part: InputLines, reader: RecordParser) -> bool:
-        """Send all records and return True, or send none and return False."""
+        """Send all lines in one bulk call. Returns False, with nothing sent, if there are none or one is refused."""
         count = len(part.values)
         if not count:
             return False
@@ -334,7 +334,7 @@ async def _send(
 async def _longest_transaction_s(client: "Client", transactional_id: str) -> float:
     """Return how long the coordinator lets a transaction be open.
 
-    Its refusal of a longer timeout names the limit. Reading the setting would need a permission on the cluster.
+    The limit is parsed from the error for a timeout that is too long. Reading the setting needs a cluster permission.
     """
     try:
         async with client.transaction(transactional_id, timeout_s=TRANSACTION_S_MAX):
@@ -383,7 +383,7 @@ def _reader_for(options: ProduceOptions, name: str, writer: "JsonWriter | None")
 
 
 def _bar(descriptors: Sequence[int]) -> "AbstractContextManager[Bar]":
-    """Return a progress bar, with a total if the inputs are files. Without a bar if the user types the records."""
+    """Return a progress bar, with a total if the inputs are files. It is not drawn if an input is a terminal."""
     if any(map(os.isatty, descriptors)):
         return nullcontext(Bar())
     found = [os.fstat(descriptor) for descriptor in descriptors]

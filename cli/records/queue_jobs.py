@@ -215,7 +215,7 @@ def _environment(job: "Job[Any, Any]") -> Mapping[str, str]:
 
 
 async def _end(process: asyncio.subprocess.Process) -> None:
-    """End a program whose job was taken away from it, and the processes that it has started."""
+    """End the program of a cancelled job, and its child processes: with SIGTERM, and after END_S with SIGKILL."""
     from .job_process import signal_group
 
     signal_group(process, signal.SIGTERM)

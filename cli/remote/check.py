@@ -1,4 +1,4 @@
-"""`ottla remote check`: compares the objects in the remote store with the pointers and their indexes.
+"""`ottla remote check`: compares the remote store's objects (parts) with the metadata's pointers and their indexes.
 
 The cluster goes on meanwhile. So the metadata is read before the listing and again at the end, and a finding must hold
 for both:
@@ -187,7 +187,7 @@ class _Checker:
                 self.report.findings.append(StoreFinding(UNUSED, name.within(folder), problem, *key, name.number))
 
     async def _check_kept(self, key: TopicIdPartition, parts: PartitionParts) -> dict[int, PartName]:
-        """Check the parts from the log start offset on, and return those that the index has, by number."""
+        """Check the parts from the log start offset on. Returns the names of those in the index, by part number."""
         pointer, report = parts.pointer, self.report
         await parts.list_restored()
         indexed: dict[int, PartName] = {}

@@ -1,4 +1,4 @@
-"""`ottla remote deleted`, `undelete`, `purge` and `resume`: the parts that wait for the end of their grace period."""
+"""`ottla remote deleted`, `undelete`, `purge` and `resume`: uploaded objects (parts) whose deletion is pending."""
 
 import asyncio
 import re
@@ -80,7 +80,7 @@ def _id_of(note: DeletionNote) -> str:
 
 
 def _grouped(deletions: Sequence[PendingDeletion]) -> list[list[PendingDeletion]]:
-    """Group the notes of a topic that have the same reason. Each leader writes its own."""
+    """Group deletion notes, the records of pending deletions, by topic and reason. Each leader writes its own."""
     groups = defaultdict(list)
     for each in deletions:
         groups[each.note.folder, each.note.reason].append(each)
@@ -129,7 +129,7 @@ def show_deletions(deletions: Sequence[PendingDeletion], output: Output) -> None
 
 
 def chosen(deletions: Sequence[PendingDeletion], topic: str) -> list[PendingDeletion]:
-    """Return the notes of the topic with this name or id. Raises NotFound and UsageProblem."""
+    """Return the pending deletions of the topic with this name or id. Raises NotFound and UsageProblem."""
     found = [each for each in deletions if topic in (each.note.topic, _id_of(each.note))]
     if len(ids := {_id_of(each.note) for each in found}) > 1:
         hint = "Name one by its id. To list them with their dates: ottla remote deleted"
@@ -147,7 +147,7 @@ def chosen(deletions: Sequence[PendingDeletion], topic: str) -> list[PendingDele
 
 
 def purge_question(deletions: Sequence[PendingDeletion]) -> str:
-    """Return the prompt, which says what is lost."""
+    """Return the confirmation prompt of `ottla remote purge`, which says what is lost."""
     counted_once = [each for group in _grouped(deletions) for each in group]
     names = sorted({each.note.topic or _id_of(each.note) for each in deletions})
     parts, size = sum(each.parts for each in counted_once), sum(each.size_bytes for each in counted_once)
@@ -159,7 +159,7 @@ def purge_question(deletions: Sequence[PendingDeletion]) -> str:
 
 
 async def purge(client: Client, deletions: Sequence[PendingDeletion], *, is_forced: bool) -> None:
-    """Delete the parts of these notes. Raises OttlaError. If a note is held, nothing is deleted."""
+    """Carry out these pending deletions now. Raises OttlaError, before deleting any, if one is in use or held back."""
     for each in deletions:
         if each.user or (each.doubt and not is_forced):
             hint = "" if each.user else "If no other cluster needs them, --force deletes them for good."
@@ -282,7 +282,7 @@ def _require_noted(image: MetadataImage, topic: str) -> None:
 
 
 def _to_restore(deletions: Sequence[PendingDeletion], topic: str, cluster_id: str) -> list[PendingDeletion]:
-    """Return the newest notes of the topic with this name or id. Raises NotFound and UsageProblem."""
+    """Return the newest restorable deletions of the topic with this name or id. Raises NotFound and UsageProblem."""
     try:
         groups = _grouped(chosen([each for each in deletions if each.note.reason in RESTORABLE], topic))
     except NotFound as error:

@@ -31,7 +31,7 @@ REPAIRED = (
 
 
 def copy(servers: str, url: str, *, dry_run: bool) -> None:
-    """Copy what is not here yet. Raises UsageProblem, or OttlaError if an id has another schema here."""
+    """Import the schemas of the registry at ``url`` that this cluster lacks. Raises OttlaError if an id conflicts."""
     if not url.startswith(("http://", "https://")):
         raise UsageProblem(f"{url!r} is not a registry URL", hint="For example: http://old:8081")
 
@@ -43,7 +43,7 @@ def copy(servers: str, url: str, *, dry_run: bool) -> None:
 
 
 def _omitted_modes(modes: Mapping[str, str] | None) -> str:
-    """Name the modes of the other registry. They are not copied, because they would refuse the next copy."""
+    """Return a note with the other registry's modes. They are not copied, since they would block a repeated copy."""
     if modes is None:
         return "\nModes are not copied, and the other registry refused to show them."
 
@@ -119,7 +119,7 @@ async def _own_mode(cluster: Cluster, subject: str) -> tuple[str, str]:
 
 @asynccontextmanager
 async def _importing(cluster: Cluster, mode: str) -> AsyncIterator[None]:
-    """Let the registry take ids as they are given, and then put it into ``mode``.
+    """Keep the registry in mode IMPORT, which accepts explicit schema ids, during the block. Then set ``mode``.
 
     Other programs can register no new schemas meanwhile.
     """

@@ -1,4 +1,4 @@
-"""Schemas in files, and of Python classes."""
+"""Reads schemas from files and from Python classes, compares them, and converts Avro schemas to Python classes."""
 
 import json
 import re

@@ -47,7 +47,7 @@ def row_of(entry: "AclEntry") -> dict[str, Any]:
 
 
 def grant(servers: str, who: str, wanted: Permissions, output: Output) -> None:
-    """Create entries, and print them. Raises ConfigError, OttlaError."""
+    """Create ACL entries, and print them. Raises ConfigError, OttlaError."""
 
     async def create(admin: "Admin") -> "Sequence[AclEntry]":
         operations, resources, groups, host, deny = wanted

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class _Line(msgspec.Struct):
-    """One line, as nodes write it."""
+    """One entry of the audit log: the JSON value of a record in the audit topic."""
 
     time: str
     operation: str
@@ -28,7 +28,7 @@ class _Line(msgspec.Struct):
 
 
 def show_audit(servers: str, start: str, limit: int | None, *, follow: bool, as_json: bool) -> None:
-    """Print the lines. Raises NotFound if there is no audit log."""
+    """Print the entries of the audit log. Raises NotFound if the cluster has none."""
     options = ConsumeOptions([AUDIT_TOPIC], limit, (), start, None, follow, "value")
     try:
         consume(servers, options, None if as_json else _text)

@@ -28,14 +28,14 @@ COLUMNS = ("node", "expires", "names", "fingerprint", "problem")
 
 
 class PresentedCertificates(NamedTuple):
-    """What a node shows a new client. ``ca`` is None without TLS, or if the node serves no CA, as with a public one."""
+    """A node's CA certificate, and whether it accepts TLS. ``ca`` is None without TLS, or with a public CA."""
 
     ca: str | None
     has_tls: bool
 
 
 def fingerprints(pem: str) -> dict[str, str]:
-    """Return each certificate in a text, by its SHA-256 as other tools print it."""
+    """Return the certificates in a PEM text by their SHA-256 fingerprints, as colon-separated hexadecimal bytes."""
     found = {}
     for certificate in _CERTIFICATE.findall(pem):
         digest = hashlib.sha256(ssl.PEM_cert_to_DER_cert(certificate)).hexdigest().upper()

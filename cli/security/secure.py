@@ -58,7 +58,7 @@ def secure(servers: str, password_file: Path | None, *, generate: bool, secret_f
 
 
 def set_mode(servers: str, secret_file: Path | None, mode: "Mode") -> None:
-    """Set a mode in which no client is refused. Raises OttlaError."""
+    """Set the security mode ``open`` or ``trial``, in which no client is refused. Raises OttlaError."""
     with_client(servers, lambda client: modes.set_mode(client.admin, mode), secret_file=secret_file)
     eprint(f"Mode: {mode}. {MEANINGS[mode]}")
 
@@ -112,7 +112,7 @@ def forget(servers: str, secret_file: Path | None) -> None:
 
 
 def show_status(servers: str, secret_file: Path | None, output: Output) -> None:
-    """Print the mode, who may do everything, and the clients that mode ``on`` would refuse."""
+    """Print the security mode, the super users, and the clients that mode ``on`` would refuse."""
 
     async def fetch(client: "Client") -> "tuple[dict[str, Any], RefusalList | None]":
         users, tokens = await client.admin.list_users(), await client.admin.list_tokens()

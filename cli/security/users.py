@@ -87,7 +87,7 @@ def change_password(
 
 
 def drop_old_password(servers: str, name: str, secret_file: Path | None) -> None:
-    """End the password that ``keep_old`` has kept. Raises NotFound, OttlaError."""
+    """Invalidate the old password that ``change_password`` kept with ``keep_old``. Raises NotFound, OttlaError."""
     message = f"Only the newest password of {name} is valid now."
     with_admin(servers, lambda admin: admin.drop_old_password(name), lambda _: eprint(message), secret_file)
 

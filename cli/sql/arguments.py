@@ -58,7 +58,7 @@ def _read(file: str) -> bytes:
 class TableFlags:
     """The flags that say how topics become tables. Raises UsageProblem.
 
-    A value for a named topic replaces that for all topics, which is stored under the name "".
+    A flag's value for one topic overrides its value for all topics, which is stored under the topic name "".
     """
 
     def __init__(
@@ -133,7 +133,7 @@ def _is_number(text: str) -> bool:
 
 
 def time_ms(text: str) -> int | None:
-    """Convert a time such as -1h or 2026-11-01T00:00Z to milliseconds since 1970. None for other text, and digits."""
+    """Convert a time such as -1h or 2026-11-01T00:00Z to ms since 1970. Returns None for digits or any other text."""
     try:
         bound = None if text.isdecimal() else parse_bound("time", text, SystemClock().now_ms())
     except ConfigError:

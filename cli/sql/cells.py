@@ -31,7 +31,7 @@ json_string: Render = json.JSONEncoder(ensure_ascii=False).encode
 
 
 def is_number(kind: DuckDBPyType) -> bool:
-    """Return whether a type is one of numbers."""
+    """Return whether a DuckDB type is numeric."""
     return kind.id in _NUMBERS
 
 
@@ -77,7 +77,7 @@ def _members(kind: DuckDBPyType) -> list[tuple[str, Any]]:
 
 
 def _replaced(kind: DuckDBPyType, scalar: Callable[[DuckDBPyType], str | None]) -> str | None:
-    """Return a type with other scalar types, or None if it stays as it is."""
+    """Return the SQL type ``kind`` with each scalar type in it mapped by ``scalar``, or None if none changes."""
     members = _members(kind)
     if not members or (kind.id == "union" and scalar(kind)):
         return scalar(kind)
@@ -97,7 +97,7 @@ def _replaced(kind: DuckDBPyType, scalar: Callable[[DuckDBPyType], str | None]) 
 
 
 def text_of(kind: DuckDBPyType) -> Render:
-    """Return how a value from ``for_text`` becomes a cell: bytes as Base64, times as ISO 8601, nested ones as JSON."""
+    """Return a function that formats a ``for_text`` value: bytes as Base64, times as ISO 8601, nested ones as JSON."""
     if kind.id in (*_LISTS, *_STRUCTS, "map"):
         return json_of(kind)
     if kind.id == "blob":
@@ -115,13 +115,13 @@ def _timestamp(text: str) -> str:
 
 
 def json_of(kind: DuckDBPyType) -> Render:
-    """Return how a value from ``for_text``, or None, becomes JSON. NaN and the infinities become strings."""
+    """Return a function that converts a ``for_text`` value or None to JSON. NaN and the infinities become strings."""
     render = _json_of(kind)
     return lambda value: "null" if value is None else render(value)
 
 
 def json_object(names: Sequence[str], kinds: Sequence[DuckDBPyType]) -> Render:
-    """Return how a sequence of values becomes a JSON object."""
+    """Return a function that converts a row of values with these names and types to a JSON object."""
     fields = [(f"{json_string(name)}:", json_of(kind)) for name, kind in zip(names, kinds, strict=True)]
     return lambda row: "{" + ",".join([key + each(value) for (key, each), value in zip(fields, row, strict=True)]) + "}"
 
@@ -149,7 +149,7 @@ def _json_of(kind: DuckDBPyType) -> Render:
 
 
 def _embedded(text: str) -> str:
-    """Return JSON text with all its digits. What only DuckDB accepts as JSON, such as NaN, becomes a string."""
+    """Return a JSON value's text on one line, unrounded. Text that only DuckDB accepts, such as NaN, is quoted."""
     try:
         msgspec.json.decode(text, type=msgspec.Raw)
     except (msgspec.MsgspecError, RecursionError):

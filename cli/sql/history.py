@@ -1,4 +1,4 @@
-"""Notices that a scan returns the history of a captured table, whose sums and counts are not those of the table."""
+"""Detects that a scan of a change-data-capture topic has superseded or deleted rows, which distort sums and counts."""
 
 import pyarrow as pa
 

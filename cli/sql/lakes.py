@@ -45,7 +45,7 @@ class LakeTable(ds.Dataset):  # type: ignore[misc]
         return SimpleNamespace(to_reader=lambda: self.scans.reader(schema, self._snapshot.batches(columns, filter)))
 
     def selection(self, query: str) -> str:
-        """Return the select list of the table's view, with a column's name of release 0.3.0 if ``query`` uses it."""
+        """Return the select list of the table's view. Columns also get their 0.3.0 names if ``query`` uses those."""
         from ottla.connect.connectors.iceberg.schemas import UNRESERVED
 
         words, present = set(re.findall(r"\w+", query.lower())), self.schema.names

@@ -73,7 +73,7 @@ def find_tables(database: duckdb.DuckDBPyConnection, query: str) -> QueryTables:
 def find_topics(tables: QueryTables, listed: Collection[str]) -> dict[TableName, str]:
     """Return the topic for each name of the query that means one. Raises UsageProblem.
 
-    A name that can be nothing else is returned even if it is not ``listed``, so that reading it gives the reason.
+    A name that can only mean a topic is returned even if it is not ``listed``, so that reading it reports the error.
     """
     topics: dict[TableName, str] = {}
     for name in tables.names:

@@ -37,7 +37,7 @@ class ScannedTable:
         return self.reader(self._schema, self._batches()).__arrow_c_stream__(requested_schema)
 
     def reader(self, schema: pa.Schema, scan: Generator[pa.RecordBatch, None, None]) -> pa.RecordBatchReader:
-        """Return a reader whose error this table keeps, and which ``close`` ends."""
+        """Return an Arrow reader of ``scan``. Its first exception is stored in ``error``, and ``close`` ends it."""
         self._scans.append(scan)
         return pa.RecordBatchReader.from_batches(schema, iter(lambda: self._next(scan), None))
 

@@ -135,7 +135,7 @@ def reset(program: str, servers: str, to: str, *, dry_run: bool, yes: bool) -> N
 
 
 def plan(program: str, servers: str, output: Output) -> int:
-    """Show what a release changes. Returns the exit code, which is not 0 if it cannot run."""
+    """Show what this version of an application would change. Returns the exit code, which is 1 if it cannot run."""
     app = load_app(program)
     changes = with_client(servers, lambda client: plan_release(client, app))
     rows, commands = [change._asdict() for change in changes], []

@@ -75,7 +75,7 @@ class UserFailure(Message):
 
 
 class UsersAltered(Message, tag="users_altered"):
-    """Response to AlterUsersRequest. A later request that names ``metadata_index`` sees the changes."""
+    """Response to AlterUsersRequest. A node has the changes once its metadata has reached ``metadata_index``."""
 
     metadata_index: int
     failed: tuple[UserFailure, ...] = ()
@@ -268,7 +268,7 @@ class ListTokensRequest(Message, tag="list_tokens"):
 
 
 class TokenDescription(msgspec.Struct, array_like=True, frozen=True, order=True):
-    """A token, which cannot be derived from its ``digest``. ``expires_at_ms`` is in milliseconds since 1970."""
+    """A login token's user, expiry in ms since 1970, and SHA-256 ``digest``. The token itself is not included."""
 
     user: str
     expires_at_ms: int
@@ -319,7 +319,7 @@ class QuotaFailure(Message):
 
 
 class QuotasAltered(Message, tag="alter_quotas"):
-    """Response to AlterQuotasRequest. A later request that names ``metadata_index`` sees the changes."""
+    """Response to AlterQuotasRequest. A node has the changes once its metadata has reached ``metadata_index``."""
 
     metadata_index: int
     failed: tuple[QuotaFailure, ...] = ()

@@ -81,7 +81,7 @@ class _Comparison:
         return any(self._equality.holds(reader, part) for part in writer.parts)
 
     def _once(self, pair: _Pair, comparison: Iterator[Break]) -> Iterator[Break]:
-        """Yield the breaks of a comparison, unless it was made before or is in progress."""
+        """Yield the incompatibilities that ``comparison`` finds, unless ``pair`` is done or in progress already."""
         check_deadline()
         if self._probes and pair in self._failed:
             yield self._failed[pair]
@@ -108,7 +108,7 @@ class _Comparison:
             yield from self._items(reader, writer, location)
 
     def _break(self, location: str, texts: tuple[str, str], hint: str) -> Break:
-        """Return a break, with the first text if new programs read old records, and otherwise with the second."""
+        """Return an incompatibility, with the first text if the new schema is the reader, and else with the second."""
         return Break(location or "The whole value", texts[not self._direction.reads_old], hint)
 
     def _other_type(self, types: frozenset[str], wanted: frozenset[str], location: str) -> Break:

@@ -157,7 +157,7 @@ def _finite(digits: str) -> float:
 
 
 def _errors(root: Any) -> Iterator[Any]:
-    """Yield where a value breaks the rules of JSON Schema, as errors of jsonschema."""
+    """Validate a schema against its metaschema, and yield the errors of the jsonschema library."""
     from jsonschema.validators import Draft7Validator, validator_for
 
     validator = validator_for(root, default=Draft7Validator)

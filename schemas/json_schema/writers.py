@@ -146,7 +146,7 @@ def property_of(part: SchemaNode, name: str) -> list[SchemaNode]:
 
 
 def patterns_of(part: SchemaNode) -> dict[str, SchemaNode]:
-    """Return the schemas of properties whose names fit a pattern."""
+    """Return the schemas in ``patternProperties``, by pattern."""
     return {
         pattern: SchemaNode(schema, part.document)
         for pattern, schema in _names(part.schema, "patternProperties").items()

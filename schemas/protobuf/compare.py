@@ -1,4 +1,4 @@
-"""Finds what programs with one descriptor could not read of records that were written with another one.
+"""Finds the incompatibilities between a reader's Protobuf descriptor and the one with which records were written.
 
 Fields are compared by their numbers, since names are not in the records.
 """
@@ -73,7 +73,7 @@ class _Comparison:
                 yield self._break(name, texts, hints[not self._direction.reads_old])
 
     def _break(self, location: str, texts: tuple[str, str], hint: str) -> Break:
-        """Return a break, with the first text if new programs read old records, and otherwise with the second."""
+        """Return an incompatibility, with the first text if the new schema is the reader, and else with the second."""
         return Break(location, texts[not self._direction.reads_old], hint)
 
     def _message(self, read: str, written: str) -> Iterator[Break]:

@@ -29,7 +29,7 @@ def tokens_of(text: str) -> list[re.Match[str]]:
 
 
 def options_of(text: str) -> Iterator[OptionUse]:
-    """Yield the options of a text: statements with their semicolon, and those in brackets without a separator."""
+    """Yield the options in a .proto text. A statement's span includes its semicolon; that in brackets has no comma."""
     tokens = tokens_of(text)
     words = [*(token[0] for token in tokens), ";"]
     scope: list[str] = []
@@ -66,7 +66,7 @@ def _end_of_option(words: list[str], start: int) -> int:
 
 
 def with_meta_import(text: str) -> str:
-    """Return a text that imports Confluent's options if it uses them."""
+    """Return the text, with an import of confluent/meta.proto appended if it needs one for Confluent's options."""
     if any(_META_OPTION.match(option.name) for option in options_of(text)) and META not in imports_of(text):
         return f'{text}\nimport "{META}";\n'
     return text

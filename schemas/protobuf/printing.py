@@ -26,7 +26,7 @@ from ..model import InvalidSchema
 
 
 class OptionPrinter:
-    """Prints options, also custom ones. Each file comes after those that it imports. Raises InvalidSchema."""
+    """Prints options, also custom ones. In ``files``, each file must follow its imports. Raises InvalidSchema."""
 
     def __init__(self, files: Iterable[FileDescriptorProto]) -> None:
         self._pool = DescriptorPool()
