@@ -96,6 +96,8 @@ def _revoke(
     from .acls import Permissions, revoke, revoke_all
 
     if operations is None:
+        if groups or host != "*" or deny:
+            raise UsageProblem("-g, --host and --deny need WHAT. A user alone means all its entries")
         revoke_all(servers, who, output, yes=yes)
     else:
         revoke(servers, who, Permissions(operations, resources or (), groups or (), host, deny), output)

@@ -347,6 +347,8 @@ class SecurityAdmin:
         Without ``operations``, all entries for this user are removed. Raises ConfigError, RequestFailed.
         """
         if operations is None:
+            if _texts(resources) or _texts(groups) or host != "*" or deny:
+                raise ConfigError("name the operations, too. A user alone means all its entries.")
             filters = [AclFilter(principal=principal_of(who))]
         else:
             entries = entries_for(who, operations, _texts(resources), _texts(groups), host, "deny" if deny else "allow")

@@ -9,7 +9,7 @@ import pytest
 
 from ottla.cli.main import run
 from ottla.cli.security.admin import NOT_CHECKED
-from ottla.client import sync
+from ottla.client import ConfigError, sync
 from ottla.client.testing import LocalCluster, cluster
 
 
@@ -116,6 +116,17 @@ def test_a_topic_that_cannot_exist_gets_no_permissions(ottla: Shell) -> None:
     assert "one after the other" in ottla.refused("acl grant shop produce,consume orders", 1)
     ottla("acl grant shop consume * a.b_c-* -g any/group")
     ottla("acl revoke shop -y")
+
+
+@pytest.mark.parametrize("option", ["--host 10.0.0.1", "--deny", "-g billing"])
+def test_a_narrowed_revocation_does_not_remove_everything(ottla: Shell, option: str) -> None:
+    assert "WHAT" in ottla.refused(f"acl revoke shop {option} -y", 2)
+
+
+@pytest.mark.parametrize("narrowed", [{"host": "10.0.0.1"}, {"deny": True}, {"groups": "g"}, {"resources": "t"}])
+def test_the_sdk_refuses_a_narrowed_revocation_of_everything(servers: LocalCluster, narrowed: dict) -> None:
+    with sync.connect(servers) as client, pytest.raises(ConfigError, match="operations"):
+        client.admin.revoke("shop", **narrowed)
 
 
 def test_names_with_spaces_are_quoted_in_advice(servers: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
