@@ -151,10 +151,9 @@ def describe_unprotected(nodes: Iterable[DescribeNodeResponse | None]) -> str | 
 class ConnectedClient(msgspec.Struct, array_like=True, frozen=True):
     """An open connection of a client through ``port``: kafka, sdk or http.
 
-    ``client_id`` and ``software`` are how the client calls itself, as far as it does. The bytes are those since the
-    connection was opened; None: the system does not count them. ``throttled_ms`` is for how long the client's next
-    response waits because of a quota. ``requests`` are those since the connection was opened; None: they are not
-    counted.
+    ``client_id`` and ``software`` are the names that the client reports, if any. The bytes and ``requests`` are totals
+    since the connection was opened, or None where they are not counted. ``throttled_ms`` is how long a quota delays
+    the client's next response.
     """
 
     port: str

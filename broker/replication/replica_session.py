@@ -439,7 +439,7 @@ class FollowerStream:
             self._stop()
 
     def _set_timer(self) -> None:
-        """Set one timer for all waits. Most fetches complete long before, and ``_poll`` checks the time again."""
+        """Set the timer that successive fetches share to this deadline. If it fires early, ``_poll`` sets it again."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer, self._timer_due_s = self._loop.call_at(self._due_s, self._expire), self._due_s

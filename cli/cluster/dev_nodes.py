@@ -145,7 +145,7 @@ class DevNodes:
         return child
 
     def _stop_worker(self, number: signal.Signals, timeout_s: float) -> None:
-        """Send a signal to the worker, and wait until it has ended."""
+        """Send a signal to the worker, and wait up to ``timeout_s`` for it to end. It may still run afterwards."""
         worker = self.state.worker
         if send_signal(worker, number):
             deadline_s = time.monotonic() + timeout_s

@@ -352,8 +352,8 @@ LOG_IN = "log-in"
 class Refusal(msgspec.Struct, array_like=True, frozen=True, order=True):
     """A permission that a client lacks.
 
-    ``program`` is how the client calls itself, and ``host`` its IP address, if it matters. ``count`` requests needed
-    the permission, the last one at ``last_ms``, in milliseconds since 1970.
+    ``program`` is the name that the client reports. ``host`` is its IP address, and may be empty if no ACL names one.
+    ``count`` requests needed the permission, the last one at ``last_ms``, in milliseconds since 1970.
     """
 
     principal: str

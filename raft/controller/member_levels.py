@@ -90,7 +90,7 @@ class MemberLevels:
     def is_guarded(self, image: MetadataImage, member: BrokerId) -> bool:
         """Return whether a member has the downgrade guard: no older release runs or can start on its directory.
 
-        A release of level 2 that was started again just as the feature level rose sets its guard for any level.
+        A restarted level-2 release can report a guard above the levels it supports, so the lower of the two counts.
         """
         report = self._current(image, member)
         return report is not None and min(report.guarded_level, report.levels.newest) >= image.feature_level

@@ -232,7 +232,7 @@ def _joined(rows: Iterable[Iterable[Any]]) -> bytes:
 
 
 def _cell(value: msgspec.Raw, is_jsonb: bool) -> bytes:
-    """Return a JSON value as CSV. The text of a string is quoted, or the JSON itself."""
+    """Return a JSON value as a CSV field. A string gives its text, but stays JSON for a jsonb column (``is_jsonb``)."""
     text = bytes(value)
     if text[:1] not in (b'"', b"{", b"["):
         return text

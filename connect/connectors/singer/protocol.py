@@ -122,7 +122,7 @@ def file_of(config: str) -> Path | None:
 
 
 def settings_of(config: str) -> Any:
-    """Return the settings for a program: JSON text, or the name of a file with it. Raises ConfigError."""
+    """Parse a program's settings from ``config``, which is JSON text or the path of a JSON file. Raises ConfigError."""
     text = config or "{}"
     if not text.lstrip().startswith("{"):
         try:

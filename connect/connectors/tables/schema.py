@@ -26,7 +26,7 @@ class TableDefinition:
         self.table = table
 
     async def follow(self, run: RecordRun, facts: Facts, *, follows_key: bool, is_new: bool) -> None:
-        """Prepare the table for the records of a run. ``is_new`` means that a generation begins. Raises TableError."""
+        """Adapt the table to the records of ``run``. ``is_new``: the source has begun a new copy. Raises TableError."""
         shape, topic = run.shape, run.records.topic
         before = facts.key(topic)
         is_rekeyed = (
