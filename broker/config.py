@@ -56,6 +56,8 @@ def check(settings: Settings) -> None:
     for field in ("tls_key", "tls_ca"):
         if getattr(settings, field) and not settings.tls_cert:
             raise ConfigError(f"{setting_name(field)} is set, but tls.cert is not.", hint="Set both, or none.")
+    if settings.tls_client_auth == "required" and settings.tls_cert and not settings.tls_ca:
+        raise ConfigError("tls.client.auth is required, but tls.ca is not set.", hint="Name the CA of the clients.")
     _check_issuer(settings)
     _check_remote(settings)
     _check_protection(settings)

@@ -7,14 +7,13 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from ottla.common.clock import Clock
-from ottla.common.errors import ConfigError
 from ottla.protocol.nodes import PlainClient, TlsDescription
 from ottla.raft.membership.identity import DirectoryIdentity
 from ottla.raft.metadata.image import Security
 
 from ..settings import Settings
 from ..tls.certificates import Certificates, ConfiguredFiles, OwnCertificate, names_of_this_machine
-from ..tls.client_names import REQUIRED, client_certificates
+from ..tls.client_names import client_certificates
 from ..tls.contexts import NODE_URI, BadCertificate, CertificateFiles
 from .startup import exposed_files
 
@@ -37,11 +36,6 @@ class NodeCertificate:
         self._clock = clock
         self._clients = client_certificates(settings.tls_client_auth, settings.ssl_principal_mapping_rules)
         if settings.tls_cert is not None:
-            if settings.tls_client_auth == REQUIRED and settings.tls_ca is None:
-                raise ConfigError(
-                    "tls.client.auth is required, but no CA is named that could verify the certificates of clients.",
-                    hint="Name its file with tls.ca.",
-                )
             key, ca = (None if name is None else Path(name) for name in (settings.tls_key, settings.tls_ca))
             certificates.source = ConfiguredFiles(CertificateFiles(Path(settings.tls_cert), key, ca), self._clients)
         elif secret is None:

@@ -48,6 +48,7 @@ def test_variables_of_the_command_line_are_not_the_nodes():
         ({"flags": {"broker.session.timeout.ms": 200}}, "broker.session.timeout.ms"),
         ({"flags": {"log.level": "loud"}}, "log.level is 'loud'"),
         ({"flags": {"join": ",".join(f"h{n}:1" for n in range(8))}}, "more than 7"),
+        ({"flags": {"tls.cert": "node.pem", "tls.client.auth": "required"}}, "tls.ca is not set"),
         ({"flags": {"http": "7080"}}, "HOST:PORT"),
         ({"flags": {"join": "a:1,b"}}, "HOST:PORT"),
     ],

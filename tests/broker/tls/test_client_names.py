@@ -3,14 +3,11 @@
 import ssl
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from ottla.broker.kafka.versions import ApiKey
-from ottla.broker.server.node_certificate import NodeCertificate
-from ottla.broker.settings import Settings
 from ottla.broker.tls.authority import authority_of, client_certificate
 from ottla.broker.tls.client_names import apply_rules, common_name, distinguished_name, parse_rules
 from ottla.cli.main import run
@@ -122,9 +119,3 @@ def test_the_rules_apply_to_certificates_of_a_foreign_ca(tmp_path: Path) -> None
     assert clients.user_of(is_own_ca=False)({"subject": ((("commonName", "Alice"),),)}) == "alice"
     with pytest.raises(ConfigError, match=r"tls\.client\.auth"):
         client_certificates("maybe", "DEFAULT")
-
-
-def test_certificates_cannot_be_required_without_their_ca() -> None:
-    settings = Settings(tls_cert="node.pem", tls_client_auth="required")
-    with pytest.raises(ConfigError, match=r"tls\.ca"):
-        NodeCertificate(certificates=SimpleNamespace(), settings=settings, secret=None, clock=None)
