@@ -1,7 +1,9 @@
 """Users for tests, and the client's side of SCRAM."""
 
+import asyncio
 import hashlib
 import hmac
+import threading
 from base64 import b64decode, b64encode
 
 import msgspec
@@ -56,3 +58,15 @@ class ScramClient:
             hmac.digest(hmac.digest(salted, b"Server Key", self._hash), signed, self._hash)
         )
         return f"{without_proof},p={b64encode(proof).decode()}".encode()
+
+
+async def checked_at_once(hashing, checks):
+    """Return the results or errors of these checks, which all begin before the first one ends.
+
+    The thread is blocked meanwhile: from Python 3.13 on, a task does not yield for a call that has already returned.
+    """
+    have_begun = threading.Event()
+    hashing._thread.submit(have_begun.wait)
+    results = asyncio.gather(*checks, return_exceptions=True)
+    asyncio.get_running_loop().call_soon(have_begun.set)
+    return await results

@@ -1,6 +1,5 @@
 """Limits for clients that have not logged in."""
 
-import asyncio
 import contextlib
 import socket
 from collections.abc import Iterator
@@ -15,7 +14,7 @@ from ottla.broker.security.plain import Hashing, TooManyLogins
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 
-from .accounts import KEY, Cluster, user
+from .accounts import KEY, Cluster, checked_at_once, user
 
 
 @pytest.fixture(scope="module")
@@ -62,6 +61,6 @@ async def test_both_ports_check_passwords_in_one_thread(monkeypatch: pytest.Monk
     hashing, accounts = Hashing(), Cluster(a=user("secret")).accounts
     ports = [plain.Passwords(accounts, KEY, lambda: 0.0, lambda: hashing) for _ in range(2)]
     checks = (each.check(plain.Password("a", b"secret")) for each in ports)
-    found = await asyncio.gather(*checks, return_exceptions=True)
+    found = await checked_at_once(hashing, checks)
     assert [type(each) for each in found].count(TooManyLogins) == 1
     hashing.close()

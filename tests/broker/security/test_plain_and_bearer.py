@@ -1,6 +1,5 @@
 """Logins that send a password or a token."""
 
-import asyncio
 import hashlib
 from base64 import urlsafe_b64encode
 from collections.abc import Iterator
@@ -14,7 +13,7 @@ from ottla.broker.security.plain import REMEMBERED_S, Hashing, Password, Passwor
 from ottla.broker.security.tokens import INVALID_TOKEN, BearerExchange, Tokens
 from ottla.raft.metadata.image import Credential, Token
 
-from .accounts import KEY, Cluster, user
+from .accounts import KEY, Cluster, checked_at_once, user
 
 
 @pytest.fixture
@@ -89,7 +88,7 @@ async def test_only_so_many_passwords_wait(hashing: Hashing, monkeypatch: pytest
     monkeypatch.setattr(plain, "WAITING_MAX", 2)
     passwords = Passwords(Cluster(a=user("secret")).accounts, KEY, lambda: 0.0, lambda: hashing)
     checks = [passwords.check(Password("a", b"secret")) for _ in range(3)]
-    results = await asyncio.gather(*checks, return_exceptions=True)
+    results = await checked_at_once(hashing, checks)
     assert [type(result) for result in results].count(TooManyLogins) == 1
     assert (await passwords.check(Password("a", b"secret"))).user == "a"
 
