@@ -72,6 +72,10 @@ class CoordinatorConnection:
             await asyncio.sleep(backoff_s(attempt, self.cluster.rng))
             attempt += 1
 
+    def forget(self) -> None:
+        """Look up the coordinator again before the next request."""
+        self._broker = None
+
     def _refusal(self, error: ErrorCode, message: str) -> OttlaError:
         if error in _MOVED:
             self._broker = None

@@ -35,6 +35,11 @@ log = logging.getLogger("ottla.client")
 ATTEMPT_S = 5.0
 ABORT_S = 5.0
 """How long an abort is tried."""
+STALE_RETRIES = 8
+"""Retries after INVALID_TXN_STATE, which take about three seconds.
+
+Up to release 0.3.0, a deposed coordinator gives this response to the commit of a transaction that its successor began.
+"""
 LOG_INTERVAL_S = 10.0
 ID_MAX = 1024
 RAISES_EPOCH = 2
@@ -219,14 +224,19 @@ class TransactionalId:
         clock = self._cluster.clock
         deadline_s = clock.monotonic() + timeout_s
         self._is_unsure = False
+        stale_retries = 0
         for attempt in itertools.count():
             left_s = max(0.1, deadline_s - clock.monotonic())
             try:
                 response = await self._coordinator.ask(request, TransactionResponse, timeout_s=min(ATTEMPT_S, left_s))
-                if not response.error.retriable and response.error is not ErrorCode.CONCURRENT_TRANSACTIONS:
-                    return response
+                if response.error is ErrorCode.INVALID_TXN_STATE and stale_retries < STALE_RETRIES:
+                    stale_retries += 1
+                    self._coordinator.forget()
+                elif response.error is not ErrorCode.CONCURRENT_TRANSACTIONS:
+                    if not response.error.retriable:
+                        return response
+                    self._is_unsure = True
                 failure = error_for(response.error, response.message)
-                self._is_unsure = self._is_unsure or response.error is not ErrorCode.CONCURRENT_TRANSACTIONS
             except OttlaError as error:
                 self._is_unsure = True
                 if not error.retriable:

@@ -14,12 +14,16 @@ import pytest
 
 import ottla.client as ottla
 from ottla.client import sync
+from ottla.client.cluster.coordinator import CoordinatorConnection
 from ottla.client.produce import transactional_id
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.model import ProducerEpoch, ProducerId, ProducerIdAndEpoch
-from ottla.protocol.transactions import EndTransactionRequest, InitTransactionsRequest
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.transactions import EndTransactionRequest, InitTransactionsRequest, TransactionResponse
 from tests.client.asked_coordinators import Asked, give_up_commit_soon
 from tests.client.time_limit import limited
+
+DEPOSED = 99
 
 
 @pytest.fixture(scope="module")
@@ -432,6 +436,50 @@ async def test_after_an_unknown_commit_another_client_may_have_the_id(
             await client.transaction("gone").__aenter__()
     await until_over(client, "gone")
     assert await stored(client, "gone") == [b"first", b"later", b"second"]
+
+
+def refuse_commits(monkeypatch: pytest.MonkeyPatch, script: list[str]) -> None:
+    """Let a deposed coordinator of 0.3.0 get the attempts marked "stale", until the client looks it up again."""
+    ask = CoordinatorConnection.ask
+
+    async def scripted(coordinator: CoordinatorConnection, request: Any, kind: Any, *, timeout_s: float) -> Any:
+        step = script.pop(0) if script and isinstance(request, EndTransactionRequest) else ""
+        if step == "stale":
+            coordinator._broker = DEPOSED
+        if coordinator._broker == DEPOSED:
+            return TransactionResponse(ErrorCode.INVALID_TXN_STATE, message="there is no transaction to commit")
+        response = await ask(coordinator, request, kind, timeout_s=timeout_s)
+        if step == "lost":
+            raise ottla.ConnectionLost("the response was lost.")
+        return response
+
+    monkeypatch.setattr(CoordinatorConnection, "ask", scripted)
+
+
+@pytest.mark.parametrize("script", [["stale"], ["stale", "stale"], ["lost", "stale"]], ids="-".join)
+@limited
+async def test_a_commit_that_a_deposed_coordinator_refuses_goes_to_its_successor(
+    client: ottla.Client, monkeypatch: pytest.MonkeyPatch, script: list[str]
+) -> None:
+    name = "-".join(script)
+    refuse_commits(monkeypatch, [*script])
+    async with client.transaction(name) as tx:
+        await tx.send(name, b"kept", partition=0)
+    await until_over(client, name)
+    assert await stored(client, name) == [b"kept", b"later"]
+
+
+@limited
+async def test_a_commit_that_is_always_refused_is_aborted(
+    client: ottla.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(transactional_id, "STALE_RETRIES", 2)
+    refuse_commits(monkeypatch, ["stale"] * 3)
+    with pytest.raises(ottla.TransactionAborted, match="no transaction to commit"):
+        async with client.transaction("always-refused") as tx:
+            await tx.send("always-refused", b"dropped", partition=0)
+    await until_over(client, "always-refused")
+    assert await stored(client, "always-refused") == [b"later"]
 
 
 # --- without asyncio -------------------------------------------------------------------------------------------------

@@ -202,6 +202,8 @@ TRANSACTION_TOPIC_CONFIGS = {
 }
 HOLD_S = 0.5
 """How long a request waits for the end of the previous transaction. Kafka's clients retry after fixed pauses."""
+_FATAL = frozenset({ErrorCode.INVALID_PRODUCER_ID_MAPPING, ErrorCode.INVALID_TXN_STATE, ErrorCode.PRODUCER_FENCED})
+"""Refusals that depend on the shard's state, and that no producer retries."""
 
 
 class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
@@ -263,9 +265,27 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
                 return TransactionResponse(refused.error, message=str(refused))
             if isinstance(request, EndTransactionRequest) and request.commits:
                 await self._hold.may_commit()  # nothing may come between this and the decision
+            is_fenced = shard.state.has_later_epoch(request)  # that also holds at every later coordinator
             response = await shard.handle(request, partial(shard.decide, request, until_s))
+            if response.error in _FATAL and not is_fenced:
+                return await self._confirmed(shard, response)
             if response.error is not ErrorCode.CONCURRENT_TRANSACTIONS or clock.monotonic() >= until_s:
                 return response
+
+    async def _confirmed(
+        self, shard: TransactionCoordinatorContext, refusal: TransactionResponse
+    ) -> TransactionResponse:
+        """Return ``refusal`` if the quorum confirms that the shard still leads, and otherwise a retriable error.
+
+        A deposed coordinator does not know the transactions and epochs that its successor has begun, and a refusal
+        needs no append that would fail.
+        """
+        try:
+            await self._confirm()
+            shard.require_leader()
+        except ApiError as refused:
+            return TransactionResponse(shard.append_error(refused.error), message=str(refused))
+        return refusal
 
     async def certain(self, numbers: Iterable[int]) -> list[TransactionShard]:
         """Return the shards of these partitions, once the quorum confirms that this broker leads. Raises ApiError."""

@@ -407,6 +407,13 @@ class TransactionShard:
             replies.append((waiter, response))
         return self._outcome(name, current, replies, now_s, now_ms)
 
+    def has_later_epoch(self, request: TransactionRequest) -> bool:
+        """Return whether the request's producer id has a higher epoch here than in the request."""
+        current = self.transactions.get(request.transactional_id)
+        if current is None or request.producer_epoch is None:
+            return False
+        return current.producer_id == request.producer_id and current.epoch > request.producer_epoch
+
     def expired_ids(self, now_ms: int, among: Iterable[str] | None = None) -> list[TransactionRecord]:
         """Return tombstones for the transactional ids that were idle too long. ``among`` limits the ids to check."""
         return [

@@ -65,6 +65,7 @@ class Coordinating:
     async def _confirm(self) -> None:
         if not self.is_heard:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the quorum does not answer")
+        await self.broker.see()
 
     async def ask(self, request: TransactionRequest) -> TransactionResponse:
         while (response := await self.coordinator.handle(request)).error is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS:
@@ -183,6 +184,44 @@ async def test_a_refusal_waits_until_what_it_rests_on_is_committed() -> None:
     await here.broker.see()
     assert (await committing).error is ErrorCode.TRANSACTION_ABORTABLE
     await here.coordinator.stop()
+
+
+@pytest.mark.parametrize(
+    ("asked", "refusal"),
+    [
+        (EndTransactionRequest("id", ProducerId(5), 0, True, 2), ErrorCode.INVALID_TXN_STATE),
+        (EndTransactionRequest("id", ProducerId(5), 0, True, 0), ErrorCode.INVALID_TXN_STATE),
+        (AddToTransactionRequest("id", ProducerId(5), 1, PARTITIONS, version=2), ErrorCode.PRODUCER_FENCED),
+        (InitTransactionsRequest("id", 60_000, ProducerId(5), 1), ErrorCode.PRODUCER_FENCED),
+        (EndTransactionRequest("other", ProducerId(9), 0, True, 2), ErrorCode.INVALID_PRODUCER_ID_MAPPING),
+    ],
+    ids=["commit", "commit-without-new-epoch", "later-epoch", "init", "unknown-id"],
+)
+async def test_a_deposed_coordinator_does_not_refuse_what_its_successor_may_have_begun(asked, refusal) -> None:
+    quorum = SmallQuorum(A, B)
+    quorum.create(TRANSACTION_TOPIC, TOPIC, A, B)
+    quorum.alter_isr(TOPIC, A)
+    here = Coordinating(OneBroker(quorum))
+    await here.broker.start()
+    await here.ask(InitTransactionsRequest("id", 60_000))
+    assert (await here.ask(asked)).error is refusal
+    here.is_heard = False
+    assert (await here.ask(asked)).error is ErrorCode.COORDINATOR_NOT_AVAILABLE
+
+    here.is_heard = True
+    quorum.alter_isr(TOPIC, A, B)
+    quorum.register(A)  # the quorum takes this for a restart, and elects B
+    assert quorum.state().leader == B
+    assert (await here.ask(asked)).error is ErrorCode.NOT_COORDINATOR
+    await here.coordinator.stop()
+
+
+async def test_an_older_epoch_is_fenced_without_the_quorum(here: Coordinating) -> None:
+    for _ in range(2):
+        await here.ask(InitTransactionsRequest("id", 60_000))
+    here.is_heard = False
+    refused = await here.ask(AddToTransactionRequest("id", ProducerId(5), 0, PARTITIONS, version=2))
+    assert refused.error is ErrorCode.PRODUCER_FENCED
 
 
 def backups_of(here: Coordinating) -> BackupApi:
