@@ -7,7 +7,6 @@ from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from ottla.client.administration.configs import wait_until_applied
 from ottla.client.administration.rebalancing import (
     DoesNotFit,
     Move,
@@ -17,6 +16,7 @@ from ottla.client.administration.rebalancing import (
     target_of,
     vacate,
 )
+from ottla.client.administration.requests import wait_for_live_brokers
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, eprint, some_of
@@ -124,7 +124,7 @@ def drain(servers: str, where: str, dry_run: bool) -> None:
             return
         for node in nodes:
             await client.admin.drain_node(node)
-        await _until_all_nodes_know(client)
+        await wait_for_live_brokers(client.cluster)
         left = [
             f"{topic.name}-{state.partition}"
             for topic in await client.admin.list_topics()
@@ -146,12 +146,6 @@ async def _validate_drain(client: "Client", nodes: tuple[int, ...]) -> None:
             await client.admin.drain_node(node, validate_only=True)
 
 
-async def _until_all_nodes_know(client: "Client") -> None:
-    """Wait until the running nodes have the change, since the next command may ask any of them."""
-    brokers = client.cluster.brokers
-    await wait_until_applied(client.cluster, [number for number, broker in brokers.items() if not broker.fenced])
-
-
 def undrain(servers: str, where: str, dry_run: bool) -> None:
     """Let a drained node, or all nodes of a machine, lead partitions again."""
 
@@ -163,7 +157,7 @@ def undrain(servers: str, where: str, dry_run: bool) -> None:
         if dry_run:
             eprint(f"Would undrain {name}.")
             return
-        await _until_all_nodes_know(client)
+        await wait_for_live_brokers(client.cluster)
         eprint(f"{name} may lead again. In ten seconds it leads the partitions of which it is the preferred leader.")
 
     with_client(servers, work)

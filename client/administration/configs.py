@@ -1,8 +1,6 @@
 """Reads and changes the dynamic configs of topics and brokers."""
 
-import asyncio
-from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ottla.common.randomness import new_id
@@ -16,22 +14,20 @@ from ottla.protocol.admin import (
     DescribeConfigsResponse,
 )
 from ottla.protocol.keys import KEY_INDEX
-from ottla.protocol.metadata import MetadataRequest
 
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError, OttlaError
 from .requests import (
     CHANGE_TIMEOUT_S as CHANGE_TIMEOUT_S,
-    TIMEOUT_S,
     ask,
     ask_broker,
     change,
     expected,
     refusal as refusal,
+    wait_until_applied,
 )
 
 DESCRIBE_TIMEOUT_S = 5.0
-APPLY_TIMEOUT_S = 3.0
 
 
 def text_of(value: object) -> str:
@@ -112,18 +108,6 @@ async def new_index_warning(cluster: Cluster, topic: str, changes: Mapping[str, 
         return f"the retention of {topic} may delete the beginning of histories, and was not checked: {error}"
     loss = history_loss(topic, values | given)  # a dry run has not applied them
     return " ".join([*(loss or ()), *[OTHER_PARTITIONERS] * (partitions > 1)]) or None
-
-
-async def wait_until_applied(cluster: Cluster, brokers: Iterable[BrokerId]) -> None:
-    """Wait until these nodes have the metadata that this client has seen. Each gets at most APPLY_TIMEOUT_S."""
-
-    async def wait_for(broker: BrokerId) -> None:
-        with suppress(OttlaError, TimeoutError):  # the change is committed, so a node that is down gets it later
-            async with asyncio.timeout(APPLY_TIMEOUT_S):
-                await ask_broker(cluster, broker, MetadataRequest((), False, cluster.metadata_index), TIMEOUT_S)
-
-    if len(cluster.brokers) > 1:  # a single node has applied what it confirms
-        await asyncio.gather(*map(wait_for, sorted(brokers)))
 
 
 async def alter_group_configs(cluster: Cluster, group: str, changes: Mapping[str, object]) -> None:

@@ -2,10 +2,12 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from typing import TypeVar
 
 from ottla.log.model import BrokerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.requests import ErrorResponse, Request, Response
 
 from ..cluster.metadata import Cluster
@@ -13,6 +15,7 @@ from ..errors import OttlaError, RequestFailed, TopicNotFound, error_for
 
 TIMEOUT_S = 30.0
 CHANGE_TIMEOUT_S = 12.0
+APPLY_TIMEOUT_S = 3.0
 
 T = TypeVar("T")
 
@@ -42,6 +45,23 @@ async def on_live_brokers(cluster: Cluster, call: Callable[[BrokerId], Awaitable
     await cluster.refresh_brokers()
     brokers = [broker.broker_id for broker in cluster.brokers.values() if not broker.fenced]
     return dict(zip(brokers, await asyncio.gather(*map(call, brokers)), strict=True))
+
+
+async def wait_until_applied(cluster: Cluster, brokers: Iterable[BrokerId]) -> None:
+    """Wait until these nodes have the metadata that this client has seen. Each gets at most APPLY_TIMEOUT_S."""
+
+    async def wait_for(broker: BrokerId) -> None:
+        with suppress(OttlaError, TimeoutError):  # the change is committed, so a node that is down gets it later
+            async with asyncio.timeout(APPLY_TIMEOUT_S):
+                await ask_broker(cluster, broker, MetadataRequest((), False, cluster.metadata_index), TIMEOUT_S)
+
+    if len(cluster.brokers) > 1:  # a single node has applied what it confirms
+        await asyncio.gather(*map(wait_for, sorted(brokers)))
+
+
+async def wait_for_live_brokers(cluster: Cluster) -> None:
+    """Call ``wait_until_applied`` for all brokers that are not fenced, since the next client may ask any of them."""
+    await wait_until_applied(cluster, [number for number, broker in cluster.brokers.items() if not broker.fenced])
 
 
 async def topic_id_with(cluster: Cluster, topic: str, partitions: Iterable[int]) -> TopicId:

@@ -59,7 +59,7 @@ from ..consume.options import check_name
 from ..errors import ConfigError, RequestFailed, error_for
 from .acl_texts import check_topics, entries_for, operation_of, principal_of, resource_of
 from .refusals import RefusalList, list_refusals
-from .requests import ask, change
+from .requests import ask, change, wait_for_live_brokers
 
 # --- quotas -----------------------------------------------------------------------------------------------------------
 # Quotas by their short names: ``produce``, ``consume``, ``requests``, ``mutations`` and ``connections``.
@@ -237,7 +237,8 @@ class SecurityAdmin:
         In mode "on" it serves only clients that log in, and only as far as they have the permissions. In mode "open" it
         serves everybody. Mode "trial" also serves everybody, but records what mode "on" would refuse.
 
-        In mode "on", clients on other machines need TLS, unless ``plain_text`` is allowed.
+        In mode "on", clients on other machines need TLS, unless ``plain_text`` is allowed. The call waits up to 3 s
+        until all live nodes have applied the mode.
 
         Raises RequestFailed if there is no super user, if the nodes do not prove a secret to each other, or if they
         cannot accept TLS.
@@ -245,6 +246,8 @@ class SecurityAdmin:
         request = SetModeRequest(mode, new_id(self._cluster.rng), plain_text)
         # A second attempt could fail because the first one has succeeded, and the client must log in now.
         await change(self._cluster, request, ConfigsAltered, timeout_s=MODE_S, attempt_s=MODE_S)
+        # A node that ends this client's connection because of the new mode has applied it too.
+        await wait_for_live_brokers(self._cluster)
 
     async def list_refusals(self, *, forget: bool = False) -> RefusalList:
         """List the requests that the nodes have served in security mode "trial", but would refuse in mode "on".

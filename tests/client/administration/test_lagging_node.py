@@ -1,9 +1,11 @@
 """A client never sees older metadata than a response has shown it, even on a node that applies changes late."""
 
 import asyncio
+import http.client
 import itertools
 import threading
 import uuid
+from contextlib import closing
 from functools import partial
 
 import pytest
@@ -12,7 +14,7 @@ import ottla.client as ottla
 from ottla.broker.api import controller_client
 from ottla.broker.peers.controller_channel import ControllerChannel
 from ottla.cli.main import run
-from ottla.client.administration import configs
+from ottla.client.administration import requests
 from ottla.client.administration.configs import alter_group_configs
 from ottla.client.cluster.metadata import Cluster
 from ottla.client.testing import cluster
@@ -40,8 +42,7 @@ async def client(servers):
         yield client
 
 
-@pytest.fixture
-async def lagging(client, monkeypatch):
+async def delay_a_follower(client, monkeypatch):
     """Delay the quorum's entries for one follower, and return its id."""
     follower = 1 if (await client.admin.describe_cluster()).quorum_leader != 1 else 2
     deliver = RaftTransport.deliver
@@ -57,14 +58,23 @@ async def lagging(client, monkeypatch):
 
 
 @pytest.fixture
+async def lagging(client, monkeypatch):
+    return await delay_a_follower(client, monkeypatch)
+
+
+def prefer(client, server, *, is_preferred):
+    def is_avoided(address):
+        return (str(address) == server) != is_preferred
+
+    client.cluster._addresses = lambda: sorted(Cluster._addresses(client.cluster), key=is_avoided)
+
+
+@pytest.fixture
 def route(servers, lagging):
     """Return a function that makes a client prefer or avoid the lagging node."""
 
     def route(client, *, to_lagging):
-        def is_avoided(address):
-            return (str(address) == servers.servers[lagging - 1]) != to_lagging
-
-        client.cluster._addresses = lambda: sorted(Cluster._addresses(client.cluster), key=is_avoided)
+        prefer(client, servers.servers[lagging - 1], is_preferred=to_lagging)
 
     return route
 
@@ -191,7 +201,7 @@ async def direct(client, node, request):
 
 @pytest.fixture
 def patient(monkeypatch):
-    monkeypatch.setattr(configs, "APPLY_TIMEOUT_S", 60)
+    monkeypatch.setattr(requests, "APPLY_TIMEOUT_S", 60)
 
 
 async def test_the_leaders_of_a_topic_have_its_config_once_it_is_altered(other, lagging, name, patient):
@@ -204,7 +214,7 @@ async def test_the_leaders_of_a_topic_have_its_config_once_it_is_altered(other, 
 
 
 async def test_a_leader_that_does_not_respond_does_not_fail_a_change(servers, other, lagging, name, monkeypatch):
-    monkeypatch.setattr(configs, "APPLY_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(requests, "APPLY_TIMEOUT_S", 0.01)
     await other.admin.create_topic(name, partitions=3)
     monkeypatch.setattr(other.cluster, "connection", lambda broker, purpose: asyncio.Event().wait())
     await other.admin.alter_topic_config(name, {"compression.type": "zstd"})
@@ -220,3 +230,21 @@ async def test_every_node_shows_a_drain_once_the_command_has_ended(servers, clie
         assert await asyncio.to_thread(run, ["node", verb, "3", "--servers", ",".join(servers)]) == 0
         found = await direct(client, lagging, MetadataRequest(()))
         assert found.brokers[2].drained == (verb == "drain")
+
+
+async def test_every_node_refuses_anonymous_clients_once_mode_on_is_set(tmp_path, monkeypatch, patient):
+    def status(address):
+        with closing(http.client.HTTPConnection(address)) as connection:
+            connection.request("GET", "/metrics")
+            return connection.getresponse().status
+
+    key = tmp_path / "cluster.key"
+    key.write_text("s" * 32)
+    key.chmod(0o600)
+    with cluster(nodes=3, secret_file=str(key)) as servers:
+        async with ottla.connect(servers) as client:
+            await client.admin.add_user("admin", "password", is_super=True)
+            follower = await delay_a_follower(client, monkeypatch)
+            prefer(client, servers.servers[follower - 1], is_preferred=False)
+            await client.admin.set_security_mode("on", plain_text=True)
+            assert status(servers.servers[follower - 1]) == 401
