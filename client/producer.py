@@ -616,9 +616,11 @@ class Producer(SendsColumns[K, V]):
     def _on_stored(self, batch: PendingBatch, base_offset: int | None, log_append_time_ms: int | None) -> None:
         topic = self._placement.names[batch.target.topic_id]
         self._tally.stored(len(batch.waiters), self._cluster.clock.monotonic() - batch.begun_s)
-        if self._transaction is not None and base_offset is not None:
-            ends = self._transaction.ends
-            ends[batch.target] = max(ends.get(batch.target, 0), base_offset + len(batch.waiters))
+        if self._transaction is not None:
+            self._transaction.has_writes = True
+            if base_offset is not None:
+                ends = self._transaction.ends
+                ends[batch.target] = max(ends.get(batch.target, 0), base_offset + len(batch.waiters))
         batch.set_results(RecordMetadata, topic, base_offset, log_append_time_ms)
         self._appender.note_resolved(topic, batch)
         self._progress.note()

@@ -98,7 +98,7 @@ class Transaction(SendsColumns[K, V]):
         self._producer: Producer[K, V] | None = None
         self._stopping: asyncio.Task[None] | None = None
         self._calls = 0  # running calls of ``send`` and ``commit_offsets``
-        self._is_empty = True
+        self._is_empty = True  # nothing was given to send, so an abort needs no request
 
     # --- lifecycle ----------------------------------------------------------------------------------------------------
 
@@ -152,10 +152,10 @@ class Transaction(SendsColumns[K, V]):
     async def _commit(self, opened: CurrentTransaction, began_s: float) -> None:
         consumed = self._consumed
         try:
-            if self._is_empty:
-                self._id.leave_empty()
-            else:
+            if opened.has_writes:
                 await self._id.commit(timeout_s=self._options.delivery_timeout_s)
+            else:  # also after a send of no records, for which the coordinator has begun no transaction
+                self._id.leave_empty()
         except (TransactionAborted, Fenced):
             if consumed is not None:
                 consumed.rewind()
@@ -166,7 +166,7 @@ class Transaction(SendsColumns[K, V]):
             raise
         self._cluster.note_commit(opened.ends)
         latency_s = self._cluster.clock.monotonic() - began_s
-        if self._on_commit is not None and not self._is_empty:
+        if self._on_commit is not None and opened.has_writes:
             self._on_commit(latency_s)
         if consumed is not None:
             consumed.keep(latency_s)
@@ -175,6 +175,7 @@ class Transaction(SendsColumns[K, V]):
         """Wait until all records and offsets are acknowledged. Raises the transaction's first error."""
         if self._consumed is not None and opened.failure is None and self._consumed.record_offsets():
             producer._note_awaited()  # send the records now, in parallel with the commit of the offsets
+            opened.has_writes = True
             work = self._consumed.commit(self._named(opened), timeout_s=self._options.delivery_timeout_s)
             await self._await_part(opened, work)
         while self._calls and opened.failure is None:  # other tasks still send, perhaps because the buffer was full
@@ -418,6 +419,7 @@ class Transaction(SendsColumns[K, V]):
             check_offset(offset)
         if not given:
             return
+        opened.has_writes = True
         coordinator = self._id.groups.setdefault(group, GroupCoordinatorClient(self._cluster, group))
         work = commit_in_transaction(
             coordinator,

@@ -317,6 +317,7 @@ class CurrentTransaction:
         self.identity = identity
         self.failure: TransactionAborted | None = None
         self.ends: dict[TopicIdPartition, int] = {}  # the offset after its last stored record
+        self.has_writes = False  # whether a record is stored, or a commit of offsets has begun
         self._on_failure = on_failure
 
     def fail(self, cause: BaseException) -> TransactionAborted:

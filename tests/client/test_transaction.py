@@ -145,6 +145,18 @@ async def test_an_empty_transaction_needs_no_end(client: ottla.Client, asked: As
 
 
 @limited
+async def test_a_transaction_with_empty_columns_succeeds(client: ottla.Client) -> None:
+    async with client.transaction("no-rows") as tx:
+        await tx.send_columns("no-rows", [])
+        await tx.send_columns_nowait("no-rows", [])
+    async with client.transaction("no-rows") as tx:
+        await tx.send_columns("no-rows", [b"row"], partition=0)
+        await tx.send_columns("no-rows", [])
+    await until_over(client, "no-rows")
+    assert await stored(client, "no-rows") == [b"later", b"row"]
+
+
+@limited
 async def test_all_tasks_that_have_begun_to_send_take_part(client: ottla.Client) -> None:
     async with client.transaction("tasks", buffer_bytes=500, linger_ms=60_000) as tx:
         tasks = [asyncio.create_task(tx.send("tasks", b"%d" % number)) for number in range(20)]
