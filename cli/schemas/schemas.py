@@ -142,6 +142,9 @@ def _reference(text: str) -> dict[str, Any]:
 def check(servers: str, old: str, file: Path, kind: str, references: Sequence[str]) -> None:
     """Print a file's incompatibilities with the subject or file ``old``. Raises typer.Exit(1) if there are any."""
     if Path(old).is_file():
+        if references:
+            hint = "Two files are compared without the registry. Name the old schema's subject, or leave out --ref."
+            raise UsageProblem(f"--ref needs a subject, but {old} is a file", hint=hint)
         _report(schema_files.breaks(Path(old), file, kind), old, file)
         return
     _compare(servers, old, file, _body(file, kind, references))

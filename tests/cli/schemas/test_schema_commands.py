@@ -62,6 +62,13 @@ def test_two_files_are_compared_without_a_cluster(tmp_path: Path, capfd: pytest.
     assert run(["schema", "check", str(new), str(new)]) == 0
 
 
+def test_references_are_refused_with_two_files(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    file = tmp_path / "order.avsc"
+    file.write_text(json.dumps(ORDER))
+    assert run(["schema", "check", str(file), str(file), "--ref", "shop.Money=money-value:1"]) == 2
+    assert "--ref needs a subject" in capfd.readouterr().err
+
+
 def test_the_schema_type_is_detected_from_the_file(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     old, new, avro = tmp_path / "old.json", tmp_path / "new.json", tmp_path / "avro.json"
     old.write_text('{"type": "object", "additionalProperties": false}')
