@@ -32,7 +32,9 @@ class OttlaError(Exception):
 
 
 def _restored(kind: type[OttlaError], arguments: tuple[object, ...]) -> OttlaError:
-    return Exception.__new__(kind, *arguments)
+    error = kind.__new__(kind)  # not that of Exception, which refuses a class that is also a TimeoutError
+    error.args = arguments
+    return error
 
 
 def _picklable(value: object) -> object:

@@ -29,6 +29,7 @@ class CoordinatorConnection:
         self.cluster = cluster
         self._find_request = find
         self._broker: BrokerId | None = None
+        self.last_failure = ""  # why the latest call of ``retry_forever`` last had to try again
 
     async def ask(
         self, request: GroupRequest | TransactionRequest, response_type: type[ResponseT], *, timeout_s: float
@@ -62,13 +63,14 @@ class CoordinatorConnection:
 
         ``timeout_s`` applies to each attempt. Raises errors that are not retriable.
         """
-        attempt = 0
+        attempt, self.last_failure = 0, ""
         while True:
             try:
                 return await self.ask(request, response_type, timeout_s=timeout_s)
             except OttlaError as error:
                 if not error.retriable:
                     raise
+                self.last_failure = str(error)
             await asyncio.sleep(backoff_s(attempt, self.cluster.rng))
             attempt += 1
 

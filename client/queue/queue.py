@@ -55,6 +55,13 @@ DRAIN_S = 10.0
 Handler = Callable[[Job[K, V]], Awaitable[object] | object]
 
 
+class _OpenTimeout(OttlaError, TimeoutError):
+    """No coordinator has opened the queue in time. Programs for 0.3.0 catch this as a TimeoutError."""
+
+    code = "OTTLA-REQUEST-TIMED-OUT"
+    retriable = True
+
+
 class Queue(Generic[K, V]):
     """The jobs of a topic for one group, created by ``Client.queue``. Use it as a context manager.
 
@@ -146,8 +153,13 @@ class Queue(Generic[K, V]):
         """Ask the coordinator to create the group, and its state in each partition, unless they exist."""
         for some in pieces(self.topics, FEW_MAX):
             request = OpenQueueRequest(self.group, some, self._start)
-            async with asyncio.timeout(OPEN_TIMEOUT_S):
-                response = await self._coordinator.retry_forever(request, OpenQueueResponse, timeout_s=10.0)
+            try:
+                async with asyncio.timeout(OPEN_TIMEOUT_S):
+                    response = await self._coordinator.retry_forever(request, OpenQueueResponse, timeout_s=10.0)
+            except TimeoutError as error:
+                cause = self._coordinator.last_failure or "it did not respond"
+                message = f"no coordinator of the group {self.group} opened the queue in {OPEN_TIMEOUT_S:g} s: {cause}"
+                raise _OpenTimeout(message, hint="Check the cluster: ottla doctor") from error
             if response.error:
                 raise error_for(response.error, response.message)
             self._level = response.level
@@ -205,9 +217,9 @@ class Queue(Generic[K, V]):
     async def _reopen(self) -> None:
         try:
             await self._open()
-        except (OttlaError, TimeoutError) as error:
-            if not getattr(error, "retriable", True):
-                self._fail(error)  # type: ignore[arg-type]
+        except OttlaError as error:
+            if not error.retriable:
+                self._fail(error)
         if self._fetcher is not None:
             self._fetcher.job_fetcher.wake()
 

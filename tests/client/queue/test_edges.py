@@ -1,6 +1,7 @@
 """Queues keep their promises in rare situations: hanging jobs, full windows, transactions, topics created again."""
 
 import asyncio
+import pickle
 import time
 from collections import Counter
 from contextlib import suppress
@@ -11,6 +12,7 @@ import pytest
 import ottla.client as ottla
 from ottla.client.administration.configs import alter_group_configs
 from ottla.client.testing import cluster
+from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import TakeJobsRequest
 
 SECONDS_MAX = 60
@@ -220,3 +222,18 @@ async def test_a_busy_worker_gives_back_what_it_has_read_ahead(client):
         assert set(await values(idle, 4000)) == set(range(5000)) - done
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
+
+
+async def test_a_queue_whose_coordinator_is_unavailable_says_so(client, monkeypatch):
+    async def refuse(*_, **__):
+        raise ottla.RequestFailed(ErrorCode.COORDINATOR_NOT_AVAILABLE, "its partition has no leader")
+
+    await client.admin.create_topic("unopened", partitions=1)
+    monkeypatch.setattr("ottla.client.queue.queue.OPEN_TIMEOUT_S", 0)
+    monkeypatch.setattr("ottla.client.queue.queue.GroupCoordinatorClient.ask", refuse)
+    with pytest.raises(ottla.OttlaError, match=r"group workers.*its partition has no leader") as caught:
+        async with client.queue("unopened", group="workers"):
+            pass
+    for error in (caught.value, pickle.loads(pickle.dumps(caught.value))):
+        assert isinstance(error, TimeoutError), "programs for 0.3.0 catch that"
+        assert (error.code, error.retriable, str(error)) == ("OTTLA-REQUEST-TIMED-OUT", True, str(caught.value))
