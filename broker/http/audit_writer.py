@@ -13,7 +13,7 @@ from ottla.common.errors import OttlaError
 from ottla.log.model import BrokerId
 from ottla.protocol.message import AUDIT_TOPIC
 
-from ..security.audit import Audit, AuditLine
+from ..security.audit import WAITING_MAX, Audit, AuditLine
 
 if TYPE_CHECKING:
     from ottla.client.producer import Producer
@@ -47,17 +47,28 @@ class AuditWriter:
         self._create_topic = create_topic
         self._producer = producer
         self._is_created = False
+        self._unstored: asyncio.Queue[dict[str, object]] = asyncio.Queue(WAITING_MAX)  # logged, but not in the topic
 
     async def run(self) -> None:
-        """Write lines as they arrive. If the topic cannot be written, they wait, up to a limit."""
+        """Log lines as they arrive. If the topic cannot be written, they wait for it, up to a limit."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._store_forever(), name="audit-topic")
+            while True:
+                lines = await self._audit.take(AT_ONCE)
+                for document in map(self._document, lines):
+                    log.info("audit", **document)
+                    if self._unstored.full():
+                        self._audit.dropped += 1
+                    else:
+                        self._unstored.put_nowait(document)
+                if len(lines) == AT_ONCE:
+                    await asyncio.sleep(PAUSE_S)
+
+    async def _store_forever(self) -> None:
         while True:
-            lines = await self._audit.take(AT_ONCE)
-            documents = [self._document(line) for line in lines]
-            for document in documents:
-                log.info("audit", **document)
+            documents = [await self._unstored.get()]
+            documents += [self._unstored.get_nowait() for _ in range(min(AT_ONCE - 1, self._unstored.qsize()))]
             await self._store(documents)
-            if len(lines) == AT_ONCE:
-                await asyncio.sleep(PAUSE_S)
 
     async def _store(self, documents: Sequence[dict[str, object]]) -> None:
         while self._has_topic():

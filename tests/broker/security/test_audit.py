@@ -9,7 +9,9 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from structlog.testing import capture_logs
 
+from ottla.broker.http import audit_writer
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.security import audit as audit_module
 from ottla.broker.security.audit import AGAIN_MS, Audit, acting
@@ -17,9 +19,12 @@ from ottla.broker.security.trial import MissingPermission
 from ottla.cli.main import run
 from ottla.client import AuthenticationFailed, NotAuthorized, RequestFailed, sync
 from ottla.client.testing import LocalCluster, cluster
+from ottla.common.tasks import cancel_and_wait
+from ottla.log.model import BrokerId
 from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
 from tests.broker.security.audit_log import lines
+from tests.polling import until
 
 A: Any = SimpleNamespace(principal="User:a", host="h", program="p", port="sdk")
 READ = MissingPermission("read", "topic", "orders")
@@ -56,6 +61,31 @@ def test_lines_that_nobody_writes_are_dropped_and_counted(monkeypatch: pytest.Mo
     for name in "abc":
         audit.refused(A, MissingPermission("read", "topic", name), str)
     assert (len(taken(audit)), audit.dropped) == (1, 5)
+
+
+async def test_lines_reach_the_nodes_log_while_the_topic_cannot_be_written(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(audit_writer, "WAITING_MAX", 2)
+    audit, is_writable, stored = Audit(lambda: 0), asyncio.Event(), []
+
+    async def send(topic: str, value: bytes) -> None:
+        stored.append(json.loads(value)["resource"])
+
+    async def producer() -> Any:
+        return SimpleNamespace(send=send)
+
+    writer = audit_writer.AuditWriter(audit, BrokerId(1), lambda: True, is_writable.wait, producer)
+    with capture_logs() as logs:
+        writing = asyncio.create_task(writer.run())
+        try:
+            for name in "abcd":
+                audit.changed("create", name, "")
+                await until(lambda name=name: any(line.get("resource") == name for line in logs))
+            is_writable.set()
+            await until(lambda: len(stored) == 3)
+        finally:
+            await cancel_and_wait(writing)
+    assert [line["resource"] for line in logs if line["event"] == "audit"] == list("abcd")
+    assert (stored, audit.dropped) == (list("abc"), 1), "one was being written, and two had room to wait"
 
 
 def test_a_change_is_noted_for_the_client_that_asked_for_it() -> None:
