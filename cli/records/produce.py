@@ -134,8 +134,8 @@ class _Sender(Generic[TargetT]):
 
     def _send_nowait(self, record: TextRecord) -> "RecordFuture":
         value, key, headers, partition, timestamp_ms = record
-        if timestamp_ms is not None:
-            self.oldest_ms = min(timestamp_ms, self.oldest_ms or timestamp_ms)
+        if timestamp_ms is not None and (self.oldest_ms is None or timestamp_ms < self.oldest_ms):
+            self.oldest_ms = timestamp_ms
         return self._target.send_nowait(
             self._options.topic,
             value,
