@@ -40,6 +40,18 @@ def test_a_repeated_acknowledgement_is_ok_and_a_different_one_is_not(
     assert not jobs.acknowledge(second, refused, 0.0, 0, acquisition=2) or jobs.start > second
 
 
+def test_a_late_acknowledgement_of_a_dead_job_succeeds_only_below_the_start_offset() -> None:
+    jobs = jobs_with(2, ShareLimits(lock_s=10.0, attempts_max=1))
+    first, second = offsets_of(acquired := jobs.acquire("worker", 2))
+    jobs.begin_locks(acquired, 0.0)
+    assert jobs.acknowledge(first, AcknowledgeType.RENEW, 9.0, 0, acquisition=1)
+    jobs.expire(15.0, 0)
+    assert not jobs.acknowledge(second, AcknowledgeType.ACK, 15.0, 0, acquisition=1)
+    assert jobs.acknowledge(first, AcknowledgeType.ACK, 15.0, 0, acquisition=1)
+    assert jobs.acknowledge(second, AcknowledgeType.ACK, 15.0, 0, acquisition=1), "it looks like a repeated one"
+    assert (jobs.counts["dead"], jobs.counts[AcknowledgeType.ACK.value]) == (1, 1)
+
+
 @pytest.mark.parametrize("has_new_leader", [False, True])
 def test_a_dead_job_after_a_revived_one_can_be_revived(has_new_leader) -> None:
     jobs = jobs_with(4)
