@@ -23,7 +23,7 @@ from .authentication import current_caller
 from .groups import takes_no_parameters
 from .memory import parse_body, read_body
 from .middleware import count_errors
-from .problem import json_response, problem
+from .problem import json_response, problem, problem_for
 from .produce import position, refuse_other_types
 from .record_json import RECORDS_MAX, Outgoing, RecordBody, decode_json, outgoing, show_record
 
@@ -150,9 +150,11 @@ class QueueHandlers:
             return problem(400, "OTTLA-INVALID-REQUEST", f"the body is wrong: {error}", hint=hint)
         if any(each.how == POSTPONE for each in acknowledgements):
             check_postponing(self._level())
-        lost = await (await self._leases()).settle(
+        lost, refusal = await (await self._leases()).settle(
             request.match_info["topic"], request.match_info["group"], acknowledgements, current_caller().host
         )
+        if refusal is not None:
+            return problem_for(refusal, lost=[str(lock) for lock in lost])
         count_errors(["INVALID_RECORD_STATE"] * len(lost))
         return json_response({"lost": [str(lock) for lock in lost]})
 

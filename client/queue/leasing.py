@@ -14,7 +14,7 @@ from ..cluster.metadata import Cluster
 from ..cluster.tasks import TaskSupervisor
 from ..errors import LockLost, OttlaError, error_for
 from .job import AcquiredJob, Lock, QueueTopic
-from .job_fetcher import AcknowledgementSender, JobFetcher
+from .job_fetcher import RENEWAL_FORBIDDEN, AcknowledgementSender, JobFetcher
 from .membership import ShareMembership
 
 OPEN_TIMEOUT_S = 10.0
@@ -108,20 +108,21 @@ class LeaseManager:
 
     async def settle(
         self, topic: str, group: str, acknowledgements: Sequence[LeaseAcknowledgement], host: str | None = None
-    ) -> list[Lock]:
-        """Settle jobs, and return the locks that had already expired. Raises OttlaError if an outcome is unknown."""
+    ) -> tuple[list[Lock], OttlaError | None]:
+        """Return the expired locks, and any refusal of a renewal. Raises OttlaError if an outcome is unknown."""
         known = await self._cluster.topic(topic, timeout_s=OPEN_TIMEOUT_S)
         assert known.topic_id is not None
         sending = _Sending(self._cluster, group, QueueTopic(topic, known.topic_id))
         try:
-            lost = await sending.send(acknowledgements)
+            lost, refusal = await sending.send(acknowledgements)
         finally:
             await sending.jobs.close()
-        if host is not None and {each.lock for each in acknowledgements if each.how == RENEW}.difference(lost):
+        renewed = {each.lock for each in acknowledgements if each.how == RENEW}.difference(lost)
+        if host is not None and renewed and refusal is None:
             with suppress(OttlaError, TimeoutError):
                 async with asyncio.timeout(HEARTBEAT_S):
                     await self._open(topic, group, host)
-        return lost
+        return lost, refusal
 
 
 class _Sending:
@@ -141,7 +142,7 @@ class _Sending:
         self._scheduled = False
         self._ack_sender.flush()
 
-    async def send(self, acknowledgements: Iterable[LeaseAcknowledgement]) -> list[Lock]:
+    async def send(self, acknowledgements: Iterable[LeaseAcknowledgement]) -> tuple[list[Lock], OttlaError | None]:
         pending = [
             (
                 acknowledgement.lock,
@@ -152,7 +153,13 @@ class _Sending:
             for acknowledgement in acknowledgements
         ]
         responses = await asyncio.gather(*(response for _, response in pending), return_exceptions=True)
-        for response in responses:
-            if response is not None and not isinstance(response, LockLost):
+        lost: list[Lock] = []
+        refusal: OttlaError | None = None
+        for (lock, _), response in zip(pending, responses, strict=True):
+            if isinstance(response, LockLost):
+                lost.append(lock)
+            elif isinstance(response, OttlaError) and response.code == RENEWAL_FORBIDDEN:
+                refusal = refusal or response
+            elif response is not None:
                 raise response
-        return [lock for (lock, _), response in zip(pending, responses, strict=True) if response is not None]
+        return lost, refusal

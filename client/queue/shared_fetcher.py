@@ -23,7 +23,7 @@ from ottla.protocol.jobs import GIVE_BACK, RENEW, SettleJobsRequest, StopWaiting
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError
 from .job import AcquiredJob, Job, Lock, QueueTopic
-from .job_fetcher import RENEWAL_FORBIDDEN, JobFetcher
+from .job_fetcher import JobFetcher
 from .leasing import LeaseAcknowledgement, LeaseManager
 from .membership import ShareMembership
 
@@ -133,14 +133,10 @@ class LockRenewalThread(threading.Thread):
 
 async def _renew(cluster: Cluster, held: HeldLocks) -> None:
     async with asyncio.timeout(REQUEST_S):
-        try:
-            await LeaseManager(cluster).settle(
-                held.topic, held.group, [LeaseAcknowledgement(lock, RENEW) for lock in held.locks]
-            )
-        except OttlaError as error:
-            if error.code != RENEWAL_FORBIDDEN:
-                raise
-            held.on_forbidden(error)
+        renewals = [LeaseAcknowledgement(lock, RENEW) for lock in held.locks]
+        _, refusal = await LeaseManager(cluster).settle(held.topic, held.group, renewals)
+        if refusal is not None:
+            held.on_forbidden(refusal)
         for broker, wait_id in held.waits:
             with suppress(OttlaError):  # then the waiting request has failed, too
                 connection = await cluster.connection(broker, "fetch")

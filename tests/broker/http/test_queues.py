@@ -6,7 +6,8 @@ import urllib.error
 
 import pytest
 
-from ottla.client import sync
+from ottla.client import connect, sync
+from ottla.client.administration.configs import alter_group_configs
 from ottla.client.testing import cluster
 
 from .record_requests import JSON, ask
@@ -71,6 +72,25 @@ def test_a_retry_that_does_not_count_uses_no_attempt(servers, monkeypatch):
     with refused.value:
         assert (refused.value.code, b"ottla upgrade finalize" in refused.value.read()) == (400, True)
     assert post(servers, f"{LEASES}/settle", {"ack": [job["lease"]]}) == {"lost": []}
+
+
+async def test_the_refusal_of_a_renewal_lists_the_lost_leases(servers):
+    async with connect(servers) as client:
+        await client.admin.create_topic("unrenewed", partitions=1)
+        await alter_group_configs(client.cluster, "strict", {"share.renew.acknowledge.enable": "false"})
+    path = "/v1/queues/unrenewed/groups/strict/leases"
+    leases = []
+    for number in range(3):
+        post(servers, "/v1/queues/unrenewed", {"value": {"data": number}})
+        leases += [job["lease"] for job in post(servers, path, {"wait_s": 50})["jobs"]]
+    renewed, lost, done = leases
+    assert post(servers, f"{path}/settle", {"retry": [{"lease": lost, "delay_s": 600}]}) == {"lost": []}
+    with pytest.raises(urllib.error.HTTPError) as refused:
+        post(servers, f"{path}/settle", {"renew": [renewed], "ack": [lost, done]})
+    with refused.value:
+        problem = json.load(refused.value)
+    assert (problem["status"], problem["code"], problem.get("lost")) == (400, "OTTLA-POLICY-VIOLATION", [lost])
+    assert post(servers, f"{path}/settle", {"retry": [done, renewed]}) == {"lost": [done]}
 
 
 def test_a_delayed_job_comes_later(servers):
