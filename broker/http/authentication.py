@@ -16,6 +16,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import STREAM_PATH
 from ottla.protocol.security.refusals import refusal_text
 from ottla.protocol.security.requests import CLUSTER
+from ottla.raft.consensus.transport import RAFT_PATH
 from ottla.raft.metadata.image import Operation, ResourceType
 from ottla.raft.peers.session import BodyTooLarge, read_body
 from ottla.wire.tls import certified_user
@@ -177,6 +178,10 @@ class AuthMiddleware:
         if self._logins.access.is_exposed(request.remote or "", has_tls=request.secure):
             return _tls_required()
         if rule is RouteProtection.PROOF:
+            # Also on loopback. A voter that has missed the change of the mode learns from this refusal that it needs
+            # a certificate. Until then it cannot catch up, since the leader connects to it only by TLS.
+            if resource.canonical == RAFT_PATH and self._logins.access.needs_tls and not request.secure:
+                return _tls_required()
             return await self._handle_node(request, handler)
         foreign = refuse_other_pages(request)
         if foreign is not None:

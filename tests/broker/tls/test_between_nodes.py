@@ -257,3 +257,20 @@ def test_a_cluster_in_mode_on_starts_again_and_takes_a_new_node_by_tls(
             fourth.request_stop()()
     assert streams
     assert all(stream.server_certificate for stream in streams)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("last_seen", ["open", "trial"])
+def test_a_node_on_the_same_machine_returns_after_it_has_missed_mode_on(tmp_path: Path, last_seen: Any) -> None:
+    key = tmp_path / "cluster.key"
+    key.write_bytes(SECRET)
+    key.chmod(0o600)
+    with cluster(3, secret_file=str(key)) as servers:
+        with sync.connect(servers) as client:
+            client.admin.add_user("admin", "password", is_super=True)
+            client.admin.set_security_mode(last_seen)
+            servers.kill(3)
+            client.admin.set_security_mode("on")
+        servers.start(3)
+        with sync.connect(servers.servers[2], user="admin", password="password") as client:
+            assert client.admin.security_mode() == "on"
