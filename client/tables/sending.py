@@ -132,6 +132,8 @@ class TableSending:
 
     def _chosen(self, what: str, given: Any) -> list[str]:
         names = [] if given is None else list(given) if isinstance(given, list | tuple) else [given]
+        if not self._names:  # pandas makes such a frame of an empty list of rows
+            return []
         if given is not None and not (names and all(name in self._names for name in names)):
             raise ConfigError(
                 f"{what} is {given!r:.100}, but the frame has the columns {', '.join(self._names):.1000}.",

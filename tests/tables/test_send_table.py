@@ -159,6 +159,7 @@ def test_a_column_gives_the_timestamps(client: sync.Client, topic: str) -> None:
         (pd.DataFrame({("a", "b"): [1]}), {}, "has the name"),
         (pd.DataFrame({"a": pd.period_range("2026", periods=1, freq="M")}), {}, "the column a has the type"),
         (pd.DataFrame(index=[1]), {}, "no columns"),
+        (pd.DataFrame(index=[1]), {"key": "a"}, "no columns"),
         (pa.table({"a": []}), {"key": "b"}, "key is 'b', but the frame has the columns a"),
         (pa.table({"a": [1]}), {"key": []}, "key is"),
     ],
@@ -173,6 +174,7 @@ def test_an_empty_frame_sends_nothing(client: sync.Client, topic: str) -> None:
         assert [producer.send_table(topic, each) for each in (pd.DataFrame(), EVERY_TYPE[:0], pl.DataFrame())] == [
             0
         ] * 3
+        assert producer.send_table(topic, pd.DataFrame([]), key="id", timestamp="at") == 0
 
 
 @pytest.mark.parametrize(
