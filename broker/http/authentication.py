@@ -178,10 +178,6 @@ class AuthMiddleware:
         if self._logins.access.is_exposed(request.remote or "", has_tls=request.secure):
             return _tls_required()
         if rule is RouteProtection.PROOF:
-            # Also on loopback. A voter that has missed the change of the mode learns from this refusal that it needs
-            # a certificate. Until then it cannot catch up, since the leader connects to it only by TLS.
-            if resource.canonical == RAFT_PATH and self._logins.access.needs_tls and not request.secure:
-                return _tls_required()
             return await self._handle_node(request, handler)
         foreign = refuse_other_pages(request)
         if foreign is not None:
@@ -230,6 +226,10 @@ class AuthMiddleware:
 
     async def _handle_node(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Handle a request on a route between nodes. The handler itself checks that the sender is a node."""
+        # Also on loopback. A voter that has missed the change of the mode learns from this refusal that it needs
+        # a certificate. Until then it cannot catch up, since the leader connects to it only by TLS.
+        if request.path == RAFT_PATH and self._logins.access.needs_tls and not request.secure:
+            return _tls_required()
         return await self._handle(
             request, self._logins.node(host=request.remote or "", has_tls=request.secure), handler
         )
