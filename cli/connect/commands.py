@@ -62,7 +62,8 @@ def _start(
         list[str] | None,
         typer.Option(
             metavar="WHAT",
-            help="Beyond loopback: a directory, env:NAME or MODULE:NAME that connectors may use; may be repeated.",
+            help="Beyond loopback: a directory, env:NAME, MODULE:NAME or command:TEXT that connectors may use; "
+            "may be repeated.",
         ),
     ] = None,
     tls_cert: TlsCert = None,

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
+from shlex import quote
 
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
@@ -193,13 +194,11 @@ def _given(request: web.Request) -> str:
 def check_allowed(properties: Properties, allowed: Collection[str], here: Path) -> None:
     """Check that a connector from the network uses only what is allowed. Raises ConfigError.
 
-    ``allowed`` has directories, ``env:NAME`` and ``module:name``. The directory ``here``, in which the worker runs, is
-    always allowed.
+    ``allowed`` has directories, ``env:NAME``, ``module:name`` and ``command:TEXT``. The directory ``here``, in which
+    the worker runs, is always allowed.
     """
-    use = full_class(use_of(properties))
-    needs = [] if use in OF_KAFKA or use in installed_connectors() else [use]
-    needs += [each.strip() for each in properties.get("transforms", "").split(",") if each.strip()]
-    needs += [properties["python"]] if "python" in properties else []
+    check_code_allowed(properties, allowed)
+    needs = [properties["python"]] if "python" in properties else []
     paths: list[str] = []
     for value in properties.values():
         for kind, rest in REFERENCE.findall(value):
@@ -213,11 +212,29 @@ def check_allowed(properties: Properties, allowed: Collection[str], here: Path) 
         path = (here / text).resolve()
         if not any(path.is_relative_to(directory) for directory in directories):
             needs.append(str(path))
+    _require(needs, allowed)
+
+
+def check_code_allowed(properties: Properties, allowed: Collection[str]) -> None:
+    """Check that a connector from the network imports and runs only allowed code. Raises ConfigError."""
+    use = full_class(use_of(properties))
+    needs = [] if use in OF_KAFKA or use in installed_connectors() else [use]
+    # An entry without a colon is the alias of one of Kafka's transforms, which are built in.
+    needs += [each.strip() for each in properties.get("transforms", "").split(",") if ":" in each]
+    if use in ("singer-tap", "singer-target") and "command" in properties:
+        needs.append(f"command:{properties['command']}")
+    elif use == "dlt-source" and "resource" in properties:
+        needs.append(properties["resource"])
+    elif use == "dlt-sink" and re.search(r"[.$]", destination := properties.get("destination", "")):
+        needs.append(":".join(destination.rsplit(".", 1)))  # dlt imports a dotted name, and a reference may hold one
+    _require(needs, allowed)
+
+
+def _require(needs: list[str], allowed: Collection[str]) -> None:
     for need in needs:
         if need not in allowed:
-            raise ConfigError(
-                f"{need:.200} may not be used from the network.", hint=f"Start the workers with --allow {need:.200}"
-            )
+            hint = f"Start the workers with --allow {quote(need[:200])}"
+            raise ConfigError(f"{need:.200} may not be used from the network.", hint=hint)
 
 
 def _paths(value: str) -> Iterator[str]:

@@ -1,5 +1,7 @@
 """The REST handlers for connector plugins: the installed connectors and their settings."""
 
+from collections.abc import Collection
+from functools import partial
 from typing import Any, get_args, get_origin
 
 from aiohttp import web
@@ -13,6 +15,7 @@ from ...secrets import Secret, UrlOrPath, shown_settings
 from ...settings import check_setting, describe_settings, normal_name, settings_of
 from ..properties import CLASS, CONVERTERS, OF_KAFKA, check_storable, checked, full_class
 from ..subprocess_runner import separately
+from .access import check_code_allowed
 from .problems import RestError, body_of, json_response
 
 TYPES = {int: "INT", float: "DOUBLE", bool: "BOOLEAN", list: "LIST", Secret: "PASSWORD", UrlOrPath: "PASSWORD"}
@@ -28,12 +31,12 @@ TEXTS = {
 """Type, default and meaning of the settings that each connector has."""
 
 
-def routes() -> list[web.RouteDef]:
-    """Return the routes of /connector-plugins."""
+def routes(allowed: Collection[str] | None) -> list[web.RouteDef]:
+    """Return the routes of /connector-plugins. They import only ``allowed`` code, unless that is None."""
     return [
         web.get("/connector-plugins", _all),
-        web.get("/connector-plugins/{plugin}/config", _config),
-        web.put("/connector-plugins/{plugin}/config/validate", _validate),
+        web.get("/connector-plugins/{plugin}/config", partial(_config, allowed)),
+        web.put("/connector-plugins/{plugin}/config/validate", partial(_validate, allowed)),
     ]
 
 
@@ -41,21 +44,26 @@ async def _all(request: web.Request) -> web.Response:
     return json_response(await separately(list_plugins))
 
 
-async def _config(request: web.Request) -> web.Response:
-    return json_response(await _of(request.match_info["plugin"]))
+async def _config(allowed: Collection[str] | None, request: web.Request) -> web.Response:
+    return json_response(await _of(request.match_info["plugin"], allowed))
 
 
-async def _of(plugin: str) -> list[dict[str, Any]]:
+async def _of(plugin: str, allowed: Collection[str] | None) -> list[dict[str, Any]]:
     try:
+        if allowed is not None:
+            check_code_allowed({CLASS: plugin}, allowed)
         return await separately(definitions, full_class(plugin))
     except ConfigError as error:
         raise RestError(404, f"Unknown plugin {plugin}.", hint=f"{error.args[0]} {error.hint}") from error
 
 
-async def _validate(request: web.Request) -> web.Response:
+async def _validate(allowed: Collection[str] | None, request: web.Request) -> web.Response:
     body, plugin = await body_of(request), full_class(request.match_info["plugin"])
-    await _of(plugin)
-    return json_response(await separately(validate, plugin, {name: str(value) for name, value in body.items()}))
+    await _of(plugin, allowed)
+    properties = {name: str(value) for name, value in body.items()}
+    if allowed is not None:
+        check_code_allowed({CLASS: plugin, **properties}, allowed)
+    return json_response(await separately(validate, plugin, properties))
 
 
 def list_plugins() -> list[dict[str, str]]:

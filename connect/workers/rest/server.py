@@ -159,7 +159,7 @@ async def serve(
     site.add_routes([web.get("/", root), web.get("/health", health), web.get("/metrics", metrics)])
     for part in (connectors, OffsetHandlers(worker, connectors), LoggerHandlers(worker)):
         site.add_routes(part.routes())
-    site.add_routes(plugin_routes())
+    site.add_routes(plugin_routes(allowed))
     runner = web.AppRunner(site, access_log=None, shutdown_timeout=LAST_REQUESTS_S)
     async with serving(runner, tls) as listeners:
         listeners.adopt(port)
