@@ -194,7 +194,7 @@ export function Records({ topic, partitions, query, setQuery }) {
 
   return html`<div class="tools">
       <label>Show<select value=${show} onChange=${change('show')}>${Object.entries(SHOW).map(([value, name]) => html`<option key=${value} value=${value}>${name}</option>`)}</select></label>
-      ${show === 'from' && html`<label title="An offset, start, a time such as 2026-12-24T08:00, or a time before now such as @-30m">From<input value=${from} onChange=${change('from')} size="12" /></label>`}
+      ${show === 'from' && html`<label title="An offset, start, a time in UTC such as @2026-12-24T08:00, or a time before now such as @-30m">From<input value=${from} onChange=${change('from')} size="12" /></label>`}
       <label>Partition<select value=${partition} onChange=${change('partition')}><option value="">all</option>
         ${Array.from({ length: partitions }, (_, number) => html`<option key=${number} value=${number}>${number}</option>`)}</select></label>
       <label class="wide" title='Text, or key=1042, .state="paid", header:trace=00-4b in the whole topic'>Find<input id="filter" type="search" value=${find} onInput=${change('find')} placeholder="text, key=1042 or .state=paid"
