@@ -43,7 +43,10 @@ class Pause:
 
 
 PAUSES: dict[tuple[str, str], Pause] = {}
-"""The pauses by connector name and URL. They are global, since each restart creates a new connector object."""
+"""The pauses by connector name and URL. They are global, since each restart creates a new connector object.
+
+A worker's task loses them, because each of its restarts is a new process.
+"""
 
 
 def check_url(url: str) -> None:
