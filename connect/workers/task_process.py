@@ -19,6 +19,7 @@ from ottla.common.sizes import bytes_of
 from ottla.common.system import exit_descriptor, private_bytes
 
 from ..model import DestinationError
+from ..tasks.pauses import SavedPauses
 from ..tasks.supervisor import ConnectorStatus, Supervisor, has_recovered
 from .properties import MEMORY
 from .task_program import STOP, Failure, Report, TaskSpec, run_task
@@ -53,7 +54,7 @@ class OtherPython:
         self.sentinel = exit_descriptor(self._process)
         assert self._process.stdin is not None
         with self._process.stdin as stdin:
-            stdin.write(msgspec.json.encode(self._spec[:-1]))
+            stdin.write(msgspec.json.encode(self._spec[:-2]))  # without group_topics and pauses
 
     @property
     def pid(self) -> int:
@@ -103,6 +104,7 @@ class TaskProcess:
         self.failure: Failure | None = None  # the last one, until the task has recovered
         self.report = Report()
         self.records = self.dead_letters = self.skipped = self.unfit = 0  # of earlier processes
+        self._pauses: SavedPauses = ()
         self._behind_since_s = time.monotonic()
         self._memory_max = bytes_of(MEMORY, spec.properties[MEMORY]) if MEMORY in spec.properties else 0
         self._process: AnyProcess | None = None
@@ -149,7 +151,7 @@ class TaskProcess:
     async def _start(self) -> tuple[AnyProcess, socket.socket]:
         """Start a process, and return it with our end of its channel."""
         ours, theirs = socket.socketpair()
-        arguments = self.spec._replace(limits=self.report.limits), theirs
+        arguments = self.spec._replace(limits=self.report.limits, pauses=self._pauses), theirs
         python = self.spec.properties.get("python")
         process = OtherPython(python, *arguments) if python else PROCESSES.Process(target=run_task, args=arguments)
         starting = asyncio.create_task(asyncio.to_thread(process.start))
@@ -177,7 +179,9 @@ class TaskProcess:
             async for line in reader:
                 report = msgspec.json.decode(line, type=Report)
                 failure = report.failure
-                if failure is None:
+                if failure is not None:
+                    self._pauses = report.pauses
+                else:
                     self._handle_report(report)
                     if 0 < self._memory_max < self.memory_bytes():
                         failure = Failure(TOO_LARGE, TOO_LARGE, is_final=False)

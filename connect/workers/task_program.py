@@ -29,6 +29,7 @@ from ..tasks.calls import call
 from ..tasks.dead_letters import dead_letter_topic
 from ..tasks.leftovers import reason_to_keep, what_stays
 from ..tasks.offset_store import ClusterOffsetStore, forget_positions, stored_positions
+from ..tasks.pauses import PAUSES, SavedPauses, saved_pauses
 from ..tasks.sink_task import SinkTask
 from ..tasks.source_task import SourceTask
 from ..tasks.supervisor import code_of, is_invalid_topic, notes_of
@@ -63,6 +64,7 @@ class TaskSpec(NamedTuple):
     limits: dict[str, int]
     is_removed: bool = False
     group_topics: tuple[str, ...] = ()
+    pauses: SavedPauses = ()
 
 
 class Failure(msgspec.Struct):
@@ -90,6 +92,7 @@ class Report(msgspec.Struct):
     unfit: int = 0
     held: str = ""  # see TaskProgress
     held_code: str | None = None
+    pauses: SavedPauses = ()  # only with a failure
 
 
 def run_task(spec: TaskSpec, channel: socket.socket) -> None:
@@ -109,6 +112,7 @@ async def _run(spec: TaskSpec, channel: socket.socket) -> None:
     loop, here = asyncio.get_running_loop(), asyncio.current_task()
     assert here is not None
     stop = partial(loop.call_soon_threadsafe, here.cancel)
+    PAUSES.update(spec.pauses)
     threading.Thread(target=listen, args=(channel, stop), daemon=True).start()
     try:
         async with connect(spec.servers) as client:
@@ -136,7 +140,7 @@ async def _run(spec: TaskSpec, channel: socket.socket) -> None:
         message = str(error) if is_final or is_held else f"{type(error).__name__}: {error}{notes_of(error)}"
         trace = message if is_final else "".join(traceback.format_exception(error))
         failure = Failure(hide(message), hide(trace)[-TRACE_MAX:], is_final, is_held, code_of(error))
-        channel.sendall(msgspec.json.encode(Report(failure=failure)) + b"\n")
+        channel.sendall(msgspec.json.encode(Report(failure=failure, pauses=saved_pauses())) + b"\n")
 
 
 def _group_of(spec: TaskSpec) -> WorkerGroup:

@@ -18,11 +18,10 @@ from ottla.client import ConfigError
 from ...connector import Source
 from ...model import Bad, CaughtUp, Items, Position, Record, Waiting
 from ...secrets import Secret, hide
+from ...tasks.pauses import PAUSES, Pause
 from ...tasks.progress import SLOW_S
 from .fields import SURROGATE, decoded, find, is_missing, json_of, leniently_decoded, strict_json_error, text_at
 from .session import (
-    PAUSES,
-    Pause,
     check_url,
     exact_url,
     failed,

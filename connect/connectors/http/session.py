@@ -6,7 +6,6 @@ import time
 from base64 import b64encode
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
 from datetime import UTC
 from email.utils import parsedate_to_datetime
 from urllib.parse import quote, unquote_to_bytes, urlsplit, urlunsplit
@@ -32,21 +31,6 @@ HEADER_BYTES_MAX = 1 << 16
 NOT_IN_URL = re.compile(r"%(?![0-9A-Fa-f]{2})|[^!$&'()*+,;=:@/?%A-Za-z0-9._~-]")
 LINK_PARAMETER = re.compile(r"""\s*;\s*([^\s=;,]*)\s*(?:=\s*(?:"((?:[^"\\]|\\.)*)"|([^;,]*)))?""")
 LINK_TARGET = re.compile(r"[\s,]*<([^>]*)>")
-
-
-@dataclass
-class Pause:
-    """The ``Retry-After`` state of a connector."""
-
-    until_s: float = 0.0  # on the monotonic clock
-    sent: set[str] = field(default_factory=set)  # the records of an unfinished batch that a sink has delivered
-
-
-PAUSES: dict[tuple[str, str], Pause] = {}
-"""The pauses by connector name and URL. They are global, since each restart creates a new connector object.
-
-A worker's task loses them, because each of its restarts is a new process.
-"""
 
 
 def check_url(url: str) -> None:

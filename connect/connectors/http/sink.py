@@ -6,6 +6,7 @@ import re
 import time
 from collections import defaultdict
 from collections.abc import Iterable
+from hashlib import blake2b
 from typing import Literal
 from urllib.parse import quote, urlsplit
 
@@ -16,10 +17,9 @@ from ottla.client import ConfigError
 from ...connector import Sink
 from ...model import Bad, Batch, DestinationError, Record
 from ...secrets import Secret
+from ...tasks.pauses import PAUSES, Pause
 from .session import (
     BUSY,
-    PAUSES,
-    Pause,
     check_url,
     exact_url,
     failed,
@@ -92,16 +92,16 @@ class HttpSink(Sink):
         done = await asyncio.gather(*map(self._send_all, chains.values()), return_exceptions=True)
         if errors := [error for error in done if error is not None]:
             raise next((error for error in errors if isinstance(error, DestinationError)), errors[0])
-        self._sent.difference_update(map(_identity, batch))
+        self._sent.difference_update(map(_digest, batch))
         if self._pause.until_s <= time.monotonic():
             PAUSES.pop((self.connector_name, self.url), None)
 
     async def _send_all(self, records: list[Record]) -> None:
         for record in records:
-            if _identity(record) not in self._sent:
+            if (digest := _digest(record)) not in self._sent:
                 async with self._limit:
                     await self._send(record)
-                self._sent.add(_identity(record))
+                self._sent.add(digest)
 
     def _request(self, record: Record) -> tuple[str, str]:
         """Return the method and the URL. Raises Bad if the URL would be that of another resource."""
@@ -160,3 +160,8 @@ class HttpSink(Sink):
 
 def _identity(record: Record) -> str:
     return str(record.coordinates)
+
+
+def _digest(record: Record) -> str:
+    """Return a short form of a record's identity, whose topic name may be long."""
+    return blake2b(_identity(record).encode(), digest_size=12).hexdigest()

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from ottla.connect.connectors.http.session import PAUSES
+from ottla.connect.tasks.pauses import PAUSES
 from tests.ports import free_ports
 
 

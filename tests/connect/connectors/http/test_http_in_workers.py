@@ -1,10 +1,7 @@
-"""A worker starts a new process after each failure, so the connectors for HTTP forget ``Retry-After`` there.
+"""A worker starts a new process after each failure, which must still know the ``Retry-After`` of the last one."""
 
-docs/reference/services.md states this limit. Change it together with these tests.
-"""
-
-import asyncio
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
 
 import pytest
 
@@ -19,8 +16,6 @@ __all__ = ["server"]  # fixtures
 
 pytestmark = pytest.mark.processes
 
-LIMITED = 429, {"Retry-After": "3600"}
-
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[LocalCluster]:
@@ -28,29 +23,44 @@ def servers() -> Iterator[LocalCluster]:
         yield running
 
 
-async def requested_paths(servers: LocalCluster, server: Server, properties: dict[str, str]) -> list[str]:
-    """Run a task until it has repeated the request for ``/limited``, and return the paths of its requests."""
-    server.responses["/limited"] = LIMITED
-    spec = TaskSpec(properties["connector.class"], 0, properties, ",".join(servers), "connect", "connect-offsets", {})
-    task = TaskProcess(spec, lambda: None)
+@asynccontextmanager
+async def running(servers: LocalCluster, name: str, properties: dict[str, str]) -> AsyncIterator[TaskProcess]:
+    task = TaskProcess(TaskSpec(name, 0, properties, ",".join(servers), "connect", "connect-offsets", {}), lambda: None)
     try:
-        await until(lambda: sum(path == "/limited" for _, path, _ in server.requests) >= 2 or task.state == "FAILED")
-        assert task.state != "FAILED", task.trace
+        yield task
     finally:
         await task.stop()
+
+
+def paths(server: Server) -> list[str]:
     return [path for _, path, _ in server.requests]
 
 
-async def test_a_workers_sink_repeats_its_batch_before_retry_after(servers: LocalCluster, server: Server) -> None:
-    async with connect(",".join(servers)) as client:
-        await client.admin.create_topic("orders")
-        async with client.producer() as producer:
-            await asyncio.gather(*(producer.send("orders", b"v", key) for key in (b"accepted", b"limited")))
-    properties = {"connector.class": "http-sink", "topics": "orders", "url": f"{server.origin}/{{key}}"}
-    paths = await requested_paths(servers, server, properties | {"concurrency": "1"})
-    assert paths[:4] == ["/accepted", "/limited", "/accepted", "/limited"]
+async def limited_sink(servers: LocalCluster, server: Server, topic: str, pause_s: int) -> dict[str, str]:
+    """Return the settings of a sink whose second record gets ``Retry-After``."""
+    server.responses["/limited"] = 429, {"Retry-After": str(pause_s)}
+    async with connect(",".join(servers)) as client, client.producer() as producer:
+        await producer.send_columns(topic, [b"v", b"v"], [b"accepted", b"limited"])
+    return {"connector.class": "http-sink", "topics": topic, "url": f"{server.origin}/{{key}}", "concurrency": "1"}
 
 
-async def test_a_workers_source_polls_before_retry_after(servers: LocalCluster, server: Server) -> None:
+async def test_a_workers_sink_sends_nothing_during_the_pause(servers: LocalCluster, server: Server) -> None:
+    async with running(servers, "paused", await limited_sink(servers, server, "paused", 3600)) as task:
+        await until(
+            lambda: "has not expired" in (task.trace or "") or paths(server)[2:]
+        )
+    assert paths(server) == ["/accepted", "/limited"]
+
+
+async def test_a_workers_sink_continues_with_the_rest_of_its_batch(servers: LocalCluster, server: Server) -> None:
+    async with running(servers, "continued", await limited_sink(servers, server, "continued", 3)):
+        await until(lambda: paths(server)[2:])
+    assert paths(server)[:3] == ["/accepted", "/limited", "/limited"]
+
+
+async def test_a_workers_source_waits_for_the_end_of_the_pause(servers: LocalCluster, server: Server) -> None:
+    server.responses["/limited"] = 429, {"Retry-After": "3600"}
     properties = {"connector.class": "http-poll-source", "topic": "polled", "url": f"{server.origin}/limited"}
-    assert (await requested_paths(servers, server, properties))[:2] == ["/limited", "/limited"]
+    async with running(servers, "polling", properties) as task:
+        await until(lambda: "the end of the server's Retry-After" in task.waiting or paths(server)[1:])
+    assert paths(server) == ["/limited"]

@@ -19,10 +19,11 @@ from aiohttp import ClientSession
 from ottla.client import ConfigError
 from ottla.connect import Bad, DestinationError, Record, Waiting
 from ottla.connect.connectors.http import HttpPollSource, HttpSink, HttpSource
-from ottla.connect.connectors.http.session import PAUSES, retry_after_s
+from ottla.connect.connectors.http.session import retry_after_s
 from ottla.connect.connectors.search.sink import SearchSink
 from ottla.connect.model import Batch
 from ottla.connect.settings import configured
+from ottla.connect.tasks.pauses import PAUSES
 from ottla.connect.tasks.source_task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore, check_sink, check_source, read_source
 from tests.client.time_limit import limited
