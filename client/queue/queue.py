@@ -55,7 +55,7 @@ DRAIN_S = 10.0
 Handler = Callable[[Job[K, V]], Awaitable[object] | object]
 
 
-class _OpenTimeout(OttlaError, TimeoutError):
+class OpenTimeout(OttlaError, TimeoutError):
     """No coordinator has opened the queue in time. Programs for 0.3.0 catch this as a TimeoutError."""
 
     code = "OTTLA-REQUEST-TIMED-OUT"
@@ -159,7 +159,7 @@ class Queue(Generic[K, V]):
             except TimeoutError as error:
                 cause = self._coordinator.last_failure or "it did not respond"
                 message = f"no coordinator of the group {self.group} opened the queue in {OPEN_TIMEOUT_S:g} s: {cause}"
-                raise _OpenTimeout(message, hint="Check the cluster: ottla doctor") from error
+                raise OpenTimeout(message, hint="Check the cluster: ottla doctor") from error
             if response.error:
                 raise error_for(response.error, response.message)
             self._level = response.level
