@@ -68,7 +68,12 @@ class AuditWriter:
         while True:
             documents = [await self._unstored.get()]
             documents += [self._unstored.get_nowait() for _ in range(min(AT_ONCE - 1, self._unstored.qsize()))]
-            await self._store(documents)
+            try:
+                await self._store(documents)
+            except asyncio.CancelledError:
+                hint = "The node stops, so these last audit lines may be only in this log."
+                log.info("audit.not_stored", lines=len(documents) + self._unstored.qsize(), hint=hint)
+                raise
 
     async def _store(self, documents: Sequence[dict[str, object]]) -> None:
         while self._has_topic():

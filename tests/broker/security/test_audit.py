@@ -88,6 +88,18 @@ async def test_lines_reach_the_nodes_log_while_the_topic_cannot_be_written(monke
     assert (stored, audit.dropped) == (list("abc"), 1), "one was being written, and two had room to wait"
 
 
+async def test_a_stop_reports_the_lines_that_the_topic_lacks() -> None:
+    audit = Audit(lambda: 0)
+    writer = audit_writer.AuditWriter(audit, BrokerId(1), lambda: True, asyncio.Event().wait, None)
+    with capture_logs() as logs:
+        writing = asyncio.create_task(writer.run())
+        for name in "ab":
+            audit.changed("create", name, "")
+            await until(lambda name=name: any(line.get("resource") == name for line in logs))
+        await cancel_and_wait(writing)
+    assert [line["lines"] for line in logs if line["event"] == "audit.not_stored"] == [2]
+
+
 def test_a_change_is_noted_for_the_client_that_asked_for_it() -> None:
     audit = Audit(lambda: 0)
     audit.changed("create", "topic:t", "")
