@@ -10,6 +10,10 @@ dealt with what it wrote beyond the fork. How that ends depends on the destinati
   store (``sink_positions.TopicIds``). The sink finds its last offsets with ``Sink.offsets``, or as a ``WritesFiles``.
 * If the sink cannot find them, it continues only after a planned promotion, or after the user has reset the stored id.
 
+A failback or resync replaces records of a topic that keeps its id. A position in the destination is then compared with
+the group's commit (``replaced_conflict``). Any other sink that recognizes records by their offsets is checked once for
+each replacement (``find_replaced``), which it then stores beside the topic's id, before it writes.
+
 Invariants:
 
 * All partitions of a topic are checked together, before the sink writes to any of them.
@@ -59,6 +63,14 @@ RESET = (
 REPLACED = (
     "the destination has the offsets {}, whose records were removed in a failback or resync. The topic has others at "
     "these offsets, which the sink would skip. The removed ones are in a topic named removed.*."
+)
+MAYBE_REPLACED = (
+    "after a failback or resync, new records get the offsets from {} on. The sink cannot find out whether the "
+    "destination has removed records with these offsets, in which case the new ones would count as written."
+)
+MOVE_REPLACED = (
+    "Stop the sink, move the files {files} out of the destination, and rewind the sink to where the other files end. "
+    "Then start it again. To rewind it: ottla group seek connect-{name}"
 )
 RUN = "Remove those records from the destination if they must not stay. Then run this in its database: {}"
 
@@ -214,6 +226,45 @@ async def find_conflict(
         return ForkConflict(BEYOND_FORK, _ranges(topic, origin, beyond), remedy) if beyond else None
     forks = [f"{origin.fork(number)} of {topic}-{number}" for number in range(partitions)]
     return ForkConflict(NOT_KNOWN, forks, RESET.format(name=name))
+
+
+async def find_replaced(
+    client: Client, sink: Sink, name: str, topic: str, firsts: Offsets, *, may_route: bool, has_run: bool
+) -> ForkConflict | None:
+    """Return a conflict if the destination has replaced records, or if that cannot be ruled out.
+
+    ``firsts`` has the first replaced offset of partitions that the sink has not written since. ``has_run`` means that
+    it has stored the topic's id, and the user has not reset that.
+    """
+    if isinstance(sink, WritesFiles) and not may_route:
+        try:
+            return await _replaced_files(client, sink, name, topic, firsts)
+        except PermissionError as error:
+            log.warning("%s cannot look for files with replaced records: %s", name, error)
+    places = [f"{first} of {topic}-{number}" for number, first in firsts.items()]
+    return ForkConflict(MAYBE_REPLACED, places, RESET.format(name=name)) if places and has_run else None
+
+
+async def _replaced_files(
+    client: Client, sink: WritesFiles, name: str, topic: str, firsts: Offsets
+) -> ForkConflict | None:
+    files, places, targets = list[str](), list[str](), list[str]()
+    partitions = (await client.admin.describe_topic(topic)).partitions
+    starts = dict(enumerate(each.start_offset or 0 for each in partitions))
+    for number, first in firsts.items():
+        ends, kept_end = dict[str, int](), 0
+        async for file, end in sink.files_from_last(topic, number):
+            if end <= first:
+                kept_end = end
+                break
+            ends[file] = end
+        if ends:
+            files += ends
+            places.append(f"{first} to {max(ends.values()) - 1} of {topic}-{number}")
+            # The first of these files may also have earlier records, which must be written again.
+            targets.append(f"--to {topic}:{number}:{max(kept_end, starts.get(number, 0))}")
+    remedy = MOVE_REPLACED.format(files=" ".join(sorted(files)), name=name)
+    return ForkConflict(REPLACED, places, remedy + " {}", targets) if files else None
 
 
 async def _conflict_of_files(

@@ -23,7 +23,7 @@ from ottla.client.spi.cluster import (
     finished_offsets,
     topic_id_of,
 )
-from ottla.client.spi.origins import final_origin, origin_of
+from ottla.client.spi.origins import TopicOrigin, final_origin, origin_of
 from ottla.client.spi.records import TopicPartitionKey
 
 from ..connector import Sink
@@ -37,6 +37,7 @@ from .inherited_positions import (
     SinkCommit,
     adopted_offsets,
     find_conflict,
+    find_replaced,
     former_id,
     refusal,
     replaced_conflict,
@@ -153,6 +154,7 @@ class TopicIds:
         self._may_route = may_route
         self._is_needed = stops_at_recreated_topic(sink)
         self._known: dict[str, str] = {}
+        self._accepted: dict[str, object] = {}  # the ``_replacement`` of each topic that has passed the check
 
     async def load(self) -> None:
         if not self._is_needed:
@@ -167,6 +169,9 @@ class TopicIds:
             self._ignore_denial(error)
             return
         self._known = {unit["topic"]: at["topic_id"] for unit, at in found if isinstance(at, dict) and "topic_id" in at}
+        self._accepted = {
+            unit["topic"]: at.get("replaced") for unit, at in found if isinstance(at, dict) and "topic_id" in at
+        }
 
     def _ignore_denial(self, error: OttlaError) -> None:
         if "AUTHORIZATION" not in error.code:
@@ -174,21 +179,57 @@ class TopicIds:
         self._is_needed = False
         log.warning("%s may not use its offsets topic, so it may not notice a recreated topic: %s", self._name, error)
 
-    async def check(self, ids: Mapping[str, str]) -> None:
-        """Store the ids of topics. Raises ConfigError if the destination has offsets that belong to another id."""
+    async def check(self, consumer: GroupConsumer[bytes, bytes], ids: Mapping[str, str]) -> None:
+        """Store the ids of topics. Raises ConfigError if the destination has offsets of another id or replaced ones."""
         if any(self._known.get(topic, topic_id) != topic_id for topic, topic_id in ids.items()):
             await self.load()  # another task may have accepted the new id
             await self._check_others(ids)
+        replacements = await self._check_replacements(consumer, ids)
         for topic, topic_id in ids.items():
-            if not self._is_needed or self._known.get(topic) == topic_id:
+            replacement = replacements.get(topic)
+            if not self._is_needed or (self._known.get(topic) == topic_id and replacement is None):
                 continue
+            value = {"topic_id": topic_id, **({} if replacement is None else {"replaced": replacement})}
             try:
                 async with self._client.producer() as producer:
                     key = unit_key(self._name, {"topic": topic})
-                    await producer.send(await self._prepared(producer), position_value({"topic_id": topic_id}), key)
+                    await producer.send(await self._prepared(producer), position_value(value), key)
             except OttlaError as error:
                 self._ignore_denial(error)
-            self._known[topic] = topic_id
+            self._known[topic], self._accepted[topic] = topic_id, replacement
+
+    async def _check_replacements(
+        self, consumer: GroupConsumer[bytes, bytes], ids: Mapping[str, str]
+    ) -> dict[str, list[int]]:
+        """Return the replacements that are new to the sink. Raises ConfigError if it may skip records after one."""
+        if not self._is_needed or stores_offsets(self._sink):  # for which see ``SinkPositions._check_replaced``
+            return {}
+        new, conflicts = dict[str, list[int]](), dict[str, ForkConflict]()
+        for topic, topic_id in sorted(ids.items()):
+            origin = await origin_of(self._client.cluster, topic_id)
+            if origin is None or not origin.replaced or self._accepted.get(topic) == _replacement(origin):
+                continue
+            new[topic] = _replacement(origin)
+            # With another id, the sink has run in the other cluster meanwhile, and was checked there.
+            if self._known.get(topic, topic_id) == topic_id and (found := await self._find(consumer, topic, origin)):
+                conflicts[topic] = found
+        if conflicts:
+            await self.load()  # another task may have accepted a replacement meanwhile, and written new records
+        if left := [conflict for topic, conflict in conflicts.items() if self._accepted.get(topic) != new[topic]]:
+            raise refusal(left)
+        return new
+
+    async def _find(
+        self, consumer: GroupConsumer[bytes, bytes], topic: str, origin: TopicOrigin
+    ) -> ForkConflict | None:
+        """Return the conflict of a topic whose records were replaced, if it has one."""
+        commits = await fetch_topic_commits(consumer, topic, len(origin.replaced))
+        # The mirror has moved later commits back, so one beyond the first replaced offset is that of new records.
+        reached = {number: offset for number, (offset, metadata) in commits.items() if metadata}
+        firsts = {n: first for n, (first, end) in enumerate(origin.replaced) if reached.get(n, 0) <= first < end}
+        return await find_replaced(
+            self._client, self._sink, self._name, topic, firsts, may_route=self._may_route, has_run=topic in self._known
+        )
 
     async def _prepared(self, producer: Producer[bytes, bytes]) -> str:
         """Return the offsets topic to write the ids to. If it is the connector's own, create it and move them there."""
@@ -278,7 +319,7 @@ class SinkPositions:
                 "%s: %s was created again. Records of the old one that it had not read are lost.", self._name, topic
             )
         sink.topic_ids = {**sink.topic_ids, **ids}
-        await self._ids.check(ids)
+        await self._ids.check(consumer, ids)
         if isinstance(sink, AdoptsPositions):
             await self._adopt_all(consumer, sink, ids)
         if isinstance(sink, TypedSink):
@@ -471,6 +512,11 @@ class SinkPositions:
             if offset > self._committed.get(topic_partition, -1)
         }:
             await self.commit(consumer, new)
+
+
+def _replacement(origin: TopicOrigin) -> list[int]:
+    """Return what identifies a topic's last failback or resync, in a form that JSON keeps."""
+    return [origin.generation, *(offset for offsets in origin.replaced for offset in offsets)]
 
 
 def _note(metadata: str) -> CommitMetadata:

@@ -81,6 +81,15 @@ def parquet(tmp_path):
 
 
 @pytest.fixture
+def bucket(store, settings):
+    def ids():
+        keys = (each["Key"] for each in store.list_objects_v2(Bucket="archive").get("Contents", []))
+        return ids_in(line for key in keys for line in store.get_object(Bucket="archive", Key=key)["Body"].iter_lines())
+
+    return Destination({"use": "objects-sink", **settings, "every_s": 0.02}, ids)
+
+
+@pytest.fixture
 def iceberg(lake, name):
     given = {"use": "iceberg-sink", "warehouse": str(lake.directory), "mode": "append", "every_s": 0.02}
     return Destination(given, lambda: lake.ids(f"default.{name}"))
@@ -167,6 +176,57 @@ async def test_a_sink_stops_only_if_it_has_written_records_that_a_failback_has_r
             database.execute(error.hint.partition("database: ")[2])
         await drain(client, configured)
         assert destination.ids() == [0, 1, 1, 2, 2, 3, 3, 4]
+
+
+async def fail_back(client, name, first, end):
+    """Move the sink's group back and note the replaced offsets, as a mirror does. The records stay as they are."""
+    await client.admin.set_offsets(f"connect-{name}", {(name, 0): first})
+    await set_origin(client, name, TopicOrigin("standby", "theirs", replaced=((first, end),)))
+
+
+@pytest.mark.parametrize("destination", ["parquet", "bucket"], indirect=True)
+@limited
+@pytest.mark.long
+async def test_files_with_replaced_records_stop_the_sink_until_they_are_moved(
+    client, servers, name, tmp_path, store, destination
+):
+    configured = sink(name, destination)
+    for ids in ((0,), (1, 2)):
+        await put(client, name, *ids)
+        await drain(client, configured)
+    await fail_back(client, name, 2, 3)
+    await put(client, name, 3)
+    error = await refused(client, configured, f"offsets 2 to 2 of {name}-0, whose records were removed")
+    assert destination.ids() == [0, 1, 2]
+    for path in re.findall(rf"{name}/\S+", error.hint):
+        (tmp_path / "out" / path).unlink(missing_ok=True)
+        store.delete_object(Bucket="archive", Key=f"all/{path}")
+    await follow(error, servers)
+    await drain(client, configured)
+    assert destination.ids() == [0, 1, 2, 3]
+
+    await client.admin.set_offsets(f"connect-{name}", {(name, 0): 1})  # as after a crash before the commit
+    await put(client, name, 4)
+    await drain(client, configured)
+    assert destination.ids() == [0, 1, 2, 3, 4]
+
+
+@limited
+@pytest.mark.long
+async def test_a_sink_that_cannot_look_into_its_destination_stops_once_for_replaced_records(client, servers, name):
+    blind = Appending()
+    blind.identifies_by_offset = True
+    await send(client, name, b"a", b"b")
+    await drain(client, of(name, blind))
+    await set_origin(client, name, TopicOrigin("standby", "theirs", replaced=((0, 1),)))
+    await drain(client, of(name, blind))  # its commit shows that it has run through the resync
+
+    await fail_back(client, name, 1, 2)
+    await follow(await refused(client, of(name, blind), f"failback or resync.* from 1 of {name}-0 on"), servers)
+    await drain(client, of(name, blind))
+    await client.admin.set_offsets(f"connect-{name}", {(name, 0): 1})  # as after a crash before the commit
+    await drain(client, of(name, blind))
+    assert blind.values == [b"a", b"b", b"b", b"b"]
 
 
 @pytest.mark.parametrize("destination", [*map(long, ("files", "sqlite", "iceberg")), POSTGRES], indirect=True)
