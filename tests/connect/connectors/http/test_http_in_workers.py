@@ -46,9 +46,7 @@ async def limited_sink(servers: LocalCluster, server: Server, topic: str, pause_
 
 async def test_a_workers_sink_sends_nothing_during_the_pause(servers: LocalCluster, server: Server) -> None:
     async with running(servers, "paused", await limited_sink(servers, server, "paused", 3600)) as task:
-        await until(
-            lambda: "has not expired" in (task.trace or "") or paths(server)[2:]
-        )
+        await until(lambda: "has not expired" in (task.trace or "") or paths(server)[2:])
     assert paths(server) == ["/accepted", "/limited"]
 
 
