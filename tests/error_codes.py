@@ -357,7 +357,8 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Start it with the cluster's `--secret-file`.",
     ),
     "TOO-MANY-CONNECTIONS TOO-MANY-STREAMS": (
-        "The node has too many connections, or 200 event streams.",
+        "The node has too many connections, or 200 event streams: of this user in the security modes `trial` and `on`, "
+        "else in all.",
         "Use another node, or raise `connections.max` or the [limit of open files](cluster.md#open-files).",
     ),
     "MEMORY-LIMIT": (

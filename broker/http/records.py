@@ -45,7 +45,7 @@ BATCH_BYTES = 2 << 20
 
 
 async def send_value(client: Client, request: web.Request, isolation: str) -> web.StreamResponse:
-    """Return the bytes of one record's value as a file, which a browser saves and never shows."""
+    """Return one record's value as a file, which a browser saves and never shows. One with a schema becomes JSON."""
     named = request.match_info
     try:
         partition = whole(named["partition"], "partition", PARTITION_MAX)
@@ -84,6 +84,7 @@ LARGE_READ_BYTES = READ_AHEAD_BYTES + READ_BYTES_MAX * 3 // 2
 RECORD_OBJECT_BYTES = 300
 HEADER_OBJECT_BYTES = 100
 SSE_STREAMS_MAX = 200
+"""For each user on a node. In the security mode open, all callers count as one user."""
 LAST_FLUSH_S = 1.0
 """Time limit of a stopping node for records that no request waits for, such as lines of the audit log."""
 
@@ -146,7 +147,7 @@ class RecordHandlers:
         return await request_memory().read(READ_AHEAD_BYTES + SMALL_READ_BYTES, read)
 
     async def value(self, request: web.Request) -> web.StreamResponse:
-        """Return the bytes of one record's value."""
+        """Return one record's value: as JSON if it has a schema, else its bytes."""
         return await send_value(await self.client(), request, request.query.get("isolation", ISOLATIONS[0]))
 
     async def _stream(
@@ -154,7 +155,7 @@ class RecordHandlers:
     ) -> web.StreamResponse:
         seen = request.headers.get(LAST_EVENT_ID)
         if self._sse >= SSE_STREAMS_MAX:
-            detail = "this node has reached its limit of event streams; use another node"
+            detail = "this node serves no more event streams for this user; close some, or use another node"
             return problem(503, "OTTLA-TOO-MANY-STREAMS", detail, retriable=True)
         self._sse += 1
         batches = DecodedBatches(is_streamed=True)
