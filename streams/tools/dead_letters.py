@@ -12,6 +12,8 @@ from ottla.client.spi.dead_letters import describe_dead_letter, error_headers, w
 from ottla.common.dead_letters import STREAMS_HEADERS, retry_group
 
 from ..app import App
+from ..dsl.topic_codecs import learn, opened as opened_codecs
+from ..joins.global_table import GlobalTable
 from ..registry.entries import SUFFIX
 from ..registry.formats import FormatRecorder
 from ..registry.reader import read_snapshot
@@ -89,8 +91,8 @@ async def retry(client: Client, app: App, step: str | None = None) -> StepRetryR
     """Send the waiting dead letters, or those of one step, through their step again.
 
     Their results and their committed offsets are one transaction. Those that fail again are new dead letters. Raises
-    StepFailed, ConfigError if a step uses a store or gets a record in several parts, and other OttlaErrors; nothing has
-    changed then.
+    StepFailed, ConfigError if a step uses a store or a global table or gets a record in several parts, and other
+    OttlaErrors; nothing has changed then.
     """
     await require_all(client.cluster, f"a retry for {app.name}", _retry_needs(app))
     dead_letters = [await _completed(client, dead_letter) for dead_letter in await waiting_dead_letters(client, app)]
@@ -102,6 +104,9 @@ async def retry(client: Client, app: App, step: str | None = None) -> StepRetryR
         return StepRetryResult(0, gone)
     recorder = FormatRecorder(client, app.name, (await read_snapshot(client, app.name)).output_formats)
     app.limits = TopicLimits(await read_limits(client, app.written_topics), formats=recorder.formats)
+    codecs = opened_codecs(app.graph.codecs, client)
+    await asyncio.gather(*(codec.learn_newest() for codec in codecs if codec.topic in app.graph.outputs))
+    await learn(codecs, batches_of([dead_letter.record for dead_letter in chosen]))
     async with client.transaction(retry_group(app.name)) as transaction:
         outputs = ProducerOutputs(transaction, recorder)
         failed = await _Retry(app, outputs).feed(chosen)
@@ -147,6 +152,17 @@ class _StatelessContext(TaskContext):
             "--step. The other records have changed no store of their step, so they can be written to the input "
             "again. Other branches, and stores before a key_by, table, window, join or asynchronous step, then get "
             "them twice.",
+        )
+
+
+class _NoGlobalTables(dict[str, GlobalTable]):
+    """The global tables of a retry, which loads none, and so refuses each step that asks for one."""
+
+    def __missing__(self, topic: str) -> GlobalTable:
+        raise ConfigError(
+            f"the global table {topic} belongs to the running workers.",
+            hint="Only dead letters of steps without a join with a global table before or behind them can be retried: "
+            "choose these with --step. Write the other records to the input again. Other branches then get them twice.",
         )
 
 
@@ -198,6 +214,7 @@ class _Retry:
                 context = _StatelessContext(
                     self._outputs, failures, app.on_error, self._moved.set, counts, limits=app.limits
                 )
+                context.global_tables = _NoGlobalTables()
                 task = Task(app.graph, app.graph.subtopology_of(batch.topic), context, step)
                 task.insert_before(step, guard := _OncePerDeadLetter(step, context, batch))
                 await self._handle(task, batch)
