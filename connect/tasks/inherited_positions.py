@@ -69,8 +69,9 @@ MAYBE_REPLACED = (
     "destination has removed records with these offsets, in which case the new ones would count as written."
 )
 MOVE_REPLACED = (
-    "Stop the sink, move the files {files} out of the destination, and rewind the sink to where the other files end. "
-    "Then start it again. To rewind it: ottla group seek connect-{name}"
+    "Stop the sink, and first rewind it to where its other files end, or records will be missing. Then move the files "
+    "{files} out of the destination, and start it again. Keep them if the topic's retention has deleted some of their "
+    "records. To rewind it: ottla group seek connect-{name}"
 )
 RUN = "Remove those records from the destination if they must not stay. Then run this in its database: {}"
 
@@ -229,38 +230,40 @@ async def find_conflict(
 
 
 async def find_replaced(
-    client: Client, sink: Sink, name: str, topic: str, firsts: Offsets, *, may_route: bool, has_run: bool
+    client: Client, sink: Sink, name: str, topic: str, ranges: Mapping[int, range], *, may_route: bool, has_run: bool
 ) -> ForkConflict | None:
     """Return a conflict if the destination has replaced records, or if that cannot be ruled out.
 
-    ``firsts`` has the first replaced offset of partitions that the sink has not written since. ``has_run`` means that
+    ``ranges`` has the replaced offsets of partitions that the sink has not written since. ``has_run`` means that
     it has stored the topic's id, and the user has not reset that.
     """
     if isinstance(sink, WritesFiles) and not may_route:
         try:
-            return await _replaced_files(client, sink, name, topic, firsts)
+            return await _replaced_files(client, sink, name, topic, ranges, has_run=has_run)
         except PermissionError as error:
             log.warning("%s cannot look for files with replaced records: %s", name, error)
-    places = [f"{first} of {topic}-{number}" for number, first in firsts.items()]
+    places = [f"{replaced.start} of {topic}-{number}" for number, replaced in ranges.items()]
     return ForkConflict(MAYBE_REPLACED, places, RESET.format(name=name)) if places and has_run else None
 
 
 async def _replaced_files(
-    client: Client, sink: WritesFiles, name: str, topic: str, firsts: Offsets
+    client: Client, sink: WritesFiles, name: str, topic: str, ranges: Mapping[int, range], *, has_run: bool
 ) -> ForkConflict | None:
     files, places, targets = list[str](), list[str](), list[str]()
     partitions = (await client.admin.describe_topic(topic)).partitions
     starts = dict(enumerate(each.start_offset or 0 for each in partitions))
-    for number, first in firsts.items():
+    for number, replaced in ranges.items():
         ends, kept_end = dict[str, int](), 0
         async for file, end in sink.files_from_last(topic, number):
-            if end <= first:
+            if end <= replaced.start:
                 kept_end = end
                 break
             ends[file] = end
-        if ends:
+        last = max(ends.values(), default=0)
+        # Files beyond the replaced offsets show that an earlier sink, as before a renaming, has passed this check.
+        if ends and (has_run or last <= replaced.stop):
             files += ends
-            places.append(f"{first} to {max(ends.values()) - 1} of {topic}-{number}")
+            places.append(f"{replaced.start} to {min(last, replaced.stop) - 1} of {topic}-{number}")
             # The first of these files may also have earlier records, which must be written again.
             targets.append(f"--to {topic}:{number}:{max(kept_end, starts.get(number, 0))}")
     remedy = MOVE_REPLACED.format(files=" ".join(sorted(files)), name=name)

@@ -177,7 +177,8 @@ class TopicIds:
         if "AUTHORIZATION" not in error.code:
             raise error
         self._is_needed = False
-        log.warning("%s may not use its offsets topic, so it may not notice a recreated topic: %s", self._name, error)
+        problem = "may not use its offsets topic, so it may not notice a recreated topic or a failback"
+        log.warning("%s %s: %s", self._name, problem, error)
 
     async def check(self, consumer: GroupConsumer[bytes, bytes], ids: Mapping[str, str]) -> None:
         """Store the ids of topics. Raises ConfigError if the destination has offsets of another id or replaced ones."""
@@ -226,9 +227,13 @@ class TopicIds:
         commits = await fetch_topic_commits(consumer, topic, len(origin.replaced))
         # The mirror has moved later commits back, so one beyond the first replaced offset is that of new records.
         reached = {number: offset for number, (offset, metadata) in commits.items() if metadata}
-        firsts = {n: first for n, (first, end) in enumerate(origin.replaced) if reached.get(n, 0) <= first < end}
+        ranges = {
+            number: range(first, end)
+            for number, (first, end) in enumerate(origin.replaced)
+            if reached.get(number, 0) <= first < end
+        }
         return await find_replaced(
-            self._client, self._sink, self._name, topic, firsts, may_route=self._may_route, has_run=topic in self._known
+            self._client, self._sink, self._name, topic, ranges, may_route=self._may_route, has_run=topic in self._known
         )
 
     async def _prepared(self, producer: Producer[bytes, bytes]) -> str:

@@ -233,7 +233,7 @@ def check_code_allowed(properties: Properties, allowed: Collection[str]) -> None
 def _require(needs: list[str], allowed: Collection[str]) -> None:
     for need in needs:
         if need not in allowed:
-            hint = f"Start the workers with --allow {quote(need[:200])}"
+            hint = f"Start the workers with --allow {quote(need[:2000])}"
             raise ConfigError(f"{need:.200} may not be used from the network.", hint=hint)
 
 

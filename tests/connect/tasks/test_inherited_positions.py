@@ -210,6 +210,9 @@ async def test_files_with_replaced_records_stop_the_sink_until_they_are_moved(
     await drain(client, configured)
     assert destination.ids() == [0, 1, 2, 3, 4]
 
+    await drain(client, configured._replace(name=f"{name}-renamed"))
+    assert destination.ids() == [0, 1, 2, 3, 4]
+
 
 @limited
 @pytest.mark.long
