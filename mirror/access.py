@@ -54,14 +54,14 @@ class AccessFollower:
         self._promoted: set[str] = set()  # those that still exist
 
     async def inherit(self, earlier: Iterable[MirrorState]) -> None:
-        """Take over the ACLs, quotas, users and tokens that ``earlier`` mirrors copied in the opposite direction."""
+        """Adopt the ACLs, quotas, users and tokens that ``earlier`` mirrors copied from this cluster to the source."""
         for other in earlier:
             added = partial(_with_entries_of, other)
             if added(self._stored.state) != self._stored.state:
                 await self._stored.update(added)
 
     async def follow(self, here: MetadataImage, there: MetadataImage | None, groups: Collection[str]) -> None:
-        """Copy the source's changes. ``there`` is its metadata, or None for Kafka. Call again after an OttlaError."""
+        """Copy the source's changes. ``there`` is the source's metadata, or None for Kafka. Retry on an OttlaError."""
         self._found, self._promoted = [], {name for name in self._stored.state.promoted if name in here.topics}
         parts: dict[str, Callable[[], Awaitable[None]]] = {
             "acls": lambda: self._follow_acls(here.security, there),
@@ -118,7 +118,7 @@ class AccessFollower:
             self._found.append(Notice(problem, "Secure it: ottla secure trial, then ottla secure on"))
 
     def _withheld(self, entries: Iterable[AclEntry], permission: str, change: str, command: str) -> set[AclEntry]:
-        """Report and return the changed entries that would take a permission from clients that have moved here."""
+        """Report and return the ACL changes to skip, since they would take a permission from clients now here."""
         found = {each for each in entries if each.permission == permission and self._concerns_moved(each)}
         self._name_withheld(change, map(shown_acl, found), command)
         return found
@@ -220,7 +220,7 @@ class AccessFollower:
     async def _follow_tokens(
         self, here: Security, there: Security, users: Collection[str], kept: Collection[str]
     ) -> None:
-        """Follow the tokens of ``users``. The ``kept`` users keep their tokens, although the source removed them."""
+        """Copy the source's tokens of ``users``, and remove those that it has removed, except for ``kept`` users."""
         now_ms = self._client.cluster.clock.now_ms()
         for digest, token in sorted(there.tokens.items()):
             if token.user in users and token.expires_at_ms > now_ms and digest not in here.tokens:

@@ -51,7 +51,7 @@ def topic_configs(
 ) -> Followed:
     """Return all configs that a mirrored topic should have. ``present`` has its current configs.
 
-    ``defaults`` has what topics inherit here. Tiering is each cluster's own choice, so only a new topic copies it.
+    ``defaults`` has what topics inherit here. Tiering is a local choice: only a new topic copies it, if ``has_store``.
     """
     values = {name: source.values[name] for name in source.own - _NEVER_COPIED if not name.startswith(_TIERING)}
     for name in INHERITED:
@@ -68,5 +68,5 @@ def topic_configs(
 
 
 def changes(present: Mapping[str, str], wanted: Mapping[str, str]) -> dict[str, str | None]:
-    """Return the changes that lead to the wanted configs. None removes one."""
+    """Return the config changes that turn ``present`` into ``wanted``. A value of None deletes that config."""
     return {name: wanted.get(name) for name in sorted({*present, *wanted}) if present.get(name) != wanted.get(name)}

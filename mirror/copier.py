@@ -50,7 +50,7 @@ _SESSION_LOST = frozenset({"fetch_session_id_not_found", "invalid_fetch_session_
 
 
 class Stopped(Exception):
-    """A partition cannot become equal to that of the source by appending to it."""
+    """Appending cannot make a partition equal to the source's: it has diverged, or may have missed tombstones."""
 
     def __init__(self, problem: str, diverged_at: int | None = None) -> None:
         super().__init__(problem)
@@ -148,7 +148,7 @@ class PartitionCopy:
             raise Stopped("it was behind for longer than delete.retention.ms, so it may have missed tombstones")
 
     def divergence(self, epoch: int, source_end: int) -> Stopped:
-        """Return the error for a fetch response with a diverging epoch: ``epoch`` ends at ``source_end`` there."""
+        """Return the error for a fetch response's diverging epoch. In the source, ``epoch`` ends at ``source_end``."""
         common = min(source_end, next((first for later, first in self.epochs if later > epoch), self.end), self.end)
         return Stopped(
             f"the source has lost its records from offset {common} on, and this may be their only copy", common
@@ -198,7 +198,7 @@ class Copier:
             self._waiting.pop(copy, None)
 
     def retry(self, copy: PartitionCopy, problem: str = "", *, is_lasting: bool = False) -> None:
-        """Schedule the next attempt for a partition, with a backoff. No fetcher may own it."""
+        """Schedule a partition's next fetch attempt, with a backoff. It must not be in a fetcher's session."""
         if is_lasting and problem != copy.problem:
             log.warning("%s is not copied: %s", copy, problem)
         copy.problem, copy.is_lasting = problem.rstrip("."), is_lasting
@@ -229,7 +229,7 @@ class Copier:
                 await asyncio.sleep(RETRY_S / 2)
 
     async def _prepared(self, due: list[PartitionCopy]) -> list[PartitionCopy]:
-        """Return those of these partitions that can be fetched now. The others keep waiting."""
+        """Return the ``due`` partitions that can be fetched now, and schedule a retry for the others."""
         for copy in due:
             del self._waiting[copy]
         try:

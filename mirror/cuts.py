@@ -118,7 +118,7 @@ class CutTaker:
     def _add_queues(
         self, groups: dict[str, SourceGroup], queues: Mapping[str, list[GroupPosition]]
     ) -> dict[str, list[GroupPosition]]:
-        """Add an Ottla source's share groups to ``groups``, and return the progress of each share group in there."""
+        """Add an Ottla source's share groups to ``groups``. Returns the progress of every share group in ``groups``."""
         selected = sorted(queues.keys() - self._settings.excluded_groups(queues))
         for group in selected:
             groups.setdefault(group, SourceGroup(group, SHARE, has_members=False))
@@ -190,7 +190,7 @@ def _apply_share_lags(
     ends: Mapping[Key, int],
     previous: Cut | None,
 ) -> list[Notice]:
-    """Raise the start offsets of share groups as far as their lags prove, and report groups that will repeat jobs.
+    """Raise the start offsets of share groups as far as their lags prove. Returns a notice if any will repeat jobs.
 
     Kafka reports an outdated start offset, but an exact lag. The lag was read after the previous cut, so a lag of 0
     proves that the group has finished everything up to that cut.
@@ -250,7 +250,7 @@ def cut_of(
 
 
 def deleted_progress(view: SourceView, previous: Cut | None) -> dict[tuple[str, bool], list[GroupPosition]]:
-    """Return the offsets of ``previous`` that the source has since deleted, by group id and whether it is a queue."""
+    """Return the offsets of the ``previous`` cut that the source has since deleted, by (group id, is share group)."""
     copied, deleted = {copy.key for copy in view.ends if not copy.is_removed}, {}
     for is_share, groups in () if previous is None else ((False, previous.groups), (True, previous.queues)):
         for group in groups.keys() & view.progress.keys():

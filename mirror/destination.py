@@ -169,7 +169,7 @@ class Destination:
         return response.logs
 
     async def logs(self, writer: str, targets: Iterable[TopicIdPartition]) -> dict[TopicIdPartition, MirroredLog]:
-        """Return the start and end offsets of logs, once they are fully committed and their leaders know ``writer``."""
+        """Return the logs' start and end offsets, once they are fully committed and their leaders accept ``writer``."""
         missing, found = list(targets), dict[TopicIdPartition, MirroredLog]()
 
         async def attempt() -> None:
@@ -183,7 +183,7 @@ class Destination:
         return found
 
     async def write(self, writer: str, append: LogAppend) -> int:
-        """Send one append, and return the end of its log. After a retriable error that end is unknown."""
+        """Send one append, and return the log's new end offset. After a retriable error it may have been applied."""
         log = (await self.append(writer, [append]))[append.target]
         if log.error:
             raise self._failure(writer, append.target, log)

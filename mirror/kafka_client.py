@@ -49,7 +49,7 @@ class SourceUnavailable(OttlaError):
 
 
 class SourceLoginFailed(OttlaError):
-    """The source refuses the login. It is no AuthenticationFailed, whose hints concern the login to this cluster."""
+    """The source refuses the login. This is not an AuthenticationFailed, whose hints are about this cluster's login."""
 
     code = AuthenticationFailed.code
 

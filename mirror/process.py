@@ -63,7 +63,7 @@ async def run(client: Client, settings: MirrorSettings) -> None:
 
 
 async def _connect(source: SourceCluster, settings: MirrorSettings, destination: Destination) -> OttlaSource | None:
-    """Connect, and return None for Kafka. A new mirror does not wait for the source, whose address may be mistyped."""
+    """Connect to the source, and return None for Kafka. A new mirror does not retry: the address may be mistyped."""
     logged = ""
     while True:
         try:
@@ -229,7 +229,7 @@ class MirrorProcess:
         self._last_s["settings"] = began_s
 
     def _followed_groups(self, groups: set[str]) -> set[str]:
-        """Return the groups whose configs are copied. After a partial promotion, only readers of mirrored topics."""
+        """Return the groups whose configs are copied. After a partial promotion, only groups in the last cut count."""
         state = self._stored.state
         if not state.promoted.isdisjoint(self._destination.topics):
             groups &= set(() if state.cut is None else (*state.cut.groups, *state.cut.queues))
@@ -286,7 +286,7 @@ class MirrorProcess:
         return view
 
     async def _wait_for_copy(self, problem: str) -> None:
-        """Keep the state and the settings current while a cut waits, which takes hours for a large first copy."""
+        """Store ``problem``, the reason why a cut waits, and follow the source's settings. The wait may take hours."""
         await self._report(problem)
         if self._stored.state.promotion is not None:
             raise OttlaError("a promotion has begun.", retriable=True)

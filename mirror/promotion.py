@@ -55,7 +55,7 @@ class NotReady(OttlaError):
 
 
 class Promoted(NamedTuple):
-    """The result of a promotion. ``uncut`` names the partitions that a forced one could not bring to the last cut."""
+    """The result of a promotion. If it was forced, ``uncut`` names the partitions that do not end at the last cut."""
 
     topics: tuple[str, ...]
     state: MirrorState  # before it
@@ -85,7 +85,7 @@ def chosen_topics(destination: Destination, state: MirrorState, pattern: str | N
 def check_promoted(state: MirrorState, pattern: str | None) -> None:
     """Raise NotReady if a matching topic was promoted here and then again in the source, or is returning to Kafka.
 
-    A script that repeats the promotion must not take such a topic for the primary one.
+    A script that repeats the promotion must not conclude that this cluster is the primary for such a topic.
     """
     for notice in state.notices:
         if PROMOTED_LATER in notice.problem and matching(pattern or ".*", notice.topics):
@@ -148,7 +148,7 @@ async def check(destination: Destination, store: StateStore, pattern: str | None
 
 
 async def resync(destination: Destination, store: StateStore, topics: tuple[str, ...]) -> list[str]:
-    """Have the mirror's process rewind topics. Returns the topics that save removed records. Raises OttlaError."""
+    """Have the mirror's process rewind topics. Returns the new topics with the removed records. Raises OttlaError."""
     before = await store.update(lambda state: replace(state, resync_wanted=(*state.resync_wanted, *topics)))
 
     def is_done(state: MirrorState) -> bool:
@@ -254,7 +254,7 @@ def _uncut(cuts: Mapping[str, Mapping[int, PartitionCut]], ends: Mapping[tuple[s
 
 
 def _cuts_of(state: MirrorState, topic: TopicMetadata) -> dict[int, PartitionCut]:
-    """Return the partitions' cuts if the promotion is forced. A partition newer than the cut gets an empty one."""
+    """Return a topic's cuts by partition, or {} unless the promotion is forced. A newer partition's cut is at 0."""
     if state.cut is None or state.promotion is None or not state.promotion.is_forced:
         return {}
     known = state.cut.topics.get(topic.name, ())

@@ -128,7 +128,7 @@ SubjectVersion = tuple[str, int]
 class Differences(NamedTuple):
     """The differences from another registry: ``missing`` versions in import order, ``outdated`` ones to soft-delete.
 
-    ``own`` has the versions here that the other one lacks, or has with another id.
+    ``own`` has this cluster's versions that the other registry lacks, or has with another id.
     """
 
     missing: list[dict[str, Any]]

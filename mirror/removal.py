@@ -137,7 +137,7 @@ class Removal:
     # --- a rewind ----------------------------------------------------------------------------------------------------
 
     async def rewind(self, topic: TopicMetadata, rewind: Rewind) -> dict[int, int]:
-        """Make a topic's logs prefixes of those of the source. Returns the offsets up to which they were equal."""
+        """Truncate a topic's logs to prefixes of the source's. Returns each partition's end of the common prefix."""
         destination = self._destination
         targets = [target for target in partitions_of(topic) if target.partition in rewind.partitions]
         logs = await destination.logs(self._writer, targets)

@@ -49,7 +49,7 @@ class TlsSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     key: str = ""
 
     def context(self) -> ssl.SSLContext | None:
-        """Return the context for these files. Raises ConfigError."""
+        """Return the SSL context for the CA, certificate and key files. Raises ConfigError."""
         return tls_context(self.ca, self.cert or None, self.key or None, environment={})
 
 

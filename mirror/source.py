@@ -256,7 +256,7 @@ class SourceCluster:
             raise OttlaError(f"an ACL of the source has the unknown type or operation {error}.") from error
 
     async def quotas(self) -> dict[QuotaEntity, dict[str, float]]:
-        """Return the limits of all entities. The name "" stands for the default."""
+        """Return the client quotas of all entities. The entity name "" stands for the default entity."""
         response = await self.kafka.ask_any("describe_client_quotas", 1, components=(), strict=False)
         if response.error_code:
             raise refusal(response.error_code, "the quotas")
@@ -276,7 +276,7 @@ class SourceCluster:
 
 
 def by_topic(keys: Iterable[Key]) -> dict[str, list[int]]:
-    """Return the numbers of these partitions for each topic."""
+    """Group (topic, partition number) pairs into a list of partition numbers for each topic."""
     found: dict[str, list[int]] = {}
     for name, number in keys:
         found.setdefault(name, []).append(number)

@@ -40,7 +40,7 @@ class OwnedState:
         )
 
     async def refresh(self) -> MirrorState:
-        """Return the state with the changes of commands. Raises Replaced or another OttlaError."""
+        """Reload the state, which `ottla mirror` commands may have changed. Raises Replaced or another OttlaError."""
         return self._checked(await self._store.refresh())
 
     async def update(self, change: Callable[[MirrorState], MirrorState] = lambda state: state) -> MirrorState:
@@ -69,6 +69,6 @@ class OwnedState:
 
 
 def _not_copied(status: TopicStatus) -> TopicStatus:
-    """Return the status of a topic that is not being copied, without the problem UNLISTED. A notice has the reason."""
+    """Clear the problem UNLISTED in the status of a topic that is not being copied. A notice already says why."""
     partitions = (replace(each, problem="") if each.problem == UNLISTED else each for each in status.partitions)
     return replace(status, partitions=tuple(partitions))

@@ -290,7 +290,7 @@ class TopicFollower:
     # --- rewinds -----------------------------------------------------------------------------------------------------
 
     async def _rewind(self, new: Mapping[str, dict[int, Divergence]], wanted: dict[str, TopicOrigin]) -> list[str]:
-        """Execute these rewinds, and those that an earlier process has left. Returns the topics where one failed."""
+        """Execute the ``new`` rewinds, and any that an earlier process left. Returns the topics whose rewind failed."""
         stamp, asked = stamp_of(self._destination.clock.now_ms()), self._stored.state.resync_wanted
 
         def begin(state: MirrorState) -> MirrorState:
@@ -349,7 +349,7 @@ class TopicFollower:
     # --- copied topics -----------------------------------------------------------------------------------------------
 
     async def _match(self, topic: SourceTopic) -> None:
-        """Create a topic like that of the source, or give it the same configs and partitions."""
+        """Create the local copy of a source topic, or give an existing copy the source's configs and partitions."""
         name, admin = topic.name, self._destination.client.admin
         local, count = self._destination.topics.get(name), len(topic.leaders)
         present = {} if local is None else local.configs

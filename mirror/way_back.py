@@ -48,7 +48,7 @@ _ALREADY_SENT = frozenset({"out_of_order_sequence_number", "duplicate_sequence_n
 class Plan(NamedTuple):
     """The topics to send, each with its origin, and those that stay here because Kafka has no topic of that name.
 
-    ``ends`` has Kafka's end offsets of topics whose return has not begun. ``foreign`` names records only Kafka has.
+    ``ends`` has Kafka's end offsets of topics whose return has not begun. ``foreign`` names offsets only Kafka has.
     """
 
     topics: dict[str, TopicOrigin]
@@ -75,7 +75,7 @@ class WayBack:
         self._writer = f"{store.state.name}/returned"
 
     async def plan(self, pattern: str | None, *, appends: bool) -> Plan:
-        """Choose the topics to send back. Raises NotReady, also if Kafka has newer records and ``appends`` is false."""
+        """Choose the topics to send back. Raises NotReady, also for Kafka records past the fork, unless ``appends``."""
         state, here = await self._store.refresh(), self._destination.topics
         await self._kafka.refresh()
         if self._kafka.cluster_id != state.source_id:

@@ -63,16 +63,16 @@ class App(Queries):
     or send it to the topic ``dlq.streams-NAME`` ("dead_letter"). It may also be a function that returns one of these.
 
     A window closes when the watermark passes its end. If an input partition with live data is silent for ten seconds,
-    its watermark follows the wall clock. That of a partition with historical data stands still. With ``idle``, any
-    partition that is silent for that long follows the wall clock. With ``wall_clock=False`` none does; after ``idle``,
-    a silent partition then follows the newest event time of the others.
+    its watermark follows the wall clock. The watermark of one with historical data stands still. With ``idle``, any
+    partition that is silent for that long follows the wall clock. With ``wall_clock=False`` no partition does; after
+    ``idle``, a silent partition then follows the newest event time of the others.
 
     After a crash, the last records may be handled again if the application has no stores. The ``guarantee``
     "exactly_once" prevents that: outputs and read positions are then committed in transactions, as with stores.
 
     Stores are files, of which each worker keeps about ``memory_bytes`` in memory. With ``store="memory"`` they have no
     files, and must fit into memory. With ``standbys``, that many other workers keep standby replicas of each task's
-    stores, so that it resumes without delay if its worker dies.
+    stores, so that the task resumes without delay if its worker dies.
 
     Example:
 

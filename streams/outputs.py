@@ -11,5 +11,5 @@ class Outputs(Protocol):
     def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
         """Send rows, whose keys and values are bytes in ``encoded`` and objects in ``rows``. Never waits.
 
-        Without a partition, the key of each row decides.
+        If ``partition`` is None, the key of each row decides its partition.
         """

@@ -49,7 +49,7 @@ class Record(NamedTuple, Generic[K, V]):
 
     @property
     def window(self) -> Window | None:
-        """The window of which the record is a result, or None. It is in the headers, so topics keep it."""
+        """The window of which the record is a result, or None. Its bounds are headers, so they survive in topics."""
         headers = dict(self.headers)
         start, end = headers.get(START), headers.get(END)
         return None if start is None or end is None else Window(int(start), int(end))
@@ -103,9 +103,9 @@ class InputBatch(NamedTuple):
 class TimedBatch(InputBatch):
     """A batch with the progress of event time at each record.
 
-    ``watermarks`` are those of the task's input, with which steps get the records. ``own`` has the watermark of the
-    input partition that each record comes from, which is ahead if another partition holds back the task's. ``written``
-    has the time at which each was written to that partition, or its event time if that is later.
+    For each record, ``watermarks`` has the watermark at which the steps get it. ``own`` has the watermark of its
+    original input partition, which is higher if another partition holds the task back. ``written`` has the time at
+    which the record was written to that partition, or its event time if that is later.
     """
 
     watermarks: Sequence[int]

@@ -58,9 +58,9 @@ class World:
     things happen.
 
     Each topic has ``partitions`` partitions, and ``workers`` share the tasks. One read returns up to ``batch`` records.
-    The clock begins at ``start``. ``topics`` has settings by topic, of those in SETTINGS; the others are the defaults
-    of a cluster. ``storages`` returns the storage for the stores of the tasks. If a step fails, the next call raises
-    StepFailed.
+    The clock begins at ``start``. ``topics`` has configs by topic, which must be in SETTINGS; other configs have a
+    cluster's defaults. ``storages`` returns the storage for the stores of the tasks. If a step fails, the next call
+    raises StepFailed.
     """
 
     def __init__(

@@ -64,7 +64,7 @@ class Aggregate(ABC):
         return state
 
     def packed(self, state: Any) -> Any:
-        """Return the stored form of a state. A list is stored as plain JSON, which is shorter than a tagged tuple."""
+        """Return the form in which a state is stored. Some subclasses return a list, which needs no tagged encoding."""
         return state
 
     def unpacked(self, packed: Any) -> Any:
@@ -188,13 +188,13 @@ class _Chosen(Aggregate):
 
     @abstractmethod
     def choose(self, earlier: Any, later: Any) -> Any:
-        """Return one of two values."""
+        """Return the value that the aggregate keeps of these two, such as the smaller one for Min."""
 
 
 def _comparable(one: Any, other: Any) -> tuple[Any, Any]:
     """Return two values in types that can be compared.
 
-    An earlier release stored plain JSON, so one may have come back as a str or list. It gets the other's type.
+    An earlier release stored plain JSON, so a value that was read as a str or list gets the other's type.
     """
     if type(one) is type(other):
         return one, other
@@ -339,9 +339,9 @@ class Collect(Aggregate):
 
 
 class Top(Aggregate):
-    """The ``n`` largest values as a list, the largest first: ``Top(3, "price")``, or whole values ``by="price"``.
+    """The ``n`` largest values, largest first. ``Top(3, "price")`` lists prices, ``Top(3, by="price")`` whole values.
 
-    Of equal ones, that which came first stays first. With ``ties``, all that equal the last one are kept.
+    Values of equal rank stay in arrival order. With ``ties``, all values that tie with the ``n``-th are kept too.
     """
 
     initial = ()

@@ -26,8 +26,8 @@ class StepOptions(TypedDict, total=False):
     * ``name``: for errors, metrics and dead letters. The default is the function's name.
     * ``on_error``: "stop", "skip", "dead_letter" or a function that chooses one. The default is the application's.
     * ``concurrency``: for asynchronous functions, how many calls run at once for each partition. The default is 100.
-    * ``threads``: call a plain function that blocks in so many threads.
-    * ``timeout``, ``retry``: for asynchronous functions and ``threads``, the time for a call, and a Retry.
+    * ``threads``: call a blocking plain function in a pool of that many threads.
+    * ``timeout``, ``retry``: for asynchronous functions and ``threads``, the time limit of a call, and a Retry.
     """
 
     name: str

@@ -158,7 +158,7 @@ class Stream(Generic[K, V]):
     def repartition(self) -> "Stream[K, V]":
         """Keep the keys, but send the records through a repartition topic before the next store, as after ``key_by``.
 
-        The store then does not depend on the partitions of the input.
+        The store then does not depend on how the input topic is partitioned, or on its number of partitions.
         """
         return self._behind(self._node, self._types._replace(topic=None))
 
@@ -273,7 +273,7 @@ class Stream(Generic[K, V]):
     def left_join(self, other: Any, function: Any, **options: Any) -> "Stream[Any, Any]":
         """Do the same as ``join``, but keep values without a match. The function then gets None.
 
-        With another stream, their results are emitted once no match can arrive any more.
+        With another stream, the result for an unmatched value is emitted once no match can arrive any more.
         """
         return join(self, other, function, (True, False), _join_options(options))
 
@@ -288,7 +288,7 @@ class Stream(Generic[K, V]):
         name: str | None = None,
         on_error: OnError | None = None,
     ) -> "Stream[K, W]":
-        """Do the same as ``left_join``, but keep the values of both streams."""
+        """Do the same as ``left_join``, but keep the unmatched values of both streams. ``other`` cannot be a table."""
         if isinstance(other, Table):  # type: ignore[unreachable]  # a program without type checks may give one
             raise ConfigError("a table cannot have rows without a record.", hint="Use left_join.")
         return join(self, other, function, (True, True), JoinOptions(None, within, grace, name, on_error, window))
@@ -484,7 +484,6 @@ class Stream(Generic[K, V]):
         return Stream(partitioned._graph, partitioned._node, partitioned._types)
 
     def _repartitioned(self, name: str, *, without_values: bool = False, commutes: bool = False) -> "Stream[Any, Any]":
-        """Send the records through a repartition topic."""
         key, value = (self._types.key, None) if without_values else self._codecs(name)
         topic, stream = f"{self._graph.app}-{name}{REPARTITION_SUFFIX}", self
         if without_values:
@@ -535,7 +534,7 @@ class Table(Generic[K, V]):
     """The latest value of each key of a topic, or a table derived from others, as a KTable. Streams can join it.
 
     ``view`` creates a task's view of it. ``node`` is the step that forwards its changes; a global table has none, and
-    has ``global_topic`` instead. ``specs`` are the stores behind the view; the first has all of its keys.
+    has ``global_topic`` instead. ``specs`` are the stores behind the view; the first store has all keys of the table.
     """
 
     def __init__(
@@ -890,7 +889,7 @@ class GroupedTable(Generic[K, V]):
 
 
 class JoinOptions(NamedTuple):
-    """The arguments of a join, as a program gave them."""
+    """The options of a ``join``, ``left_join`` or ``outer_join`` call, before they are validated."""
 
     on: Callable[[Any], Any] | None
     within: Duration | None
@@ -1197,5 +1196,5 @@ class Windowed(Generic[K, V]):
 
 
 def with_one_key(stream: "Stream[Any, Any]", value: Codec[Any] | None) -> "Stream[str, Any]":
-    """Give all records the key ALL. ``value`` is the codec of their values."""
+    """Give all records the key "all", so that one task aggregates them. ``value`` is the codec of their values."""
     return stream._then(KEY_BY, lambda _: ALL, {"name": "all keys"}, StreamTypes(None, codec_for(str), value))

@@ -92,7 +92,7 @@ def for_stores(codec: Codec[Any] | None, what: str) -> Codec[Any] | None:
 
 
 def opened(codecs: Iterable[Codec[Any] | None], client: Client) -> list[TopicCodec]:
-    """Connect the codecs that need the schema registry to it, and return them."""
+    """Bind each TopicCodec among ``codecs`` to the cluster's schema registry, and return the bound codecs."""
     found = [codec for codec in codecs if isinstance(codec, TopicCodec)]
     for codec in found:
         codec.open(client)

@@ -184,7 +184,7 @@ class Topology:
 
     @property
     def partners(self) -> dict[str, frozenset[str]]:
-        """For each input whose watermark may hold back others, the inputs whose records are combined with its own."""
+        """Map each input topic whose watermark may hold back others to the input topics that are combined with it."""
         subtopologies = self.subtopologies
         groups = [
             {self.subtopology_of(topic), *self._subtopologies_upstream(topic)} for topic in self.repartition_topics
@@ -299,7 +299,7 @@ class Topology:
 
 
 def _behind(node: TopologyNode) -> Iterator[TopologyNode]:
-    """Yield a node and all that follow it."""
+    """Yield a node and all nodes downstream of it."""
     yield node
     for output in node.outputs:
         yield from _behind(output)

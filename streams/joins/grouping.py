@@ -47,7 +47,7 @@ Total = tuple[int | Fraction, dict[str, int]]
 
 
 def _term(value: Any) -> tuple[int | Fraction, str]:
-    """Return a value as an exact term of a sum, and a label of its type. NaN and infinities are 0, with own labels."""
+    """Return a value as an exact number, and a label of its type. NaN and infinities give 0; the label names them."""
     if isinstance(value, Integral):
         return int(value), "int"
     if isinstance(value, float):
@@ -183,7 +183,7 @@ class Grouping(NamedTuple):
 
 
 class RegroupStep(PlainStep):
-    """Turns the changes of a table into records for the groups."""
+    """Turns each change of a table into a record for the value's group, after a removal if the group has changed."""
 
     def __init__(self, name: str, context: TaskContext, grouping: Grouping, on_error: OnError | None) -> None:
         super().__init__(name, context, PROCESS, self._moved, on_error)

@@ -75,7 +75,7 @@ def _present(rows: Rows, changes: list[TableChange | None]) -> Rows:
 
 
 def with_values(step: Step, rows: Rows) -> Rows:
-    """Return the rows that have a value, and count the others. As in Kafka Streams, they take no part in joins."""
+    """Return the rows that have a value, and count the others as dropped. Joins skip those, as in Kafka Streams."""
     has_value = [value is not None for value in rows.values]
     if all(has_value):
         return rows
@@ -292,7 +292,7 @@ class Side(Step):
 
 
 class TableJoinStep(PlainStep):
-    """Forwards how the join of the newest values of two tables changes. The keys are the same in both.
+    """Joins the newest values of two tables by key, and forwards the changes of the joined table.
 
     With ``share_a_store``, one record may change both tables at once, so the joined value before it is not known.
     """

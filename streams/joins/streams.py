@@ -114,9 +114,9 @@ class StreamSide(Step):
 class StreamJoinStep(PlainStep):
     """Joins the records of two streams. A result has the later of the two times.
 
-    Once the watermark has passed all possible matches of a record, and the grace, the record is forgotten. If it had no
-    match and its side keeps such records, its result comes then: in the order of times, encoded keys and sides. A
-    record is late if a match may already be forgotten. It is counted, and still joined with those that are left.
+    A record is evicted once the watermark passes the end of its join window plus the grace. Left and outer joins then
+    emit the unmatched records, ordered by time, encoded key and side. A record is late if one of its matches may
+    already be evicted. A late record is counted, and still joined with the records that remain buffered.
     """
 
     def __init__(self, name: str, context: TaskContext, spec: JoinSpec) -> None:
@@ -139,7 +139,7 @@ class StreamJoinStep(PlainStep):
             heappush(self._due, (self._end_of(time_ms), time_ms, self._order(key), side, next(self._numbers), key))
 
     def _end_of(self, time_ms: int) -> int:
-        """Return the watermark at which a record of this time is forgotten."""
+        """Return the watermark at which a record with this timestamp is evicted from its buffer."""
         return self._spec.span(time_ms)[1] + self._spec.grace_ms
 
     def feed(self, rows: Rows) -> None:

@@ -149,7 +149,7 @@ class MappedView(NamedTuple):
         return self.of(self.source.get(key, time_ms))
 
     def of(self, value: Any) -> Any:
-        """Return the mapped value for a value of the source table, or for None."""
+        """Return the mapped value for a value of the source table. None stays None, without a call of the function."""
         return None if value is None else self.function(value)
 
 

@@ -116,7 +116,7 @@ class _Feed:
 
 
 class Events:
-    """All streams of events of a worker."""
+    """Serves a worker's server-sent event streams. All clients of one store share one reader of its changelog."""
 
     def __init__(self, client: Client) -> None:
         self._client = client

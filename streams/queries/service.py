@@ -168,7 +168,7 @@ class QueryService:
         return result
 
     async def grouped(self, spec: StoreSpec, key: bytes, span_ms: tuple[int, int]) -> tuple[Sequence[Any], int]:
-        """Return the windows or timers of an encoded key between two times, and their staleness. Raises OttlaError."""
+        """Return an encoded key's windows or timers in ``span_ms``, and their staleness in ms. Raises OttlaError."""
         assert spec.grouped is not None
         result = await self.entries_of(spec, key, spec.grouped.span(key, *span_ms))
         entries = [
@@ -179,8 +179,8 @@ class QueryService:
     async def entries_of(self, spec: StoreSpec, key: bytes, span: Span, limit: int = ENTRIES_MAX) -> QueryResult:
         """Return the entries in ``span``, a range of store keys that belongs to record key ``key``. Raises OttlaError.
 
-        They are usually in the partition that the SDK chooses for the key. But other producers of an input topic may
-        have chosen another one.
+        The partition that the SDK chooses for the key is read first. If it has no such entries, the other partitions
+        may be read too, because the producers of an input topic may use another partitioner.
         """
         topic = self._graph.changelogs[spec.changelog]
         count = self._partitions[topic]
@@ -325,7 +325,7 @@ class OtherWorkers:
         return None
 
     async def copy_file(self, task: tuple[str, int], to: Path) -> bool:
-        """Copy the stores of a task from its worker. Returns whether that was possible."""
+        """Download a task's state file from the task's owner to the path ``to``. Returns whether that succeeded."""
         owner = self._registry.owner(*task)
         if owner is None or owner.address is None or not self._reaches(owner):
             return False

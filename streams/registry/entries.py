@@ -24,7 +24,7 @@ RUNNING, LOADING, STANDBY = "running", "loading", "standby"
 
 
 class TaskEntry(msgspec.Struct, frozen=True):
-    """A task: the partitions with one number of a subtopology's topics. ``topic`` is the subtopology's name.
+    """A task in the worker registry. ``topic`` is the name of its subtopology, and ``partition`` its partition number.
 
     ``lag`` is the number of records that it has still to read.
     """
@@ -44,7 +44,7 @@ class SubtopologyEntry(msgspec.Struct, frozen=True):
 
     @property
     def parts(self) -> frozenset[str]:
-        """Its inputs, stores and outputs as phrases such as "reads orders". Repartition topics are left out."""
+        """The inputs, stores and outputs as phrases such as "reads orders". Repartition topics are left out."""
         reads = {f"reads {topic}" for topic in self.topics if not topic.endswith(REPARTITION_SUFFIX)}
         return frozenset(
             reads | {f"has the store {store}" for store in self.stores} | {f"writes {topic}" for topic in self.outputs}

@@ -31,7 +31,7 @@ class WorkerRegistry:
         self.progress = InputProgress()  # also with what this worker has seen
 
     def take(self, record: ConsumerRecord[bytes, bytes]) -> None:
-        """Apply a record of the worker registry. Other records are ignored."""
+        """Apply a record of the registry topic. A tombstone or undecodable value removes its key's worker entry."""
         if record.key is None:
             return
         self.entries.pop(record.key, None)
@@ -102,7 +102,7 @@ class WorkerRegistry:
 
 
 async def read_registry(client: Client, app: str) -> list[WorkerEntry]:
-    """Return the current entries, or none if the application has no worker registry. Raises OttlaError."""
+    """Return the workers' current entries, or [] if the application has no worker registry. Raises OttlaError."""
     return list((await read_snapshot(client, app)).entries.values())
 
 

@@ -42,14 +42,14 @@ def _listed(parts: Iterable[str]) -> str:
 
 
 def difference(own: Program, other: Program) -> str:
-    """Describe how another release differs from this one."""
+    """Describe which inputs, stores and outputs only one of two topologies has. Returns "" if they have the same."""
     mine, theirs = _parts(own), _parts(other)
     sentences = (("Only this release", mine - theirs), ("Only the other one", theirs - mine))
     return " ".join(f"{which} {_listed(parts)}." for which, parts in sentences if parts)
 
 
 def check_name(app: str, own: Program, other: Program) -> None:
-    """Refuse a topology that has nothing in common with another one of its name. Raises OTTLA-NAME-IN-USE."""
+    """Raise OTTLA-NAME-IN-USE if two topologies with the same application name share no input, store or output."""
     mine, theirs = _parts(own), _parts(other)
     if mine.isdisjoint(theirs):
         raise OttlaError(

@@ -34,7 +34,7 @@ class AssignorMember(Protocol):
 
     @property
     def user_data(self) -> bytes:
-        """Its encoded ``WorkerSubscription``."""
+        """The member's encoded ``WorkerSubscription``."""
 
 
 class WorkerSubscription(msgspec.Struct, frozen=True):
@@ -158,7 +158,7 @@ def _eligible_workers(
 
 
 def _owners(members: Mapping[str, AssignorMember]) -> dict[TopicPartition, str]:
-    """Return the owner of each partition. If two members claim one, the later generation is right."""
+    """Return the owner of each partition. If two members claim one, the member with the later generation wins."""
     claims: dict[TopicPartition, tuple[int, str]] = {}
     for name in sorted(members):
         generation = members[name].generation
@@ -180,12 +180,12 @@ def _holders(owners: Mapping[TopicPartition, str], tasks: Mapping[TaskKey, list[
 
 
 def _spread(task: TaskKey) -> tuple[int, str]:
-    """Sort tasks by partition number, so that each worker gets some of each subtopology."""
+    """Return a task's sort key, with the partition number first, so that each worker gets tasks of each subtopology."""
     return task[1], task[0]
 
 
 def _copies(subscriptions: Mapping[str, WorkerSubscription]) -> dict[TaskKey, list[str]]:
-    """Return which members have files of each task, the newest first."""
+    """Return for each task the members that have its state file, beginning with the most recently changed file."""
     found: defaultdict[TaskKey, list[tuple[float, str]]] = defaultdict(list)
     for name, one in subscriptions.items():
         for subtopology, number, time_s in one.copies:
@@ -206,7 +206,7 @@ def _balanced(
     holders: Mapping[TaskKey, str],
     eligible: EligibleWorkers,
 ) -> dict[TaskKey, str]:
-    """Assign tasks evenly. A holder keeps what it has, unless another worker has fewer tasks and may take one."""
+    """Assign tasks evenly. A task stays with its holder, unless an eligible worker has at least two tasks fewer."""
     names, tasks, copies = list(subscriptions), sorted(all_tasks, key=_spread), _copies(subscriptions)
     given: dict[str, list[TaskKey]] = {name: [] for name in names}
     for task in tasks:

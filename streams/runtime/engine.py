@@ -89,7 +89,7 @@ class Engine:
 
     @property
     def is_ending(self) -> bool:
-        """Whether the worker stops, for example because a step has failed."""
+        """Whether the worker is stopping, for example because a step has failed."""
         return self._is_ending or any(task.failures.stopped is not None for task in self.tasks.values())
 
     @property
@@ -178,7 +178,7 @@ class Engine:
         return changed
 
     async def commit(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
-        """Commit the offsets of these tasks, once everything sent before is acknowledged. Raises OttlaError."""
+        """Commit these partitions' offsets once all earlier outputs are acknowledged. Raises OttlaError."""
         async with self._committing:
             changed = self._changed_positions(topic_partitions)
             if not changed:

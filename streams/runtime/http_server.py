@@ -162,8 +162,8 @@ async def http_port(
     """Serve /metrics, /health/live and other routes, and yield the port's address.
 
     With ``or_any``, another port is used if this one is taken. ``check`` raises an error for a caller who may not use
-    the port, also while a request waits or streams. ``check_metrics`` replaces it for /metrics. Raises ConfigError,
-    and OTTLA-CANNOT-LISTEN.
+    the port, also while a request waits or streams. ``check_metrics`` replaces ``check`` for /metrics. Raises
+    ConfigError, and OTTLA-CANNOT-LISTEN.
     """
 
     async def metrics(request: web.Request) -> web.Response:

@@ -102,7 +102,7 @@ class Chunk:
 
 
 class Channel:
-    """The buffered records of one upstream task, and its progress after them. See ``WatermarkRecord``."""
+    """The buffered records of one upstream task, and the progress that it last reported. See ``WatermarkRecord``."""
 
     __slots__ = ("chunks", "complete_ms", "name", "pending_ms", "rank", "time_ms")
 
@@ -179,7 +179,7 @@ class Channels:
 
     @property
     def active(self) -> list[Channel]:
-        """The channels that have records here, or may send more. Those of a removed subtopology will not."""
+        """The channels that have buffered records or may get more. A channel of a removed subtopology gets no more."""
         return (
             self.all
             if self.all[0].rank >= 0
@@ -213,7 +213,7 @@ class Channels:
         return InputBatch._make((*batch[:2], *([column[index] for index in kept] for column in batch[2:6]), headers))
 
     def add(self, batch: InputBatch, read_ms: int) -> bool:
-        """Put records into their channels. Returns whether a watermark record says that its task has sent records."""
+        """Put a batch's records into their channels. Returns whether it has a watermark record with ``has_sent``."""
         # The chunk that each channel is filling. A watermark record ends it, and says by when it was sent.
         open_chunks: dict[bytes, tuple[Channel, list[ChannelRow]]] = {}
         has_sent = False
@@ -402,7 +402,7 @@ class _Head(NamedTuple):
 
 
 class _Turn(NamedTuple):
-    """The records to handle next: those of ``topic`` before ``bound`` that were written before ``written_ms``."""
+    """The next records to handle: those of ``topic`` before merge position ``bound``, written before ``written_ms``."""
 
     topic: str
     bound: MergePosition = LAST
@@ -411,7 +411,7 @@ class _Turn(NamedTuple):
 
 
 class InputMerger:
-    """Feeds a task from its inbox. ``channels`` has the repartition topics among its topics.
+    """Feeds a task from its inbox. ``channels`` has the channels of each repartition topic that the task reads.
 
     ``may_have_more`` returns whether a topic has records that are not in the inbox. Nothing waits for channels that
     depend on this task's own results.

@@ -114,7 +114,7 @@ async def create_internal_topics(client: Client, graph: Topology) -> Mapping[str
 
 
 class PartitionWatch:
-    """Follows the numbers of partitions while a worker runs. ``counts`` has them by topic."""
+    """Polls the partition counts of an application's topics while a worker runs. ``counts`` has them by topic."""
 
     def __init__(self, client: Client, graph: Topology, counts: Mapping[str, int]) -> None:
         self._cluster = client.cluster

@@ -7,7 +7,7 @@ to every partition, behind its records:
     ottla.streams.state  | complete: i64 | pending: i64 | wall clock: i64 | has sent records since its last watermark
     record: u8 |
 
-If the order of records matters behind the topic, each has a first header, which no step sees:
+If the order of records matters downstream, each record has a first header, which no step sees:
 
     ottla.streams.order  | watermark: i64 | watermark of its input partition: i64 | written: i64 | channel |
 

@@ -34,7 +34,7 @@ class TaskInputs(NamedTuple):
 
 
 class StatefulTask:
-    """The task of one subtopology and partition number. ``make_context`` gets its stores and its event times.
+    """The task of one subtopology and partition. ``make_context`` builds a TaskContext from its stores and event times.
 
     After an aborted transaction, ``roll_back`` returns to the state of the last commit.
     """

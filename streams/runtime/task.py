@@ -74,7 +74,7 @@ class Task:
             step.advance(step, time_ms)
 
     def advance_before(self, topic: str, next_ms: int, until_ms: int) -> None:
-        """Advance a topic's watermark to ``next_ms``, its next record's time, less the disorder, up to ``until_ms``."""
+        """Advance a topic's watermark to its next record's time ``next_ms`` minus the disorder, up to ``until_ms``."""
         if len(sources := self._entries[topic]) == 1:  # others might have other times
             sources[0].advance(sources[0], min(until_ms, next_ms - sources[0].given.disorder_ms))
 

@@ -309,7 +309,7 @@ class TransactionalEngine:
         return {subtopology: self._partitions[subtopology] for subtopology in self._subtopologies_before[topic]}
 
     def unread_marks_max(self, topic: str) -> int:
-        """Return the offsets per partition that one watermark record and commit marker of each upstream task use."""
+        """Return an idle reader's largest lag in a topic: a watermark record and a commit marker per upstream task."""
         return 2 * sum(self._senders(topic).values()) if topic in self._subtopologies_before else 0
 
     def _warn_of_many_marks(self) -> None:
@@ -537,7 +537,7 @@ class TransactionalEngine:
     async def _transact(self) -> None:
         """Handle records for a while, and commit the results.
 
-        The cluster aborts a transaction that lasts long. So if functions may be slow, it begins only after them.
+        If user functions may be slow, the transaction begins only after they have run, so that it does not time out.
         """
         self._current.is_over.clear()
         loop = asyncio.get_running_loop()

@@ -105,10 +105,10 @@ class FeedPace:
 
 
 class InputProgress:
-    """What the tasks of an application know of each other. Workers exchange ``newest`` and ``feeds`` through the worker
-    registry.
+    """The event-time progress of each input topic, shared by all tasks of an application.
 
-    ``listeners`` are called when a task waits for watermark records of its upstream tasks. See ``repartition``.
+    Workers exchange ``newest`` and ``feeds`` through the worker registry. ``listeners`` are called when a task waits
+    for watermark records of its upstream tasks. See ``repartition``.
     """
 
     def __init__(self) -> None:
@@ -152,8 +152,8 @@ class TimeContext(NamedTuple):
     """What the watermarks of a task's input partitions depend on.
 
     ``partners`` has, for each topic whose partitions may hold back others, the input topics that are combined with it.
-    ``is_watched`` is set if the engine checks its inputs regularly. ``warns`` has the topics behind which windows or
-    timers may wait. ``disorder_ms`` is the largest of all inputs.
+    ``is_watched`` is set if the engine checks its inputs regularly. ``warns`` has the topics for which a warning is
+    logged if an idle partition holds back windows or timers. ``disorder_ms`` is the largest disorder of all inputs.
     """
 
     policy: IdlePolicy
@@ -165,7 +165,7 @@ class TimeContext(NamedTuple):
 
 
 class PartitionWatermark:
-    """The watermark of one input partition. Its durable state is in the dictionary ``saved``, in keys with ``name``."""
+    """The watermark of one input partition. Its durable state is in ``saved``, under keys that end in ``name``."""
 
     def __init__(
         self, name: str, topic: str, disorder_ms: int, context: TimeContext, saved: dict[str, int], now_ms: int

@@ -113,8 +113,8 @@ class ApplicationWorker:
     """Runs one worker of an application until it is cancelled or a step fails.
 
     ``http`` is the address of its HTTP port, or None for no port. By default it is DEFAULT_HTTP, or any port if that is
-    taken. In the directory ``data`` a worker with state keeps its stores and its identity. With an ``identity`` it does
-    without the directory.
+    taken. In the directory ``data`` a worker with state keeps its stores and its identity. If ``identity`` is given,
+    that is the worker's name, and the directory is not used.
     """
 
     def __init__(

@@ -167,7 +167,7 @@ class SimulatedGroup:
             member.assign(share - member.tasks)
 
     def _create_topics(self, app: AppDefinition) -> None:
-        """Give the topics the settings with which a worker creates them, and those of the test."""
+        """Apply the configs of the internal topics and the test's topic configs, as limits of the in-memory topics."""
         topics, graph = self._topics, app.graph
         own = internal_configs(graph)
         for name in (*own, *self._configs):
@@ -183,7 +183,7 @@ class SimulatedGroup:
                 stopping.push_async_callback(self.members.pop().stop)
 
     async def crash(self, app: AppDefinition) -> None:
-        """Kill one worker, and start one of this application in its place."""
+        """Kill a random worker, and start a worker of ``app`` in its place."""
         rng = self._topics.rng
         for _ in range(rng.randrange(CRASH_STEPS_MAX)):
             await asyncio.sleep(0)
@@ -229,7 +229,7 @@ class SimulatedGroup:
     # --- queries -----------------------------------------------------------------------------------------------------
 
     def _serve_queries(self, app: AppDefinition | None) -> None:
-        """Register one query service for the test and the application's functions, or with None only remove the old."""
+        """Replace the query service that the test and the application's functions share. None only removes it."""
         if self._app is not None:
             self._app.query_services.remove(self.queries.query_services.pop())
         self._app = app

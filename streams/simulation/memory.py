@@ -34,7 +34,7 @@ DEFAULTS = RecordLimits()
 
 
 class MemoryTopics:
-    """Topics in memory, and what the application has committed.
+    """Topics in memory, and the application's committed offsets.
 
     ``batch`` is the largest number of records of one read. Reads and commits take up to ``latency_s``.
     """

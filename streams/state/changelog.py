@@ -29,7 +29,7 @@ class Changelogs(Protocol):
     ) -> AsyncIterator[tuple[int, Sequence[EntryChange]]]:
         """Yield the records from ``begin`` to ``end`` in chunks, each with the next offset to read.
 
-        The last chunk comes with ``end``.
+        The offset that is yielded with the last chunk is ``end``.
         """
 
 

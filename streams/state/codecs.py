@@ -206,7 +206,7 @@ def format_of(codec: Codec[Any] | None) -> str:
 
 
 def are_plain_keys(codec: Codec[Any] | None, keys: Iterable[Any]) -> bool:
-    """Return whether these keys are equal in Python exactly if their encodings are, which allows a fast path."""
+    """Return whether Python's equality of these keys matches that of their encodings, which allows a fast path."""
     kind = bytes if codec is None else str if codec is codec_for(str) else int if codec is codec_for(int) else None
     return {kind}.issuperset(map(type, keys))
 

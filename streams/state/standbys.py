@@ -293,7 +293,7 @@ def copy_route(file_of: Callable[[str, int], TaskFile | None]) -> web.RouteDef:
 async def fetch_copy(
     session: aiohttp.ClientSession, peer: Peer, task: tuple[str, int], to: Path, headers: Mapping[str, str]
 ) -> bool:
-    """Copy the file of a task from another worker. Returns whether that was possible.
+    """Download a task's state file from the worker ``peer`` to the path ``to``. Returns whether that succeeded.
 
     ``headers`` are the HTTP headers that authenticate this worker.
     """

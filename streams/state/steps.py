@@ -79,7 +79,7 @@ KEY = "ottla.streams.repartition.key"
 
 
 class FoldStep(PlainStep):
-    """Combines each value with what the store has for its key."""
+    """Adds each value to its key's aggregate in the store, and forwards the new result."""
 
     is_undoable = True
 

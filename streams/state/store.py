@@ -128,7 +128,7 @@ ALWAYS = 0, 1 << 62
 class Grouped(Protocol):
     """How queries read a store that has several entries for each record key. ``what`` is "windows" or "timers".
 
-    ``key`` is the codec of the keys alone. ``has_events`` is set if each change of an entry can be shown by itself.
+    ``key`` is the codec of the record keys. ``has_events`` is set if each changed entry can be a server-sent event.
     """
 
     @property
@@ -304,7 +304,7 @@ class Store(MutableMapping[K, V]):
         return raw_key
 
     def _adopt(self, raw_key: bytes) -> None:
-        """Take over the entry that an earlier release has written under the plain JSON of a key."""
+        """Move the entry that an earlier release has written under a key's plain JSON, if any, to ``raw_key``."""
         plain = plain_key(self._key, raw_key)
         if (held := self._lookup(plain)) is not None:
             self._put(raw_key, held)
@@ -390,7 +390,7 @@ class Store(MutableMapping[K, V]):
             self._tracked[raw_key] = value, data
 
     def _write_back(self, has_succeeded: bool) -> None:
-        """Write back what a function has changed in place. The objects are not tracked any longer."""
+        """Stop tracking the values that a function has used. If it succeeded, store those that it changed in place."""
         tracked, self._tracked = self._tracked, {}
         for raw_key, (value, before) in tracked.items() if has_succeeded else ():
             data = self._encoded(raw_key, value, self._value)
@@ -498,7 +498,7 @@ class Store(MutableMapping[K, V]):
 
 
 class _Items(ItemsView[K, V]):
-    """The entries of a store. Programs may also call ``next`` with it."""
+    """A view of a store's keys and values, as ``dict.items`` returns. It also supports ``next``."""
 
     def __init__(self, store: Store[K, V]) -> None:
         super().__init__(store)
@@ -562,7 +562,7 @@ class Expiry:
         return len(hidden)
 
     def touch(self, raw_key: bytes) -> None:
-        """Note that the current record has written an entry. A record out of order does not shorten its life."""
+        """Set an entry's write time to the current record's event time, unless it already has a later one."""
         self._date(raw_key, max(self._journal.time_ms, self._times.get(PREFIX + raw_key, NEVER)))
 
     def _date(self, raw_key: bytes, time_ms: int) -> None:

@@ -132,7 +132,7 @@ class Tagged:
             _declared.update(self._classes.values())
 
     def encode(self, value: Any, *, is_key: bool = False) -> bytes:
-        """Encode a value. Keys do not depend on the name of a module. Raises TypeError and ValueError."""
+        """Encode a value. With ``is_key``, classes are named without their module. Raises TypeError and ValueError."""
         try:
             return msgspec.json.encode(self._packed(value, is_key))
         except RecursionError:
@@ -284,7 +284,7 @@ def _default(kind: Any, name: str) -> Any:
 
 
 def _find_class(module: str, name: str, known: list[type]) -> type:
-    """Return a loaded class by its name. The module may have another name now, such as __main__."""
+    """Return a loaded class by its name. Other modules match too, since ``module`` may now be named __main__."""
     candidates = known or [kind for kind in _loaded_classes() if kind.__qualname__ == name and _is_record(kind)]
     candidates = [kind for kind in candidates if kind.__module__ == module] or candidates
     candidates = [kind for kind in candidates if kind in _declared] or candidates

@@ -160,7 +160,7 @@ class DiskEntries:
 
     @property
     def is_behind(self) -> bool:
-        """Whether the file lacks changes."""
+        """Whether some committed changes are not written to the file yet."""
         return bool(self._behind)
 
     def write(self) -> None:
@@ -280,9 +280,9 @@ class TaskFile:
         )
 
     async def catch_up(self) -> None:
-        """Write what the file lacks, a few changes at a time, so that the task continues meanwhile.
+        """Write the pending committed changes to the file, a few at a time, so that the task continues meanwhile.
 
-        The positions in the file stay as they are, so a worker that opens it reads these changes again.
+        The changelog positions in the file are not advanced, so a worker that opens it restores these changes again.
         """
         db = self._db
         for layer in list(self.layers):

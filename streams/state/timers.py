@@ -47,7 +47,8 @@ class TimedProcess(PlainStep):
     ``on_time`` gets the record with the due time as its timestamp. The timer store has that time, headers and value.
 
     A timer is due when the watermark reaches it. If another partition holds the watermark back, a key's timers are also
-    due when a record of that key comes whose own partition has passed them. So no record overtakes its key's timers.
+    due when a record of that key comes from a partition whose own watermark has passed them. So no record overtakes its
+    key's timers.
     """
 
     def __init__(
@@ -111,7 +112,7 @@ class TimedProcess(PlainStep):
             self.pass_on(self._operation.combine(results, row))
 
     def _call(self, function: UserFunction, record: Record[Any, Any]) -> list[Any]:
-        """Call a function, set the timers among its results, and return the others."""
+        """Call a user function, set the timers among its results, and return the results that are not timers."""
         assert PROCESS.finish is not None
         results = PROCESS.finish(function(record, *self._stores))
         for result in results:

@@ -202,7 +202,7 @@ class CallStep(PlainStep):
 
 
 def _finishing(function: UserFunction, finish: UserFunction) -> UserFunction:
-    """Return a function that applies ``finish`` to the results that need no await."""
+    """Wrap ``function`` so that ``finish`` is applied to its result. An awaitable result is returned unchanged."""
 
     def call(argument: Any) -> Any:
         result = function(argument)

@@ -177,7 +177,7 @@ class FailureHandler:
     def write_dead_letter(
         self, step: str, record: InputRecordOrigin, kind: str, message: str, attempts: int, trace: str = ""
     ) -> None:
-        """Send the original record to the dead-letter topic. The first headers are those of Kafka Streams."""
+        """Send the input record to the dead-letter topic, adding Kafka Streams' error headers and some of Ottla's."""
         about: dict[str, object] = {
             "__streams.errors.exception": kind,
             "__streams.errors.message": message,

@@ -30,8 +30,8 @@ class Journal:
     """The undo log of one task.
 
     ``time_ms`` is the event time of the record in the innermost savepoint, or NEVER. ``write_backs`` has a callback for
-    each store whose values the current function may have changed in place. ``deferred`` is a list while a savepoint
-    includes later steps.
+    each store whose values the current function may have changed in place. While a savepoint includes later steps,
+    ``deferred`` has the rows for steps that cannot be undone. Otherwise it is None.
     """
 
     def __init__(self) -> None:

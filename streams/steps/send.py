@@ -21,7 +21,7 @@ log = logging.getLogger("ottla.streams")
 
 
 class SendStep(PlainStep):
-    """Sends all rows to a topic. Without a codec, the type of each key and value chooses it.
+    """Sends all rows to a topic. If no codec is given, each key and value is encoded with the codec of its type.
 
     Nothing is sent that the topic would refuse, or in a second format: see ``topic_limits`` and ``output_formats``.
     """
@@ -165,7 +165,7 @@ class RepartitionSendStep(SendStep):
 
     @property
     def follows_watermark(self) -> bool:
-        """True if rows must be stamped with this step's watermark. A direct step takes it from the batch instead."""
+        """True for an ordered topic, whose rows carry this step's watermark, unless ``is_direct``: the batch has it."""
         return self._is_ordered and not self.is_direct
 
     def pass_time(self, time_ms: int) -> None:
@@ -184,7 +184,7 @@ class RepartitionSendStep(SendStep):
 
 
 def _listed(headers: Any) -> Any:
-    """Return the headers that a function has given to a record as pairs. Wrong ones fail when the record is checked."""
+    """Return a record's headers as (name, value) pairs. Invalid headers raise only when the record is checked."""
     try:
         return header_list(headers)
     except (TypeError, ValueError):

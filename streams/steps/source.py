@@ -39,8 +39,8 @@ class InputTopic(NamedTuple):
 class SourceStep(PlainStep):
     """Decodes the records of one partition of a topic, and forwards them with their watermarks.
 
-    The results are the same as if the watermark advanced before each record. Rows stay in one batch where none of the
-    ``timed`` steps, which follow the watermark, can have something due between them.
+    The results are the same as if the watermark advanced before each record. A batch is split only where a window,
+    timer or expiry may be due in one of the ``timed`` steps, which follow the watermark.
     """
 
     is_stateless = True

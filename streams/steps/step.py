@@ -27,10 +27,10 @@ class TaskContext:
     ``moved`` is called when records that waited in a step have left it. ``is_test`` enables further checks in tests.
     ``global_tables`` has the worker's global tables by topic.
 
-    The others are for event time. ``time`` is set if steps follow it, and ``now_ms`` returns the wall clock. ``times``
-    has what must survive the worker. ``marks`` has the watermarks for downstream tasks by repartition topic, and
-    ``sent`` those of these topics that have got records since the last commit. ``channel`` is the task's name in them,
-    and ``ordered`` has those in which the order of records matters.
+    ``time`` is set if the task tracks event time, and ``now_ms`` returns the wall clock. ``times`` has the event times
+    that must survive the worker. ``marks`` has the watermark to send to each repartition topic, and ``channel`` is the
+    task's name in these topics. ``ordered`` has the repartition topics in which the order of records matters, and
+    ``sent`` those of them to which the task has sent records since the last commit.
     """
 
     outputs: Outputs

@@ -120,7 +120,7 @@ def _largest(column: Sequence[Any]) -> int:
 
 
 def _headers_bound(column: Sequence[Headers]) -> int:
-    """Return a size that the headers of no record exceed. Raises TypeError or ValueError if one is invalid."""
+    """Return an upper bound for the size of any one record's headers. Invalid headers raise TypeError or ValueError."""
     every = list(chain.from_iterable(column))
     name_bytes = max(header_size(name, None) for name in dict(every))
     return max(map(len, column)) * (name_bytes + _largest(list(map(itemgetter(1), every))))
@@ -131,7 +131,7 @@ def _headers_bytes(headers: Headers) -> int:
 
 
 class TopicLimits:
-    """The limits of all topics of an application by name, and the wall clock with which they apply.
+    """The limits of an application's topics by name. Timestamps are checked against the wall clock ``now_ms``.
 
     ``formats`` has the formats of the steps that write to them without a codec.
     """

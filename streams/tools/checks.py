@@ -41,7 +41,7 @@ log = logging.getLogger("ottla.streams")
 
 
 def _entries(graph: Topology, topic: str) -> list[tuple[str, str, str]]:
-    """Return for a topic's keys and values: "keys" or "values", the name in the registry, and the current format."""
+    """Return ("keys" or "values", name in the worker registry, current format) for a topic's keys and its values."""
     formats = zip(("keys", "values"), graph.formats.get(topic, ()), strict=False)
     return [(what, f"{what} of {topic}", present) for what, present in formats]
 
@@ -56,7 +56,7 @@ def changed_format(graph: Topology, registry: WorkerRegistry, topic: str) -> str
 
 
 async def record_formats(client: Client, graph: Topology, registry: WorkerRegistry) -> None:
-    """Write the key and value formats of the internal topics to the worker registry, where it has others or none.
+    """Write the key and value formats of the internal topics to the worker registry, if they are new or changed.
 
     Errors are only logged, since the tasks do not need the worker registry.
     """

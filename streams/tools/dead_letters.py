@@ -44,7 +44,7 @@ class StepDeadLetter(NamedTuple):
 
 
 class StepRetryResult(NamedTuple):
-    """The numbers of dead letters that a retry has handled, and of those that failed again or whose record is gone."""
+    """Counts a retry's dead letters. ``handled`` succeeded; ``failed`` failed again, or their input record is gone."""
 
     handled: int
     failed: int
@@ -90,7 +90,7 @@ async def _completed(client: Client, dead_letter: StepDeadLetter) -> StepDeadLet
 async def retry(client: Client, app: App, step: str | None = None) -> StepRetryResult:
     """Send the waiting dead letters, or those of one step, through their step again.
 
-    Their results and their committed offsets are one transaction. Those that fail again are new dead letters. Raises
+    One transaction has the results and the offsets. Records that fail again become new dead letters. Raises
     StepFailed, ConfigError if a step uses a store or a global table or gets a record in several parts, and other
     OttlaErrors; nothing has changed then.
     """
@@ -123,7 +123,7 @@ async def retry(client: Client, app: App, step: str | None = None) -> StepRetryR
 
 
 def _retry_needs(app: App) -> Iterator[Need]:
-    """Yield the permissions of a retry. Which of the optional ones it uses depends on the dead letters."""
+    """Yield the permissions that a retry needs. Which of the optional ones it uses depends on the dead letters."""
     yield from (Need("read", "topic", app.dead_letters), Need("read", "group", retry_group(app.name)))
     yield Need("write", "transactional-id", retry_group(app.name))
     graph, registry = app.graph, app.name + SUFFIX

@@ -100,7 +100,7 @@ class FixedWindows(_KnownEnds):
         return True
 
     def _count_all(self, windows: Iterable[WindowKey]) -> list[WindowKey]:
-        """Count a record for each of these windows, and return those that are new."""
+        """Add 1 to a window's count for each time it occurs in ``windows``. Returns the windows that are new."""
         fold, counts = self._store.fold, Counter(windows).items()
         return [window for window, count in counts if fold(window, _plus, count) == count]
 

@@ -159,7 +159,7 @@ def tumbling(
 
 
 def hopping(size: Duration, *, every: Duration, grace: Duration = 0, keep: Duration = 0) -> WindowKind:
-    """Let a window begin every so often, so that windows overlap: the last hour, every five minutes. See tumbling.
+    """Start a window of length ``size`` at each multiple of ``every``, so that windows may overlap. See tumbling.
 
     Example:
 

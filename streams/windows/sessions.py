@@ -18,8 +18,8 @@ class SessionWindows(WindowStep):
     The end is the time of the last record plus the gap. As in Kafka Streams, a record at exactly that time still joins
     the session, so the session closes one millisecond later than other windows with that end.
 
-    A record between two sessions merges them in the order of their starts, and is added last. The changes then have a
-    result of None for each start that is gone.
+    A record between two sessions merges them in the order of their starts, and is added last. The stream of changes
+    then gets a result of None for each session whose start no longer exists.
     """
 
     def __init__(self, name: str, context: TaskContext, spec: WindowSpec, kind: SessionKind) -> None:

@@ -18,7 +18,7 @@ class SlidingWindows(WindowStep):
 
     The result for a timestamp merges the states of all timestamps in the window that ends with it.
 
-    A window that ends with a record at ``time_ms`` ends one millisecond later, since ends are exclusive.
+    The end of a window is its last record's timestamp plus one millisecond, since ends are exclusive.
     """
 
     def __init__(self, name: str, context: TaskContext, spec: WindowSpec, kind: Sliding) -> None:

@@ -88,7 +88,7 @@ class FinalOutput(WindowOutput):
 
 
 class LateOutput(WindowOutput):
-    """Forwards records whose windows are closed, with how late they came in a header."""
+    """Forwards records whose windows are all closed. A header says how many ms each was behind the watermark."""
 
 
 class ChangeOutput(WindowOutput):
@@ -98,8 +98,8 @@ class ChangeOutput(WindowOutput):
 class PeriodicChangeOutput(WindowOutput):
     """Forwards the results of windows that have changed, every ``every_ms`` by the wall clock.
 
-    A result is pending from its change until then. The window step keeps that in a store, under this output's ``bit``,
-    so a crash neither loses nor repeats a result. The watermark behind this output does not pass a pending result.
+    A changed result is pending until it is forwarded. The window step stores that flag as this output's ``bit``, so a
+    crash neither loses nor repeats a result. The downstream watermark does not pass a pending result.
     """
 
     def __init__(self, name: str, context: TaskContext, store: str, every_ms: int, bit: int) -> None:
@@ -298,7 +298,7 @@ class WindowStep(PlainStep):
         """Add a record to its open windows, and return an outcome such as ADDED. Changes nothing if the fold fails."""
 
     def _drop(self, outcomes: Sequence[int], rows: Rows) -> None:
-        """Count the rows that a window has dropped, and send those that are too late for all to the late outputs."""
+        """Count the late rows and those without a value. Rows too late for all their windows go to the late outputs."""
         for outcome, reason, detail in (
             (PARTLY_LATE, "late", "only its open windows have it"),
             (TOO_LATE, "late", ""),
