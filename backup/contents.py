@@ -102,9 +102,9 @@ class TopicCopy(msgspec.Struct, frozen=True):
 class Backup(msgspec.Struct, frozen=True):
     """The manifest of one backup, which names all its files.
 
-    ``metadata`` is a file with all metadata: topics, settings, users and permissions. ``pattern`` chose the topics; it
-    is None for all. ``topics`` also has the internal ones with the progress of groups, and is empty if only metadata
-    was wanted. Open transactions of the producers in ``ending`` count as committed.
+    ``metadata`` is a file with all metadata: topics, settings, users and permissions. ``pattern`` chose the topics, or
+    is None for all. ``topics`` includes the internal topics with group offsets and queue state, and is empty if only
+    metadata was wanted. Open transactions of the producers in ``ending`` count as committed.
     """
 
     format: int

@@ -107,7 +107,7 @@ class RetentionHold:
         self._is_broken = False
 
     async def choose(self, first: Collection[TopicIdPartition], then: Collection[TopicIdPartition]) -> ConsistentCut:
-        """Return a consistent cut of the logs in ``first`` and ``then``. Those in ``first`` are described earlier.
+        """Return a consistent cut of these logs. The offset ranges of ``first`` are read before those of ``then``.
 
         Raises OttlaError.
         """
@@ -224,7 +224,7 @@ async def create(client: "Client", location: BackupLocation, wanted: BackupSelec
 async def backup_with_retries(
     client: "Client", location: BackupLocation, wanted: BackupSelection
 ) -> tuple[str, Backup, int]:
-    """Call ``make_backup`` up to ATTEMPTS times, until it is not interrupted."""
+    """Return the result of ``make_backup``, which is tried up to ATTEMPTS times while it raises Interrupted."""
     for _ in range(ATTEMPTS - 1):
         try:
             return await make_backup(client, location, wanted)

@@ -204,9 +204,9 @@ async def locations_in(store: RetryingStore) -> dict[StoreLocation, list[str]]:
 async def choose_location(
     store: RetryingStore, cluster_id: str | None, name: str | None = None, *, target_id: str | None = None
 ) -> StoreLocation:
-    """Return the location of one cluster: ``cluster_id``, else that with backup ``name``, else the only other one.
+    """Return the backup location of ``cluster_id``, else of the cluster with backup ``name``, else of the only cluster.
 
-    "Other" excludes ``target_id``, the cluster into which the backup is restored. Raises NotFound and UsageProblem.
+    The last case ignores ``target_id``, the cluster into which to restore. Raises NotFound and UsageProblem.
     """
     found = await locations_in(store)
     if cluster_id is not None:

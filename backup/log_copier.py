@@ -57,7 +57,8 @@ def parts_to_keep(before: LogManifest | None, log: DescribedLog, sizes: Mapping[
 def known_aborted(before: LogManifest | None, start: Offset, kept_end: Offset) -> tuple[set[Uncommitted], Offset]:
     """Return the aborted transactions known from the earlier backup, and the offset from which others must be listed.
 
-    The records from ``start`` up to ``kept_end`` are reused. A transaction that ends later may have been open then.
+    The records from ``start`` up to ``kept_end`` are reused. A transaction that ends later is listed again, because it
+    may have been open at the earlier backup.
     """
     if before is None or before.start > start:
         return set(), start

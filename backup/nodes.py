@@ -45,7 +45,7 @@ ResponseT = TypeVar("ResponseT", bound=BackupResponse | MirrorResponse)
 def within_limits(items: Iterable[T], *limits: tuple[Callable[[T], int], int]) -> Iterator[list[T]]:
     """Split items into consecutive lists that stay within all ``limits``.
 
-    A limit is a function that measures an item, and the highest sum for one list. A larger item gets a list of its own.
+    Each limit pairs a function that measures an item with the highest sum per list. An oversized item is yielded alone.
     """
     some: list[T] = []
     totals = [0] * len(limits)

@@ -101,7 +101,7 @@ class BucketLocation:
 
 
 async def retried(url: str, call: Callable[[], Awaitable[T]], expected: type[StoreError]) -> T:
-    """Return the result of a request for ``url``, after up to ATTEMPTS tries. Raises ``expected`` and OttlaError."""
+    """Return the result of ``call``, tried up to ATTEMPTS times. Raises ``expected`` without retry, or OttlaError."""
     attempt = 0
     while True:
         attempt += 1

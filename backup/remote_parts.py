@@ -38,7 +38,7 @@ class UnusablePart(Exception):
 class IndexedPart(NamedTuple):
     """A part that ``PartitionParts.walk`` has reached. ``problem`` is set if it is missing or damaged.
 
-    With ``hides_earlier``, ``part`` may summarize several consecutive parts, and the problem is that of the last one.
+    With ``hides_earlier`` the walk ends here, and ``part`` may span several parts, of which the last has the problem.
     """
 
     part: RemotePart

@@ -51,7 +51,7 @@ BESIDE = "Restore beside the existing topics with --as PREFIX and without --take
 
 
 class _Partition(NamedTuple):
-    """A partition's ``log`` in the backup, with its later parts, and the ``present`` log of its restored copy."""
+    """A partition to extend. ``log`` is its backup plus later uploads, and ``present`` its log in this cluster."""
 
     topic: str
     key: TopicIdPartition
@@ -165,7 +165,7 @@ def _advanced_origins(
 
 
 async def _is_unchanged(nodes: Nodes, location: BackupLocation, partition: _Partition) -> bool:
-    """Return whether a log ends with what the earlier restore has put there."""
+    """Return whether a partition's log still ends with the last record that the earlier restore gave it."""
     log, present = partition.log, partition.present
     if present.log_end == partition.restored_end:
         return True

@@ -89,7 +89,7 @@ async def restore(client: "Client", location: BackupLocation, wanted: RestoreSel
 
 
 async def lost_parts(location: StoreLocation, name: str, now_ms: int) -> list[str]:
-    """Return a sentence for each partition whose parts would stop the restore of a backup. Raises OttlaError."""
+    """Return a message for each partition whose lost remote parts would stop this restore. Raises OttlaError."""
     _, backup = await read_backup(location, name)
     image = image_in(await read_stored(location, backup.metadata), backup.cluster_id)
     plan = await plan_parts(location, image, _chosen(backup, image, RestoreSelection()), now_ms, is_latest=False)
@@ -168,7 +168,7 @@ def _names(targets: Iterable[RestoreTarget]) -> list[str]:
 
 
 async def _finish_repeated(nodes: Nodes, tiered: list[RestoreTarget], wanted: RestoreSelection) -> None:
-    """End a restore that has only added later parts to the topics of an earlier one."""
+    """Print the result of a restore that only extended an earlier one, and take over the remote parts if wanted."""
     if tiered:
         describe_parts(tiered, is_latest=True, takes_over=wanted.takes_over)
     if wanted.takes_over and (refused := await take_over(nodes, _names(tiered))):

@@ -39,7 +39,7 @@ def fork_offset(log: LogManifest) -> int:
 def new_origin(
     image: MetadataImage, cluster_id: str, topic_id: str, forks: Sequence[int], ends: Sequence[int], time_ms: int
 ) -> TopicOrigin:
-    """Return the origin of a copy of this topic. ``image`` has the topic's own origin, if that is known."""
+    """Return the TopicOrigin for a copy of the topic ``topic_id``, one generation after its own origin in ``image``."""
     own = image.origins.get(TopicId(topic_id))
     generation = 1 if own is None else own.generation + 1
     return TopicOrigin(

@@ -82,7 +82,7 @@ class PartsPlan:
 async def plan_parts(
     location: StoreLocation, image: MetadataImage, topics: Sequence[RestoreTarget], now_ms: int, *, is_latest: bool
 ) -> PartsPlan:
-    """Compare the pointers of a backup with the store. ``is_latest`` adds later parts. Raises OttlaError."""
+    """Plan each log's remote pointer from the store's parts. ``is_latest`` adds later uploads. Raises OttlaError."""
     plan = PartsPlan()
 
     async def plan_log(topic: Topic, log: LogManifest) -> LogManifest:
@@ -106,7 +106,7 @@ async def plan_parts(
 
 
 class LatestParts(NamedTuple):
-    """The result of ``latest_parts``. ``pointer`` is None if no part is usable. The lists are as in ``PartsPlan``."""
+    """The result of ``latest_parts``. ``pointer`` is None if no part is usable. ``problems`` describes lost parts."""
 
     pointer: RemotePointer | None
     warnings: list[str]
@@ -143,7 +143,7 @@ class _LogPlanner:
         self._plan = plan
 
     async def pointer(self, tail_start: Offset, *, is_latest: bool) -> RemotePointer | None:
-        """Return the pointer, or None if the log begins with the records in the backup, at ``tail_start``."""
+        """Return the log's remote pointer, or None if it has only the backup's own records, from ``tail_start`` on."""
         latest = await self.later_parts(tail_start)
         chain = latest if is_latest else None
         if chain is None and self._old.newest is not None and self._old.has_records:
@@ -323,8 +323,8 @@ async def restore_pointers(
 ) -> list[RestoreTarget]:
     """Set the new topics' remote pointers, and return the topics with the pointers that are now in effect.
 
-    A pointer that an earlier attempt has set is kept. With ``advances``, it is replaced if it ends earlier, and its log
-    is dropped: see repeated_restore.py.
+    A pointer that an earlier attempt has set is kept. With ``advances``, such a pointer is replaced if the new one ends
+    later, and the partition's local log is dropped: see repeated_restore.py.
     """
     kind = AdvancePointersRequest if advances else RestorePointersRequest
     next_producer_id = image.next_producer_id + PRODUCER_IDS_LEAP  # the old cluster has assigned more since
@@ -427,7 +427,7 @@ async def warn_of_later_topics(location: StoreLocation, image: MetadataImage) ->
 
 
 def describe_parts(topics: Collection[RestoreTarget], *, is_latest: bool, takes_over: bool) -> None:
-    """Print what the restored topics read from the store, and what follows from that."""
+    """Print how many bytes of these topics stay in the remote store, and the caveats of the chosen options."""
     size = sum(log.remote.size_bytes for each in topics for log in each.logs if log.remote is not None)
     eprint(f"{show_bytes(size)} more are read from the remote store, where they were.")
     if is_latest:

@@ -59,7 +59,7 @@ async def compare_registries(
 ) -> OttlaError | None:
     """Return an error if backed-up schemas are missing in the cluster or have other ids, else None. Raises OttlaError.
 
-    Only schemas in the subjects of ``topics``, or that their records use, are compared. With None, all are compared.
+    Only schemas in the subjects of ``topics`` or used by their records are compared; all if ``topics`` is None.
     """
     stored = _versions([record async for record in _stored_records(location, registry.logs)])
     present = _versions([record async for record in _present_records(nodes)])
@@ -89,9 +89,9 @@ async def check_subjects(
     topics: Sequence[RestoreTarget],
     configs: Mapping[str, str],
 ) -> OttlaError | None:
-    """Warn of subjects that ``topics`` lack under their new names and with ``configs``. Raises OttlaError.
+    """Warn if the schema subjects of ``topics`` are missing or incomplete under the new names. Raises OttlaError.
 
-    Returns an error instead of the warning if schema validation would refuse producers for that reason, else None.
+    Returns an error instead if schema validation, with the overrides in ``configs``, would refuse producers; else None.
     """
     stored = _versions([record async for record in _stored_records(location, registry.logs)])
     present = _versions([record async for record in _present_records(nodes)]) if has_registry(nodes) else stored

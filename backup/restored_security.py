@@ -43,8 +43,8 @@ from .restored_settings import send_change
 async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, restored: Collection[str]) -> None:
     """Add users, ACLs, tokens and quotas. ``restored`` has the names of the restored topics. Raises OttlaError.
 
-    A user of an interrupted attempt cannot be distinguished from one whose permissions were revoked after the backup.
-    So no existing user gets anything, and ACLs and quotas are added before their users.
+    A user that an interrupted restore created looks like one whose permissions were revoked after the backup. So
+    existing users get no ACLs, tokens or quotas, and a new user is added only after its ACLs and quotas.
     """
     _, present = await nodes.read_metadata()
     security, rng, now_ms = image.security, client.cluster.rng, client.cluster.clock.now_ms()

@@ -103,7 +103,7 @@ def _keeping_most(name: str, values: Sequence[str]) -> str:
 
 
 async def _defaults(client: Client, just_set: Mapping[str, str]) -> dict[str, set[str]]:
-    """Return the values that a topic can inherit in this cluster. A node may not have applied ``just_set`` yet."""
+    """Return the defaults that a topic can inherit here, by config. ``just_set`` overrides stale cluster values."""
     values = {entry.name: [just_set.get(entry.name, entry.value)] for entry in await client.admin.broker_config(None)}
     for node in list(client.cluster.brokers):
         try:
@@ -155,7 +155,7 @@ ResponseT = TypeVar("ResponseT", bound=Response)
 async def groups_without_progress(
     client: Client, nodes: Nodes, image: MetadataImage, groups: Collection[str], prefix: str
 ) -> set[str]:
-    """Return the ``groups`` that do not exist here, to restore their settings. Print those that exist and differ."""
+    """Return the ``groups`` that are new to this cluster under ``prefix``. Print existing ones with other settings."""
     if not groups:
         return set()
     _, present = await nodes.read_metadata()
@@ -179,8 +179,8 @@ async def restore_group_settings(
 ) -> None:
     """Restore the settings of these groups, and print the changes to existing groups. Raises OttlaError.
 
-    ``topics`` are the restored topics. Only for them does the backup decide whether a group is paused. ``existing`` are
-    the cluster's groups before the restore.
+    ``topics`` are the restored topics: a group is paused on them as in the backup, and on others as it is now.
+    ``existing`` are the cluster's groups before the restore.
     """
     if not groups:
         return
@@ -259,7 +259,7 @@ def _inherited_values(image: MetadataImage, topic: Topic) -> dict[str, set[str]]
 
 
 async def configure(client: Client, configs: Mapping[str, str], *, group: str | None = None) -> None:
-    """Set configs of the cluster, or all configs of a group."""
+    """Set cluster-wide configs or, if ``group`` is given, replace all configs of that group."""
     changes = tuple(ConfigOp(key, "set", value) for key, value in sorted(configs.items()))
     change_id = new_id(client.cluster.rng)
     request = AlterConfigsRequest(None, "", changes, replace=group is not None, change_id=change_id, group=group)

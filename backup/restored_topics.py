@@ -157,7 +157,7 @@ class LogRestorer:
         self._first_ms: dict[str, int | None] = {}  # by the name of a log's first part
 
     async def restore(self, location: TopicIdPartition, log: LogManifest) -> None:
-        """Write one log. If its leader changes, the next one may lack some batches, and gets them again.
+        """Restore one partition's log. After a leader change, the batches that the new leader lacks are sent again.
 
         Raises BackupDamaged and OttlaError.
         """
@@ -203,7 +203,7 @@ class LogRestorer:
         return found
 
     async def _write(self, location: TopicIdPartition, log: LogManifest, end: Offset) -> None:
-        """Append everything from ``end`` on, which is where the log ends now."""
+        """Append the backup's batches from the offset ``end`` on, which is the partition's current log end offset."""
         for part in log.parts:
             if part.end > end:
                 data = await read_stored(self._location, part)

@@ -25,7 +25,7 @@ def has_port(text: str) -> bool:
 
 
 def address_setting(name: str, text: str, example: str) -> tuple[str, int]:
-    """Return the host and the port of a setting. Raises ConfigError."""
+    """Parse ``text``, the value of the setting ``name``, into host and port. Raises ConfigError with ``example``."""
     try:
         return split_address(text)
     except ValueError:

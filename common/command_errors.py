@@ -29,9 +29,9 @@ def incomplete(message: str, hint: str = "Find out why: ottla doctor") -> OttlaE
 
 
 def check_complete(unanswered: Mapping[Any, str], what: str = "transactions", leaderless: Sequence[str] = ()) -> None:
-    """Raise OttlaError if a node did not respond, or if a partition that has some of the rows has no leader.
+    """Raise OttlaError if a listing may be incomplete, because a node did not respond or a partition has no leader.
 
-    ``unanswered`` has the reasons by node, and ``what`` names the rows.
+    ``unanswered`` has the reasons by node, ``leaderless`` names the partitions, and ``what`` the listed things.
     """
     if unanswered:
         reasons = "; ".join(f"n{node}: {problem.rstrip('.')}" for node, problem in sorted(unanswered.items()))

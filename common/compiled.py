@@ -33,7 +33,7 @@ _ROOT = os.path.dirname(os.path.dirname(__file__))
 
 
 def checksum_of(path: str | os.PathLike[str]) -> str:
-    """Return the checksum of a file, as the manifest has it."""
+    """Return a file's CRC-32 as eight hex digits, the form used in the manifest of the compiled modules."""
     checksum = 0
     with open(path, "rb") as file:
         while chunk := file.read(1 << 16):
@@ -129,7 +129,7 @@ IS_COMPILED = WHY_INTERPRETED is None
 
 
 def remedy_for(reason: str) -> str:
-    """Return how to get the compiled form in a process that is interpreted for this reason."""
+    """Return advice on how to use the compiled data path, given the ``reason`` why this process does not."""
     if reason == _SWITCHED_OFF:
         return f"The compiled form needs less CPU. To use it, start without {SWITCH}."
     return (

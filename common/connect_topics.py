@@ -6,5 +6,5 @@ OWN_OFFSETS_PREFIX = f"{OFFSETS_TOPIC}."
 
 
 def own_offsets_topic(connector: str) -> str:
-    """Return the topic for the positions of a connector whose user may not use the shared one."""
+    """Return a connector's own offsets topic, for when its user has no access to the shared ``connect-offsets``."""
     return OWN_OFFSETS_PREFIX + connector

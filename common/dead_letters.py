@@ -22,7 +22,7 @@ def queue_topic(topic: str) -> str:
 
 
 def configured_topic(group_configs: Mapping[str, str], topic: str) -> str:
-    """Return the topic to which a group sends the dead jobs of ``topic``, or "" if it drops them."""
+    """Return a group's dead-letter topic for the failed jobs of ``topic``, or "" if the group drops such jobs."""
     return queue_topic(topic) if group_configs.get(PER_TOPIC_CONFIG) == "true" else group_configs.get(TOPIC_CONFIG, "")
 
 
@@ -47,5 +47,5 @@ def queue_retry_group(topic: str, group: str) -> str:
 
 
 def records_retries(group: str, topic: str) -> bool:
-    """Whether a group's offsets in ``topic`` mark retried dead letters. If they expired, the retries would repeat."""
+    """Whether a group's offsets in ``topic`` mark retried dead letters. Expiring such offsets would repeat retries."""
     return group.endswith(_SUFFIX) and topic.startswith("dlq.")

@@ -33,7 +33,7 @@ def show_bytes(size: float) -> str:
 
 
 def show_duration(seconds: float, second: str = "s") -> str:
-    """Return a duration in the largest unit that it has at least twice. ``second`` names the smallest unit."""
+    """Format a duration in the largest unit of which it has two or more, as in ``3 hours``. ``second`` replaces "s"."""
     for unit, size in (("days", 86_400), ("hours", 3_600), ("minutes", 60)):
         if seconds >= 2 * size:
             return f"{seconds / size:.0f} {unit}"

@@ -110,7 +110,7 @@ class TurnLimit:
 
 
 async def in_slices(steps: Iterable[T]) -> AsyncIterator[list[T]]:
-    """Iterate over ``steps`` for SLICE_S at a time, yield the items so far, and wait until the event loop is idle."""
+    """Yield the items of ``steps`` in lists that take SLICE_S each, and wait for an idle event loop in between."""
     taken: list[T] = []
     until_s = time.perf_counter() + SLICE_S
     for step in steps:

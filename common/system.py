@@ -361,7 +361,7 @@ def exit_descriptor(child: "subprocess.Popen[bytes]") -> int:
 
 
 def signal_at_parent_exit(number: int) -> None:
-    """Let Linux signal this process when its parent ends. It lasts through exec. Elsewhere, see ``watch_parent``."""
+    """Have Linux send this process a signal when its parent ends, even after exec. Elsewhere, see ``watch_parent``."""
     if _prctl is not None:
         _prctl(PR_SET_PDEATHSIG, int(number))
 

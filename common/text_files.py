@@ -66,7 +66,7 @@ class MarkedText:
         self._name = ""
 
     def receive(self, chunk: bytes, *, is_last: bool = False) -> bytes:
-        """Return the next chunk of input as UTF-8. Incomplete characters wait for the next call. Raises NotText."""
+        """Return ``chunk`` converted to UTF-8. An incomplete character waits for the next call. Raises NotText."""
         if not self._is_open:
             chunk = self._begun + chunk
             if not is_last and any(mark != chunk and mark.startswith(chunk) for mark, _ in MARKS):

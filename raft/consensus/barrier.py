@@ -53,7 +53,7 @@ class BarrierTransport(Transport):  # type: ignore[misc]
     def release(self, synced: int, term: int) -> None:
         """Send the messages that waited for a sync up to ``synced``.
 
-        Messages of older terms are dropped, because the entries that they acknowledge may have been replaced since.
+        Messages from before ``term`` are dropped, because the entries that they acknowledge may have been replaced.
         """
         waiting = deque[_Held](maxlen=HELD_MAX)
         for held in self._held:

@@ -39,7 +39,7 @@ class SnapshotOffer(NamedTuple):
 class Compaction(Elections):
     """A voter that replaces the start of its log by snapshots.
 
-    ``snapshot`` is the newest durable one. Its state was restored before, and the log has its last entry.
+    ``snapshot`` is the newest durable snapshot. The caller has restored its state, and the log has its last entry.
     """
 
     snapshot_offer: SnapshotOffer | None = None  # the newest offer, until it is installed or outdated
@@ -118,9 +118,9 @@ class Compaction(Elections):
         self._barrier.send(node, NextIndex(self.term, 1, success=False, reset=False))
 
     def may_install(self, snapshot: SnapshotId) -> bool:
-        """Return whether installing this snapshot makes progress.
+        """Return whether to install this snapshot: it is ahead of the applied index, and this node does not lead.
 
-        A leader never needs one: its log has all that was committed.
+        A leader never needs a snapshot, because its log has all committed entries.
         """
         return snapshot.index > self.applied_index and not self.is_leader
 

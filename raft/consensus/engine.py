@@ -95,7 +95,7 @@ class SafeSyncObj(ReadIndexRounds):
     def is_due(self) -> bool:
         """Whether a tick would do something.
 
-        Heartbeats and their responses alone, most of an idle node's traffic, need none.
+        Heartbeats and their responses, which are most of an idle node's traffic, do not by themselves make a tick due.
         """
         is_deposed = self._round is not None and not self.is_leader  # its readers must ask the new leader
         return self._needs_tick or is_deposed or self.next_deadline() <= self._clock.monotonic()
@@ -175,7 +175,7 @@ class SafeSyncObj(ReadIndexRounds):
             self._accept_up_to(node, decision.matched, now)
 
     def _has_just_responded(self, leader: Node, matched: int, now: float) -> bool:
-        """Return whether the leader already has the response for ``matched``, so that none is needed.
+        """Return whether this node has recently acknowledged the index ``matched``, and so need not respond again.
 
         A missing response looks like a lost message, which is harmless as long as the leader's check-quorum timeout
         does not expire.

@@ -28,7 +28,7 @@ class ProposalStatus(enum.Enum):
 class Proposal(NamedTuple):
     """The result of a proposal.
 
-    OK comes with ``index`` and the ``result`` that ``apply`` returned, others with ``reason``.
+    An OK outcome has ``index`` and the ``result`` that ``apply`` returned. Other outcomes have a ``reason``.
     """
 
     outcome: ProposalStatus

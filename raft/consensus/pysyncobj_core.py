@@ -175,8 +175,8 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
     def receive(self, node_id: int, message: RaftMessage) -> None:
         """Process a message from the authenticated node ``node_id``.
 
-        If the disk has no space for the resulting writes, the voter does not respond. A message whose term no elections
-        can lead to is dropped.
+        If the disk has no space for the resulting writes, the voter does not respond. A message is dropped if its term
+        is more than TERM_STEP_MAX above this node's, because real elections cannot get that far.
         """
         if message.term - self.term > TERM_STEP_MAX:
             if node_id not in self._absurd:
@@ -201,8 +201,8 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
     def propose(self, command: bytes, done: Callable[[Applied], None], *, no_op: bool = False) -> None:
         """Queue a command, which the next tick appends.
 
-        ``done`` is called at most once, and possibly never, so the caller needs its own deadline (D15). It is called
-        from here only if the queue is full.
+        ``done`` gets the result at most once, and possibly never, so the caller needs its own deadline (D15). This
+        method calls ``done`` before it returns only if the queue is full.
         """
         assert len(command) <= MAX_COMMAND_BYTES
         kind = _COMMAND_TYPE.NO_OP if no_op else _COMMAND_TYPE.REGULAR

@@ -21,7 +21,7 @@ DAMAGED = "damaged"
 def takes_part(directory: Path, storage: Storage, *, is_founder: bool) -> bool:
     """Return whether a node was a voter or learner when it stopped. Blocks.
 
-    A learner counts, too: the record with its vote may be in its log, and a candidate may need its response.
+    A learner counts, too: its log may have the record that makes it a voter, and a candidate may need its vote.
     """
     has_log = storage.exists(directory / "wal") or is_founder
     return has_log and not storage.exists(directory / _LEFT) and not has_gone_back(directory, storage)

@@ -104,7 +104,7 @@ class Progress:
 
     @property
     def waiting(self) -> bool:
-        """Whether something was sent that is not accepted yet."""
+        """Whether the leader has sent a probe or entries that the follower has not acknowledged yet."""
         return self.probe_sent or (not self.probing and self.next > self.match + 1)
 
     def sent(self, through: int, commit: int, now: float) -> None:

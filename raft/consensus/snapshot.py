@@ -187,7 +187,7 @@ class SnapshotStore:
     def saving(self, data: bytes) -> Generator[None, None, Snapshot]:
         """Do the same as ``save``, but in steps of at most 1 MiB, so that other users of the thread get a turn.
 
-        Nothing else may be saved or recovered before it has ended.
+        No other snapshot may be saved, and ``recover`` may not be called, until the generator has ended.
         """
         snapshot = decode_snapshot(data, self._cluster_id)
         if not self._storage.exists(self._directory):
@@ -239,6 +239,6 @@ class SnapshotStore:
 
 
 def judge_damage(found: RecoveredSnapshot) -> None:
-    """Log the damaged newer snapshots as errors. The node continues, since its log reaches back to an intact one."""
+    """Log an error for each damaged newer snapshot. The node continues, since its Raft log still has their entries."""
     for damage in found.damaged:
         log.error(f"{damage}. This node continues, because its log has all entries after the snapshot before it.")

@@ -131,8 +131,8 @@ class SnapshotManager:
     async def seed(self, entry_id: EntryId, voters: VoterRecord) -> None:
         """Write the current state as a snapshot at ``entry_id``, from which a former observer's Raft log continues.
 
-        Call this before ``recover``. A log that this directory has already keeps its term and vote. Raises WalDamaged,
-        SnapshotDamaged and OSError.
+        Call this before ``recover``. An existing log keeps its term and vote, unless ``entry_id`` has a higher term.
+        Raises WalDamaged, SnapshotDamaged and OSError.
         """
         assert self._hooks is not None
         captured = self._hooks.snapshot()

@@ -176,13 +176,13 @@ TransportEvent: TypeAlias = Connected | Received
 class RaftTransport(BarrierTransport):
     """All Raft streams of one voter. ``wake`` is called when an event is in the inbox.
 
-    It also accepts streams of nodes that this one's log does not name yet, and connects to the address in their
-    handshake: a new leader may be among them. If a node cannot be reached where the log says, it is tried where it was
-    seen last. ``addresses`` has all nodes to which this one connects. ``refused`` is called when a handshake fails
-    because the two nodes follow different generations of the quorum.
+    It also accepts streams from nodes that the local log does not name yet, and connects to the address in their
+    handshake: a new leader may be among them. If a node cannot be reached at its address in the log, its last seen
+    address is tried. ``addresses`` has all nodes to which this voter connects. ``refused`` is called when a handshake
+    fails because the two nodes follow different generations of the quorum.
 
     A leader's handshake reminds each voter of its last acknowledgement, which ``acknowledged_by`` returns. The voter
-    refuses the stream if it ``has_forgotten`` that. Two processes that run as one node are
+    refuses the stream if ``has_forgotten`` is true for that acknowledgement. Two processes that run as one node are
     both refused.
     """
 
@@ -338,7 +338,7 @@ class RaftTransport(BarrierTransport):
         await wait_at_most(seconds - BACKOFF_FIRST_S, link.met.wait())
 
     async def _converse(self, node_id: int, peer: VoterEndpoint, link: Outbound) -> bool:
-        """Open one connection and use it until it ends. Returns True then; a failure to connect raises."""
+        """Connect to a peer and send until the connection ends, then return True. Raises if it cannot connect."""
         assert self._session is not None
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
             stream = await open_stream(

@@ -37,7 +37,7 @@ class VoterChanges(Compaction):
     # --- interface for the driver -------------------------------------------------------------------------------------
 
     def new_partners(self) -> Mapping[int, VoterEndpoint] | None:
-        """Return the nodes that this one must reach, if they have changed since the last call.
+        """Return the nodes to which this node must connect, or None if they have not changed since the last call.
 
         These are the other voters and, for a leader, learners and nodes whose removal is not committed.
         """
@@ -75,17 +75,17 @@ class VoterChanges(Compaction):
         return Acknowledged(self.term, progress.match, self._wal.term_at(progress.match))
 
     def has_forgotten(self, acknowledged: Acknowledged) -> bool:
-        """Return whether this node has lost an entry that it acknowledged. Always False if its term has risen."""
+        """Return whether this node has lost the ``acknowledged`` entry or its term. False if it is in a later term."""
         term, index, entry_term = acknowledged
         if self.term != term:
             return self.term < term
         return index > self._wal.base_index and not self._wal.holds(EntryId(index, entry_term))
 
     def responsive_nodes(self) -> set[int]:
-        """Return this leader, and the voters and learners that have responded to it recently.
+        """Return this leader and the voters and learners that have responded recently, or no node if it does not lead.
 
-        A new leader waits for each voter as if it had just responded. Here only those count that have accepted an
-        entry.
+        A new leader starts each voter's timeout as if the voter had just responded. So a node counts here only once it
+        has accepted an entry.
         """
         timeout = self._timing.election_max_s + self._timing.heartbeat_s
         now = self._clock.monotonic()
@@ -95,7 +95,7 @@ class VoterChanges(Compaction):
         return {self.selfNode.id, *responsive} if self.is_leader else set()
 
     def change_voters(self, wanted: VoterSet, done: Callable[[Applied], None]) -> str | None:
-        """Append a voter record. Returns why that is impossible, or None.
+        """Append a record that makes ``wanted`` the voters. Returns why the change is refused, or None on success.
 
         ``done`` is called as in ``propose``, but never for a refused change.
         """

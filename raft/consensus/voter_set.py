@@ -133,7 +133,7 @@ class VoterHistory:
                 self.appended(index, command)
 
     def appended(self, index: int, command: bytes) -> bool:
-        """Note an entry. Returns whether it has changed the voters. Raises BadVoters."""
+        """Note that an entry was appended to the log. Returns whether it is a voter record. Raises BadVoters."""
         if command[0] != VOTERS:
             return False
         voters = VoterSet.decoded(memoryview(command)[1:])

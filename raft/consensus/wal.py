@@ -216,7 +216,7 @@ class WriteAheadLog(Journal):  # type: ignore[misc]
     def reset(self, snapshot: EntryId) -> None:
         """Drop all entries, so that the log continues after ``snapshot``, which must be durable.
 
-        This is atomic, because it is the head of a new file. If it raises WalFull, nothing has changed.
+        The reset is atomic, because its record begins a new file. If this raises WalFull, nothing has changed.
         """
         self.position = self._files.roll(Reset(*snapshot), self._hard_state)
         self._remember(Reset(*snapshot), self.position)
@@ -313,9 +313,9 @@ class WriteAheadLog(Journal):  # type: ignore[misc]
     @overload
     def __getitem__(self, item: slice) -> Sequence[Entry]: ...
     def __getitem__(self, item: int | slice) -> Entry | Sequence[Entry]:
-        """Return an entry by its position from entry 1, or from the end.
+        """Return an entry by its list position: 0 stands for entry 1, and negative positions count from the end.
 
-        A slice counts from the first entry still there.
+        In a slice, however, 0 stands for the first entry that has not been compacted.
         """
         if isinstance(item, slice):
             return self._entries[item]

@@ -243,7 +243,7 @@ class Segments:
         return segment.end
 
     def roll(self, head: FileStart | Reset, hard_state: HardState) -> int:
-        """Start a new file and return the position where its head ends.
+        """Start a new file with the records ``head`` and ``hard_state``, and return the position after them.
 
         Raises OSError, and WalFull, which means that nothing has changed.
         """

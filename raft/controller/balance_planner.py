@@ -84,7 +84,7 @@ class BalancePolicy(NamedTuple):
 
 
 class ClusterFacts(NamedTuple):
-    """What the controller knows besides the image."""
+    """What the controller knows besides the metadata image: brokers' absences, disk usage and partition sizes."""
 
     away_s: Mapping[BrokerId, float]  # for how long each fenced broker has been away
     is_stable: bool = True  # no broker has come or gone recently
@@ -102,7 +102,7 @@ class PlannedMove(NamedTuple):
 
 
 class BalancePlan(NamedTuple):
-    """The next moves in their order, and the number of partitions or nodes that each obstacle holds back."""
+    """The next moves in order, and for each reason that prevents moves, how many partitions or nodes it affects."""
 
     moves: list[PlannedMove]
     obstacles: Counter[Obstacle]
@@ -134,7 +134,7 @@ def absent_brokers(image: MetadataImage, replicas: Mapping[BrokerId, int]) -> li
 
 
 def is_network_fault_likely(image: MetadataImage, replicas: Mapping[BrokerId, int]) -> bool:
-    """Return whether several machines, and over a third of all, are away. ``replicas`` has each broker's count."""
+    """Return whether several machines, and over a third of all, are down. ``replicas`` counts replicas by broker."""
     present = {broker.failure_domain for broker in image.brokers.values() if not broker.fenced}
     by_address = {(broker.host, broker.port): broker for broker in absent_brokers(image, replicas)}
     away = {broker.failure_domain for broker in by_address.values()} - present  # a successor is no further machine
@@ -318,7 +318,7 @@ class _ClusterLayout:
         return partition is not None and not partition.pinned and len(partition.isr) == len(partition.replicas)
 
     def _movable_by_broker(self) -> dict[BrokerId, deque[TopicIdPartition]]:
-        """Return the partitions that each broker may give up. Topics alternate, so that a few are a fair sample."""
+        """Return the partitions that may move off each broker. Topics alternate, so the first few are a fair sample."""
         found = {broker: deque[TopicIdPartition]() for broker in self._willing}
         for key in sorted(filter(self._may_move, self._idle), key=lambda key: key.partition):
             for broker in self._idle[key].replicas:
@@ -418,7 +418,7 @@ class _ClusterLayout:
         return None
 
     def _successor(self, key: TopicIdPartition, replicas: Replicas, source: BrokerId) -> BrokerId | Obstacle | None:
-        """Return the successor of ``source``, or an obstacle. None if it has none, or its machine has a replica."""
+        """Return the successor of ``source`` or an Obstacle; None if there is none or its machine has a replica."""
         if (successor := successor_of(self._image, self._brokers[source])) is None:
             return None
         if successor.drained:

@@ -173,7 +173,7 @@ class Controller:
         self._sessions.mark_reachable(broker_id)
 
     def is_connected(self, broker: Broker) -> bool:
-        """Return whether a broker has a control stream in its epoch. A killed one loses it before its session ends."""
+        """Return whether a broker has a control stream in its epoch. A crash ends the stream before the session."""
         return (broker.broker_id, broker.broker_epoch) in self._streams
 
     def stream_closed(self, broker_id: BrokerId, broker_epoch: BrokerEpoch) -> None:

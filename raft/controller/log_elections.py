@@ -64,7 +64,7 @@ class LogElections:
         return known is None or not known.is_complete or known.broker_epoch != broker_epoch
 
     def note(self, report: LogReport) -> None:
-        """Store a report, unless it comes too late. A broker that has reported in time may do so again."""
+        """Store a report, unless the time for reports is over and this is the broker's first one."""
         known = self._reports.get(report.broker_id)
         if known is None and self._is_over:
             return

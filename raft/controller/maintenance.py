@@ -54,7 +54,7 @@ class Balancer:
         self._next_s: float | None = None
 
     def clear(self) -> None:
-        """Forget when brokers became available, because another node was the controller meanwhile. All count as new."""
+        """Forget when brokers became available, after a change of controller. All then count as just returned."""
         self._came.clear()
         self._next_s = None
 

@@ -38,7 +38,7 @@ class ReplicaSizes(NamedTuple):
 
 
 class DirectoryStatus(NamedTuple):
-    """The automatic moves between a broker's log directories."""
+    """How many replicas a broker is moving between its log directories, and whether a full directory is stuck."""
 
     moving: Annotated[int, msgspec.Meta(ge=0)] = 0
     is_blocked: bool = False  # a directory is above the limit, and none of its replicas can move
@@ -122,7 +122,7 @@ class BrokerSessions:
             self._sessions[broker.broker_id] = _Session(broker.broker_epoch, now)
 
     def renew(self, beat: Heartbeat, now: float) -> None:
-        """Renew the session after a heartbeat, which shows that the broker is alive, whatever was known before."""
+        """Renew a broker's session after a heartbeat. This also undoes ``mark_unreachable``."""
         self._sessions[beat.broker_id] = _Session(beat.broker_epoch, now, beat.applied_index)
 
     def silence_s(self, broker: Broker, now: float) -> float:

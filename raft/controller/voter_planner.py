@@ -57,7 +57,7 @@ class QuorumMember(NamedTuple):
         return self.machine or self.node_id
 
     def is_ready(self, behind_max: int) -> bool:
-        """Return whether it responds to the leader and lacks at most ``behind_max`` entries."""
+        """Return whether this member responds to the leader and lacks at most ``behind_max`` Raft log entries."""
         return self.is_responsive and self.behind is not None and self.behind <= behind_max
 
 
@@ -82,7 +82,7 @@ class SlowLearners:
 
 
 class VoterStep(NamedTuple):
-    """The next step. ``voters`` is the next set, if it is time for one; ``reason`` is for the log.
+    """The next step in changing the voters. ``voters`` is the new set, or None to keep it; ``reason`` is logged.
 
     ``learners`` get the quorum's log from now on. With ``transfers_leadership`` the leader must first let another voter
     lead.
@@ -97,7 +97,7 @@ class VoterStep(NamedTuple):
 class VoterPolicy(NamedTuple):
     """The cluster's settings. ``replace_s`` is how long a voter must be silent before another node replaces it.
 
-    ``may_shrink`` is true if nodes were decommissioned. Then the number of voters follows that of the members.
+    ``may_shrink`` is true if nodes were decommissioned. Then the number of voters may fall with the number of members.
     """
 
     voters: int | None = None  # None: as many as suit the number of members

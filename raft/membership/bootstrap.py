@@ -152,7 +152,7 @@ class BootstrapHandler:
         return web.Response(body=response, content_type="application/json", headers={PROOF_HEADER: proof})
 
     def respond(self) -> BootstrapResponse:
-        """Return this node's current state."""
+        """Return this node's response to a bootstrap query: its identity, cluster and newest known voters."""
         identity = self.directory.identity
         return BootstrapResponse(
             node_nonce=self.local.node_nonce,
@@ -199,8 +199,8 @@ class BootstrapHandler:
     async def locate(self, session: aiohttp.ClientSession, voters: VoterSet, addresses: Iterable[str]) -> VoterSet:
         """Call ``find_voters``, and return its voters together with ``voters``, all with their current addresses.
 
-        A voter passes the set in its log, because this handler knows only committed sets. It may need the vote of a
-        node that its last leader was about to add.
+        A voter passes the set in its log as ``voters``, because this handler knows only committed sets. The voter may
+        need the vote of a node that its last leader was about to add.
         """
         newest = await self.find_voters(session, addresses)
         return VoterSet({**{number: self._located(at) for number, at in voters.items()}, **newest.voters})
@@ -226,8 +226,8 @@ class BootstrapHandler:
     ) -> OriginalCluster | None:
         """Query the nodes of other clusters that have queried this one. Return a cluster to join instead, or None.
 
-        That is a cluster with members at all the addresses ``own``, and at further ones. Only its response counts, not
-        its query, because only the proof of a response covers a new nonce.
+        Such a cluster has members at all the addresses that ``own`` returns, and at further ones. Only its response is
+        trusted, not its query, because only the proof of a response covers a new nonce.
         """
         strangers, self._strangers = list(self._strangers), {}
         self.queried_by_stranger.clear()
@@ -334,7 +334,7 @@ class BootstrapResult:
     def founders(self) -> VoterSet:
         """The nodes that vote until a record in the log replaces them. A recovered quorum has none.
 
-        Otherwise a node that has nothing of its log yet could regard itself as a voter, and lead by the old rules.
+        Otherwise a founder without the new log could regard itself as a voter, and be elected by other founders.
         """
         is_first = self.generation == FIRST_GENERATION
         return founders_of(self.voters) if is_first else VoterSet({})
@@ -425,7 +425,7 @@ def _absence(handler: BootstrapHandler, host: str, port: int) -> str:
 
 
 async def _pause(handler: BootstrapHandler, poll_s: float) -> float:
-    """Wait before the next query, or until a new node sends one. Returns the length of the next pause."""
+    """Wait ``poll_s`` before the next query, or until a new node queries this one. Returns the next ``poll_s``."""
     await asyncio.sleep(POLL_FIRST_S)
     handler.asked.clear()
     try:

@@ -33,10 +33,10 @@ _Text: TypeAlias = Annotated[str, msgspec.Meta(max_length=300)]
 class BootstrapResponse(msgspec.Struct, frozen=True, kw_only=True):
     """A node's description of itself.
 
-    ``node_nonce`` is new at each start, so a node that receives its own has queried itself. ``voters`` are the
-    founders. If others have replaced them, ``newest_voters`` is the record of the quorum's log with ``newest_index``.
-    The first release neither sends nor reads the fields from ``levels`` on. ``members`` has the addresses of the
-    cluster's nodes, if the query asks for them.
+    ``node_nonce`` is new at each start, so a node that receives its own nonce has queried itself. ``voters`` are the
+    founders. If others have replaced them, ``newest_voters`` is the encoded voter record at Raft index
+    ``newest_index``. Ottla's first release neither sends nor reads the fields from ``levels`` on. ``members`` has the
+    addresses of the cluster's nodes, if the query asks for them.
     """
 
     node_nonce: _Text
@@ -68,7 +68,7 @@ class LocalState:
     address: str = ""
 
     def is_listed(self, responses: "Mapping[str, BootstrapResponse]") -> bool:
-        """Return whether ``join`` names this node: one of its addresses reaches this node, or equals its own."""
+        """Return whether ``join`` names this node: it includes ``address``, or a response has this node's nonce."""
         return self.address in self.join or any(
             response.node_nonce == self.node_nonce for response in responses.values()
         )
@@ -83,7 +83,7 @@ class Wait:
 
 @dataclass(frozen=True, slots=True)
 class WriteVoters:
-    """This node decides the voter set. It must be durable here before others may see it."""
+    """The decision that this node chooses the founding voters. It must store them durably before it reports them."""
 
     voters: tuple[Voter, ...]
     node_id: int

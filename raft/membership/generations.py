@@ -109,8 +109,8 @@ class KnownQuorum:
 def follow(directory: LockedDirectory, recovered: RecoveredQuorum) -> None:
     """Store a newer generation and its voters, which the node follows from its next start. Blocks. Raises OSError.
 
-    The identity is written last, so a crash leaves the old generation in effect. Nothing changes if the directory has
-    reached such a generation meanwhile.
+    The identity is written last, so a crash leaves the old generation in effect. Nothing changes if the directory's
+    generation number is already as high or higher.
     """
     if directory.identity.generation.number >= recovered.generation.number:
         return
@@ -122,8 +122,8 @@ class GenerationWatch:
     """A task that switches to a newer generation as soon as this node learns of it, and queries peers to find one.
 
     ``query_all`` queries all known nodes, and ``notify`` the given addresses. ``silent`` returns the addresses of
-    members that the quorum may miss: they may follow an older quorum, or a second cluster. ``has_leader`` is
-    true if this node knows a leader. ``followed`` is called once, when the node must start again.
+    members to query periodically, because they may follow an older quorum or a second cluster. ``has_leader`` returns
+    whether this node knows a leader. ``followed`` is called once, when the node must restart.
     """
 
     def __init__(

@@ -255,8 +255,8 @@ RETRY_S = 5.0
 class DowngradeGuard:
     """Stores the feature level in a data directory, so that older releases refuse it. Run ``run`` as a task.
 
-    A node that ends before its directory is guarded applies the feature level again at its next start, and guards it
-    then.
+    If a node stops before the level is on disk, it applies the level's command again at its next start, and stores the
+    level then.
     """
 
     def __init__(
@@ -273,7 +273,7 @@ class DowngradeGuard:
 
     @property
     def level(self) -> int:
-        """The level for which the directory is guarded, durably. 1 means that every release starts on it."""
+        """The feature level stored in the directory. Releases that do not know it refuse to start; all know 1."""
         return self._directory.identity.format_version
 
     def follow(self, level: int) -> None:

@@ -296,7 +296,7 @@ class MetadataObserver:
 class _LagTimer(msgspec.Struct):
     """Detects that the followed voter stays behind the quorum, or knows no leader.
 
-    ``aim`` is the commit index that was known at the time ``since``. The voter is behind until it has delivered it.
+    ``aim`` is the commit index known at the time ``since``. The voter is behind until it has delivered that entry.
     """
 
     aim: int = 0

@@ -85,9 +85,9 @@ class ObserverSnapshots:
         return self._saved if position is None or position.entry.index < self._saved.index else position.entry
 
     async def save(self) -> None:
-        """Write a copy of the current state, unless the disk has it, or a newer one. Raises OSError.
+        """Write the current metadata to ``copy.snapshot``, unless that file is as new or newer. Raises OSError.
 
-        After a restart without any voter, the node's state is empty, and the copy is all that is left.
+        If the node restarts and reaches no voter, its metadata is empty and must not replace the only copy left.
         """
         newest, position = await self.newest(), self._get_position()
         if position is None or position.entry != newest or newest == self._saved or newest.index <= FIRST_ENTRY:

@@ -354,7 +354,7 @@ class MetadataQuorum:
         return await self._proposals.propose(self._core, command, timeout_s)
 
     async def read_barrier(self, timeout_s: float | None = None) -> int:
-        """Return an index. A node that has applied it has everything that was committed before this call.
+        """Return a Raft index such that a node that has applied it has everything committed before this call.
 
         This commits a no-op, shared by all calls in the same turn of the event loop (Raft paper, section 8, with a log
         entry instead of a round of heartbeats). Raises QuorumUnavailable.

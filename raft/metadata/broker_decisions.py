@@ -100,8 +100,8 @@ def register(context: DecisionContext, body: Registration) -> Decision:
 def _predecessors(image: MetadataImage, broker: Broker, old: Broker | None) -> Iterator[Broker]:
     """Yield the brokers whose successor ``broker`` becomes by registering at their address.
 
-    For a new data directory, these are all others at its address. A known broker may just have got the address of
-    another node that is restarting, so it only takes its own place back from its successor.
+    For a new data directory, these are all other brokers at its address. A known broker may just have got the address
+    of another node that is restarting, so for it only its own successor is yielded, if that is at the address.
     """
     for _, other in sorted(image.brokers.items()):
         is_there = other.broker_id != broker.broker_id and (other.host, other.port) == (broker.host, broker.port)
@@ -205,7 +205,7 @@ def replicas_return(context: DecisionContext, body: ReplicasReturn) -> Decision:
 def _partitions(
     image: MetadataImage, keys: Iterable[tuple[TopicId, int]]
 ) -> Iterator[tuple[tuple[TopicId, int], Topic, Partition]]:
-    """Yield those of the partitions that exist, sorted by topic."""
+    """Yield the key, topic and state of each partition in ``keys`` that exists, sorted by topic name and number."""
     known = {key for key in keys if image.partition(*key) is not None}
     for key in sorted(known, key=lambda key: (image.topic_names[key[0]], key[1])):
         topic = image.topics[image.topic_names[key[0]]]
@@ -241,9 +241,9 @@ def _disk_epochs(old: Broker) -> tuple[BrokerEpoch, ...]:
 def _disk_is_the_last(old: Broker, body: Registration) -> bool:
     """Return whether the broker epoch on the disk shows that the disk was not rolled back or replaced.
 
-    The quorum assigns an epoch, the broker writes it to disk, and only then it is unfenced. A process that dies between
-    these steps leaves an older epoch on the disk. That is harmless, because it was in no ISR. If it counted as an
-    unclean stop, the ELR could lose its only complete replica when another broker has really lost its page cache.
+    The quorum assigns an epoch, the broker writes it to disk, and only then is the broker unfenced. A process that dies
+    in between leaves an older epoch on the disk. That is harmless, because the process was in no ISR. If this counted
+    as an unclean stop, the ELR could lose its only complete replica when another broker has really lost its page cache.
     """
     if body.previous_broker_epoch == old.broker_epoch:
         return True

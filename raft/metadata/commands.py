@@ -81,13 +81,12 @@ class RegisterBroker(msgspec.Struct, frozen=True, forbid_unknown_fields=True, ta
 class RegisterBroker2(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="RegisterBroker/2"):
     """Register a broker. Version 2 names the partitions whose data is lost.
 
-    It replaces ``quarantined`` of version 1, which stands for all partitions. ``damaged`` has partitions of which the
-    broker may have less than before. It leaves their ISR and ELR, and does not count as their last known leader. For
-    other partitions that is so only if ``unclean`` is true.
+    ``damaged`` replaces ``quarantined`` of version 1, which stands for all partitions. It has those of which the broker
+    may have lost records. The broker leaves their ISR and ELR, and does not count as their last known leader. If
+    ``unclean`` is true, it leaves the ISR and ELR of other partitions too, but may stay their last known leader.
 
-    ``intact`` has partitions for which it never acknowledged a record that was not durable (flush=ack). It keeps its
-    role in them, ``unclean`` or not. ``offline`` has partitions that it cannot serve in this run, as in
-    ReplicasOffline.
+    ``intact`` has partitions for which the broker never acknowledged a record that was not durable (flush=ack). For
+    them, ``unclean`` is ignored. ``offline`` has partitions that it cannot serve in this run, as in ReplicasOffline.
     """
 
     broker_id: _BrokerId
@@ -123,9 +122,9 @@ class RegisterBroker4(RegisterBroker3, frozen=True, forbid_unknown_fields=True, 
 
 
 class AssignNodeId(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="AssignNodeId/1"):
-    """Give a data directory that belongs to no voter a new node id. Idempotent by directory id.
+    """Assign a new node id to the data directory of a node that joins after the founding. Idempotent by directory id.
 
-    ``first`` is the lowest id that belongs to no voter.
+    ``first`` is the lowest id that may be assigned, because the lower ones belong to the founding voters.
     """
 
     directory_id: Annotated[DirectoryId, msgspec.Meta(min_length=1, max_length=255)]
@@ -205,7 +204,7 @@ class CreateTopic4(CreateTopic3, frozen=True, forbid_unknown_fields=True, tag="C
 class CreateTopic5(CreateTopic4, frozen=True, forbid_unknown_fields=True, kw_only=True, tag="CreateTopic/5"):
     """Create a topic. Version 5 supports the topic configs of ``level``, so a new config needs no new version.
 
-    ``placed`` has replicas that the controller has chosen, so that not every node has to. They are not pinned.
+    ``placed`` has replicas that the controller has chosen, so that not every node computes them. They are not pinned.
     """
 
     level: _ConfigLevel
@@ -488,7 +487,7 @@ class RestoreRemotePointers2(RestoreRemotePointers, frozen=True, tag="RestoreRem
 
 
 class NoteRemoteDeletion(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="NoteRemoteDeletion/1"):
-    """Record when a deleted topic's deletion was noted in the remote store. Without a time, forget the topic."""
+    """Record when the remote store was told that a topic is deleted. If ``emptied_ms`` is None, forget the topic."""
 
     topic_id: _TopicId
     emptied_ms: _Count | None

@@ -44,7 +44,7 @@ def altered(
     replace: bool,
     level: int,
 ) -> dict[str, str]:
-    """Return the configs after these changes, as a command of this feature level decides. Raises IllegalConfigs."""
+    """Return the configs ``present`` after ``changes``, by the rules of feature ``level``. Raises IllegalConfigs."""
     configs = {} if replace else dict(present) if level < CANONICAL_CONFIGS_LEVEL else canonical_configs(present, rules)
     changed = _changed if level < CANONICAL_CONFIGS_LEVEL else _changed_canonically
     for change in changes:

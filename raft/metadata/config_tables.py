@@ -45,7 +45,7 @@ class GroupListConfig(ConfigRule):
 
 
 def groups_of(value: str) -> tuple[str, ...]:
-    """Return the groups that a value names."""
+    """Return the group names in a config value that separates them by commas."""
     return tuple(name.strip() for name in value.split(",") if name.strip())
 
 
@@ -103,7 +103,7 @@ class ConfigTables(NamedTuple):
         defaults: Mapping[str, str],
         cluster_only: Collection[str],
     ) -> "ConfigTables":
-        """Return these tables with new or changed rules. Broker configs in ``defaults`` get the topic config's rule."""
+        """Return a copy with more rules. ``defaults`` maps broker configs to topic configs, whose rules they get."""
         topic, defaults = {**self.topic, **topic}, {**self.defaults, **defaults}
         broker = {**self.broker, **broker, **{name: topic[topic_name] for name, topic_name in defaults.items()}}
         return ConfigTables(topic, broker, defaults, self.cluster_only.union(cluster_only))
@@ -128,7 +128,7 @@ class ReplicaList(ConfigRule):
 
 
 class RestoredBackup(ConfigRule):
-    """The backup that is being restored into the topic, or was restored completely."""
+    """The rule for ``restore.backup``, which names the backup that is being restored into a topic, or was restored."""
 
     __slots__ = ()
 

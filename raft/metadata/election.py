@@ -137,8 +137,8 @@ def preferred(partition: Partition, brokers: Brokers, rules: Rules) -> ElectionR
 def unclean(partition: Partition, brokers: Brokers, rules: Rules, wanted: BrokerId | None) -> ElectionResult | None:
     """Elect a leader that may lack committed records, because an operator asked for it.
 
-    That is ``wanted``, or the last known leader, or the first live replica. Returns None if there is a leader, or if
-    none of them is live.
+    Only ``wanted`` is considered if it is given. Otherwise the last known leader comes first, then the other replicas.
+    Returns None if the partition has a leader, or if no candidate is live.
     """
     if partition.leader is not None:
         return None
@@ -160,7 +160,7 @@ def next_state(
     *,
     before: Partition | None = None,
 ) -> ElectionResult:
-    """Return the partition with this ISR and ELR: with a leader, in normal form, and with higher epochs if it changed.
+    """Return a partition's next state for this ISR and ELR, with a leader if one is eligible. A change raises epochs.
 
     ``before`` is the previous state, if ``old`` already has some of the changes.
     """
@@ -203,8 +203,8 @@ def next_state(
 def _is_reassigned(partition: Partition, isr: Collection[BrokerId], rules: Rules) -> bool:
     """Return whether a reassignment is complete, so that the old replicas can be removed (KIP-455).
 
-    All added replicas must be in sync, and enough of the target replicas for safe writes. An automatic repair also
-    ends with fewer, if no replica in sync leaves: the target may have a further lost replica, whose repair is next.
+    All added replicas must be in sync, and enough of the target replicas for safe writes. An automatic repair needs
+    fewer if it removes no in-sync replica, because the target may include another lost replica, which is repaired next.
     """
     if not all(member in isr for member in partition.adding):
         return False

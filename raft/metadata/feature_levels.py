@@ -112,7 +112,7 @@ def for_level(body: CreateTopicWithConfigs | AlterConfigs | AlterGroupConfigs, l
 def level_to_use(image: MetadataImage) -> int:
     """Return the feature level whose commands and configs brokers may use.
 
-    It rises after the cluster's feature level, when no older release can start on any member's disk.
+    It follows the cluster's feature level, but only once no older release can start on any member's data directory.
     """
     return image.open_level
 

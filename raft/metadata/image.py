@@ -134,7 +134,7 @@ class StoredSecurity(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
 
 
 def stored(security: Security) -> StoredSecurity | None:
-    """Return the state in a fixed order, for snapshots and digests, or None if there is nothing to store."""
+    """Return ``security`` with sorted lists, for snapshots and digests, or None if there is nothing to store."""
     if security == NO_SECURITY:
         return None
     return StoredSecurity(
@@ -305,7 +305,7 @@ HTTP_EXTERNAL = "HTTP_EXTERNAL"
 
 
 class Listener(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """Address at which clients reach a broker, beside that of its main HTTP listener."""
+    """The address of a broker's listener for another protocol than HTTP, such as Kafka's."""
 
     name: Annotated[str, msgspec.Meta(min_length=1, max_length=32)]  # the protocol, such as KAFKA
     port: Annotated[int, msgspec.Meta(ge=1, le=65535)]
@@ -394,7 +394,7 @@ class Partition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache
 
     @property
     def target(self) -> tuple[BrokerId, ...]:
-        """The replicas after the reassignment in progress, if any."""
+        """The replicas that remain after the reassignment in progress, or the current ones if there is none."""
         return tuple(each for each in self.replicas if each not in self.removing) if self.removing else self.replicas
 
     @property
@@ -647,7 +647,7 @@ def _canonical(image: MetadataImage) -> LongArray:
 
 
 def stored_mirrors(image: MetadataImage) -> tuple[LongArray, ...]:
-    """Return the origins and the StoredTruncations, for snapshots and digests, or nothing if both are empty."""
+    """Return topic origins and truncations of mirrored logs, for snapshots and digests, or () if both are empty."""
     origins, truncations = image.origins, image.truncations
     if not origins and not truncations:
         return ()

@@ -20,7 +20,7 @@ _RECOVERY_AT = "recovery at "
 def recovered_image(image: MetadataImage, index: int) -> MetadataImage:
     """Return the first image of a new quorum, whose log begins after ``index``.
 
-    Every broker must register again. It gets a new epoch here, so the quorum takes its last stop for an unclean one.
+    Every broker must register again. Its broker epoch is replaced here, so its last stop will count as unclean.
     """
     return replace(
         image,
@@ -35,7 +35,7 @@ def recovered_image(image: MetadataImage, index: int) -> MetadataImage:
 
 
 def unverified(image: MetadataImage) -> RemoteStorage:
-    """Return the remote storage state with all pointers unverified: leaders must look for later parts first."""
+    """Return the remote storage state with all pointers unverified, so that leaders first look for later uploads."""
     pointers = {
         topic.topic_id: {
             number: replace(image.remote.pointer(topic.topic_id, number), is_unverified=True)

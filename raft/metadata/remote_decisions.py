@@ -233,7 +233,7 @@ def remote_configs_error(image: MetadataImage, topic: Topic | None, configs: Map
 def disabled_pointers(image: MetadataImage, topic: Topic, configs: Mapping[str, str]) -> list[Event]:
     """Return the events that detach a topic's logs from their remote parts, if these configs turn tiering off.
 
-    Each log then starts with its first local segment. Below DETACHED_POINTERS_LEVEL it starts at its remote end.
+    Each log then starts with its first local segment; below DETACHED_POINTERS_LEVEL, where its remote records end.
     """
     pointers = image.remote.pointers.get(topic.topic_id, {}) if configs.get(REMOTE_ENABLE) == "false" else {}
 

@@ -155,7 +155,7 @@ class MetadataStateMachine:
         return encode_result(decision.result)
 
     def restore(self, image: MetadataImage, replicas: ReplicaIndex | None = None) -> None:
-        """Replace the current image by a snapshot's, and its ReplicaIndex if given. The observer gets no events."""
+        """Install a snapshot's image, and its ReplicaIndex if given. Calls the ``observer`` callback with no events."""
         self.image, self._replicas = image, replicas or self._replicas
         if self._observer is not None:
             self._observer(image, ())

@@ -33,7 +33,7 @@ def accepted(secret: bytes | None) -> tuple[bytes | None, ...]:
 
 
 class Generation(NamedTuple):
-    """Number of recoveries so far, and a random tag, which distinguishes two recoveries with the same number."""
+    """A generation of the quorum: the count of its unsafe recoveries, and a random tag to tell equal counts apart."""
 
     number: Annotated[int, msgspec.Meta(ge=0, le=1_000_000)] = 0
     tag: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{0,16}\Z")] = ""
@@ -55,7 +55,7 @@ FIRST_GENERATION = Generation()
 
 
 def cluster_mismatch(one: str, other: str) -> str | None:
-    """Return the problem if two cluster names have the same cluster id but different generations, otherwise None."""
+    """Return an error message if two cluster names have the same cluster id but different generations, else None."""
     (first, _, mine), (second, _, theirs) = one.partition("."), other.partition(".")
     if first != second or mine == theirs:
         return None

@@ -16,7 +16,7 @@ WalDumpRow = dict[str, Any]
 
 
 def dump_wal(storage: Storage, path: Path) -> Iterator[WalDumpRow]:
-    """Yield a row for each record, in order. The first damaged position is a row with ``problem``, and the last row.
+    """Yield a row for each record of a Raft log file, in order. Damage ends the dump with a row that has ``problem``.
 
     Raises OSError.
     """

@@ -260,7 +260,7 @@ def _without_tokens(security: Security, removed: set[str]) -> list[SecurityEvent
 
 
 def decide_security(context: DecisionContext, body: SecurityCommand, now_ms: int) -> Decision:
-    """Return the decision. ``now_ms`` is the time at which the command was proposed."""
+    """Decide a command on users, ACLs, tokens, quotas or the security mode. ``now_ms`` is when it was proposed."""
     match body:
         case AlterUsers():
             return alter_users(context, body)
