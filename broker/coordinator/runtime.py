@@ -79,7 +79,7 @@ RETRY_S = 1.0
 
 
 class Future(Protocol):
-    """Gets the response to a request, as a future of asyncio does."""
+    """The part of ``asyncio.Future`` through which a request gets its response."""
 
     def done(self) -> bool:
         """Return whether the response was set, or the future was cancelled."""

@@ -102,7 +102,7 @@ class Timers(Generic[K]):
 
     @property
     def next_s(self) -> float | None:
-        """When to call ``expired`` again: at the first timeout or earlier. None without one."""
+        """The time to call ``expired`` again: that of the first timeout, or earlier. None if nothing is scheduled."""
         return self._heap[0][0] if self._heap else None
 
     def expired(self, now_s: float, most: float = inf) -> list[K]:

@@ -112,7 +112,7 @@ class IndexContext:
         return RunSearch(run, file)
 
     def close(self, paths: Iterable[Path]) -> None:
-        """Close those of these files that are open."""
+        """Close the run files among ``paths`` that are open."""
         for path in paths:
             if (file := self.open_runs.pop(path, None)) is not None:
                 file.close()
@@ -166,7 +166,7 @@ class KeyIndex:
 
     @property
     def size_bytes(self) -> int:
-        """The size of its files."""
+        """The size of the entries in the index's run files."""
         return sum(run.extent.entries for run in self._runs) * ENTRY.size
 
     @property
@@ -186,7 +186,7 @@ class KeyIndex:
     # --- lookups -----------------------------------------------------------------------------------------------------
 
     async def before(self, digest: bytes, offset: int | None, until_s: float) -> IndexEntry | None:
-        """Return a key's last entry below ``offset``, or None. Raises ApiError.
+        """Return the last entry below ``offset`` of the key with this digest, or None. Raises ApiError.
 
         Without an offset, the whole log is searched, including what is appended while this waits.
         """
@@ -195,7 +195,7 @@ class KeyIndex:
         )
 
     async def between(self, digest: bytes, offsets: range, limit: int, until_s: float) -> list[IndexEntry]:
-        """Return a key's first entries among these offsets. Raises ApiError."""
+        """Return up to ``limit`` entries in ``offsets`` of the key with this digest, oldest first. Raises ApiError."""
 
         def find() -> list[IndexEntry]:
             start = max(offsets.start, self.replica.log.log_start_offset)
@@ -280,7 +280,7 @@ class KeyIndex:
         return not self._covers(None) or self._seen != self._log_state()
 
     async def reach(self, end: int | None, until_s: float) -> None:
-        """Index the records below ``end`` (None: all) by ``until_s``, without yielding if possible. Raises ApiError."""
+        """Index the records below ``end``, or all if it is None. Raises ApiError if that is not done by ``until_s``."""
         clock, turns, is_admitted = self._context.clock, self._context.turns, False
         while True:
             if self._is_closed:
@@ -410,7 +410,7 @@ class KeyIndex:
             self._wake(self._waiters.keys() & {entry[:DIGEST_BYTES] for entry in entries})
 
     def add_appended(self, digest: bytes, entry: IndexEntry, size: int) -> None:
-        """Index the batch of one record that was just appended, so the next conditional append need not read it."""
+        """Index a single-record batch that was just appended, so that the next conditional append need not read it."""
         if entry.offset == self.end and not self._waiters and self._tail_share() < 1:
             self._tail += ENTRY.pack(digest, *entry)
             self.end, self._tail_log_bytes = Offset(self.end + 1), self._tail_log_bytes + size

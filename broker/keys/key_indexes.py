@@ -80,7 +80,7 @@ class KeyIndexes:
         return False
 
     async def scrub(self, replica: Replica) -> None:
-        """Check the files of an index, or delete those of one that was turned off while this node was down."""
+        """Check the files of a replica's key index. If the replica has no index any more, delete any leftover files."""
         if (index := self._indexes.get(replica)) is not None:
             await index.scrub()
         else:  # a scrub does not wait for this

@@ -40,7 +40,7 @@ class _Candidate(NamedTuple):
 
 
 class HistoryPage(NamedTuple):
-    """Visible records of a key, their bytes, and the offset from which more may follow."""
+    """Visible records of a key, their size in bytes, and the offset of the next page, or None if this is the last."""
 
     records: list[KeyRecord]
     size: int
@@ -75,7 +75,7 @@ class KeyFinder:
         return None
 
     async def history(self, start: int, limit: int, bytes_max: int) -> HistoryPage:
-        """Return the first visible records from an offset on.
+        """Return a page of the key's visible records from the offset ``start`` on, oldest first.
 
         If a visible record follows one of an open transaction, this raises a retriable error. A reader that got the
         later record would never get the transaction's, and its next conditional append would ignore that record.
@@ -146,7 +146,7 @@ class KeyFinder:
     # --- reading the log ---------------------------------------------------------------------------------------------
 
     async def _candidate(self, entry: IndexEntry) -> _Candidate | None:
-        """Return the record of an entry, or None if it is aborted or gone."""
+        """Return the record of an index entry, or None if it is aborted or no longer in the log."""
         await self._turns.admit(lambda: READ_COST)
         try:
             return await self._replica.loader.read(self._read, entry.offset)

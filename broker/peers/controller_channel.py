@@ -101,7 +101,7 @@ class ControllerLink(Protocol):
         """Return a metadata index that covers all earlier commits. None if the controller may not lead any more."""
 
     async def read_index(self) -> int | None:
-        """Return an index as ``barrier`` does, but without an entry in the quorum's log. From feature level 3 on."""
+        """Return an index as ``barrier`` does, but without an entry in the quorum's log. Needs feature level 3."""
 
     async def report_logs(self, report: LogReport) -> None:
         """Report the ends of this broker's logs."""

@@ -1,4 +1,4 @@
-"""Messages between coordinators and the leaders of partitions: msgpack of [number, message].
+"""Messages between coordinators and the leaders of partitions: msgpack of [correlation id, message].
 
 A leader has the transaction coordinator add or verify a partition of a transaction, and queries all coordinators about
 a transaction that does not end. The coordinator has the leaders write the markers that end a transaction.
@@ -67,7 +67,7 @@ class StateBatch(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
 
 
 def merged(ranges: Iterable[StateBatch]) -> list[StateBatch]:
-    """Return sorted ranges with equal neighbours joined."""
+    """Return the state batches, which must be sorted, with adjacent ones of the same state joined."""
     joined: list[StateBatch] = []
     for each in ranges:
         if joined and each.continues(joined[-1]):
@@ -158,7 +158,7 @@ class ShareStateRequest(msgspec.Struct, frozen=True, tag="keep"):
 
 
 class ShareStateResponse(msgspec.Struct, frozen=True, tag="kept"):
-    """The result of each operation."""
+    """The result of each operation of a ``ShareStateRequest``."""
 
     results: tuple[StateResult, ...]
 
@@ -205,7 +205,7 @@ class ReserveSlotRequest(msgspec.Struct, frozen=True, tag="reserve_slot"):
 
 
 class ReserveSlotResponse(msgspec.Struct, frozen=True, tag="slot_reserved"):
-    """The leader may deliver ``jobs`` after ``wait_s``."""
+    """The reserved slot: after waiting ``wait_s``, the partition leader may deliver up to ``jobs`` jobs."""
 
     jobs: int
     wait_s: float

@@ -300,7 +300,7 @@ PROBE_TIMEOUT_S = 1.0
 
 
 async def probe(host: str, port: int) -> bool:
-    """Return False only if the port refuses connections.
+    """Return whether a node may be alive: False only if its port refuses connections.
 
     In any doubt (no route, no response) this is True, and the broker's session timeout decides.
     """

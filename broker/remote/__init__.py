@@ -1,1 +1,1 @@
-"""The tasks of tiered storage on a node: uploads, retention, and the replicas that begin at the remote end."""
+"""The tasks of tiered storage on a node: uploads, retention, and restarting replicas after the uploaded records."""

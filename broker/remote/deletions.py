@@ -216,7 +216,7 @@ class DelayedDeletions:
     # --- carrying them out -------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Note deleted topics and carry out notes, until cancelled."""
+        """Write deletion notes for deleted topics, and carry out the notes that are due, until cancelled."""
         backoff = Backoff(FIRST_RETRY_S, HELD_S)
         retry_ms = 0
         while True:
@@ -404,7 +404,7 @@ class DelayedDeletions:
     async def purge(self, name: str, *, is_forced: bool) -> str:
         """Carry out a note without waiting until it is due. Returns the reason for a refusal, or "".
 
-        ``is_forced`` overrides doubts, but not the use by a topic of this cluster. Raises StoreError and LogError.
+        ``is_forced`` overrides every hold but the use by a topic of this cluster. Raises StoreError and LogError.
         """
         for stored in await read_notes(self._store, f"{self._manager.image.cluster_id}/"):
             if stored.name == name:

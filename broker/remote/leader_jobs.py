@@ -74,7 +74,7 @@ class UpdateRefused(StoreError):
 
 @dataclass(frozen=True, slots=True)
 class JobContext:
-    """What the jobs of a node share. ``commit`` returns when the image has the update, and raises UpdateRefused."""
+    """The dependencies of a node's jobs. ``commit`` waits until the image has an update, or raises UpdateRefused."""
 
     manager: ReplicaManager
     store: StoreClient
@@ -335,7 +335,7 @@ class LeaderJobs:
         return same, []
 
     async def _last_of_other_history(self, names: Sequence[PartName], sizes: Mapping[PartName, int]) -> Footer | None:
-        """Return the footer of the last part with records that the log lacks. Later parts may be mere leftovers."""
+        """Return the footer of the last of ``names`` whose batches differ from the log's, or None if there is none."""
         for name in reversed(names):
             footer = await self._listed_footer(name, sizes[name])
             if footer is not None and not await self._has_batches_of(footer):
@@ -377,7 +377,7 @@ class LeaderJobs:
         return data
 
     async def _take_next(self, footers: Sequence[Footer]) -> None:
-        """Commit the parts of an interrupted upload. They must stay, since a copy of the cluster may use them."""
+        """Add the parts of an interrupted upload to the pointer. They must stay: a copy of the cluster may use them."""
         for footer in footers:
             is_usable = self._replica.log.config.is_tiered and footer.part.leader_epoch <= self.epoch
             if is_usable and is_next_part(footer, self.pointer):
@@ -431,7 +431,7 @@ class LeaderJobs:
             raise RemoteUnavailable(f"{whole} is damaged: {error}") from error
 
     async def _chain(self, pointer: RemotePointer, last: Footer, names: dict[PartName, int]) -> RemotePointer | None:
-        """Return a pointer whose newest part is ``last``, or None if its chain does not continue ``pointer``."""
+        """Return a pointer whose newest part is ``last``, or None if the parts up to it do not continue ``pointer``."""
         numbers, first_number = {name.number for name in names}, last.part.number
         while first_number - 1 in numbers:  # retention has deleted the others, the oldest first
             first_number -= 1

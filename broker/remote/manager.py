@@ -91,14 +91,14 @@ _Slot = tuple[Replica, bool]
 
 
 class _DelayedSweep(NamedTuple):
-    """The repetition of a sweep. It finds the uploads that had timed out, and completed after that sweep."""
+    """A second sweep, due at ``due_s``. It finds uploads that timed out, but completed after the first sweep."""
 
     due_s: float
     first_number: int
 
 
 class _ExpiredParts(NamedTuple):
-    """The parts below a number, which retention has removed from the log, and when they may be deleted."""
+    """The parts numbered below ``below_number``, which have expired. They may be deleted from ``due_s`` on."""
 
     below_number: int
     due_s: float
@@ -368,7 +368,7 @@ class RemoteLogManager:
             return True  # the upload waits for the disk, or reports the error
 
     def _retain(self, replica: Replica, state: _Leadership, pointer: RemotePointer) -> None:
-        """Apply the retention of the whole log. If a job is needed and cannot start, the next pass tries again."""
+        """Apply retention to a log's local and remote records. If a needed job cannot start, the next pass retries."""
         local = replica.log
         if local.config.is_restoring or not (local.config.is_tiered or pointer.has_records):
             return

@@ -62,7 +62,7 @@ NO_STORE = "this node has no remote store: start it with --remote URL"
 
 
 def open_store(stack: ExitStack, settings: Settings, storage: Storage, clock: Clock, rng: RandomSource) -> RemoteStore:
-    """Return the store in the settings, with threads that end with ``stack``. Raises ConfigError.
+    """Return the remote store that the settings name, with threads that end with ``stack``. Raises ConfigError.
 
     This sends no request: a node starts while its store is down.
     """

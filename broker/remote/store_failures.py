@@ -43,7 +43,7 @@ class StoreFailures:
             state.logged_s, state.logged_code, state.unlogged, state.is_logged_as_failing = now_s, code, 0, True
 
     def clear(self, activity: str, *, older_than_s: float = 0.0) -> bool:
-        """Clear an activity's failure and return True. If it is younger than ``older_than_s``, only return False."""
+        """Clear an activity's failure, unless it is more recent than ``older_than_s``. Returns False in that case."""
         state = self._activities.get(activity)
         if state is not None and self._now_s() - state.failed_s < older_than_s:
             return False

@@ -59,7 +59,7 @@ class AbsentReplicas:
         return sorted(running.difference(state.offline))
 
     def notice_for(self, replica: Replica, follower: BrokerId, acknowledged: int | None) -> RemovalNotice | None:
-        """Return the notice for a follower that fetches below the leader's removals, or None if it may read."""
+        """Return the notice for a follower that fetches below ``Removals.below``, or None if it may read records."""
         stored, state = replica.log, self._image().partition(replica.topic_id, replica.partition)
         if acknowledged == stored.removals.count or not self.has_notices():
             return None

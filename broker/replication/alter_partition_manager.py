@@ -66,7 +66,7 @@ class _Proposal(NamedTuple):
 
 
 class AlterPartitionManager:
-    """Shrinks and expands the ISR of all partitions that this broker leads. The quorum compares and sets (KIP-497)."""
+    """Proposes ISR changes for the partitions led here. The quorum applies each as a compare-and-set (KIP-497)."""
 
     def __init__(
         self,
@@ -148,7 +148,7 @@ class AlterPartitionManager:
         return is_whole
 
     def _discount_stall(self, now_s: float) -> None:
-        """Give the followers back the time by which this check is late. Their fetches may be waiting unread."""
+        """If this check is late, do not count the delay as lag of followers, whose fetches may be waiting unread."""
         late_s, self._checked_s = now_s - self._checked_s - self._rest_s - CHECK_INTERVAL_S, now_s
         if late_s > STALL_S:
             for replica in self._manager.replicas.values():
@@ -192,7 +192,7 @@ class AlterPartitionManager:
             )
 
     def _epoch_of(self, leader: PartitionLeader, member: BrokerId) -> BrokerEpoch:
-        """Return the broker epoch of the incarnation that fetches from this leader: only its log is known (KIP-903)."""
+        """Return the broker epoch in which ``member`` fetches from this leader (KIP-903), else its registered one."""
         follower = leader.followers.get(member)
         if follower is not None and follower.session is not None:
             return follower.session.broker_epoch

@@ -1,7 +1,7 @@
 """Re-replicates damaged replicas while the node runs.
 
-A damaged replica is offline, and another one leads. This sets the damaged log aside, and lets the quorum know that the
-broker follows again. Then an empty log takes its place, and gets everything from the leader.
+A damaged replica is offline, and another one leads. This module sets the damaged log aside, and lets the quorum know
+that the broker follows again. Then an empty log takes its place, and gets everything from the leader.
 
 | the replica is | next step |
 |---|---|
@@ -135,7 +135,7 @@ class DamagedReplicas:
         return isinstance(response, ListOffsetsResponse) and response.partitions[0].offset is not None
 
     def _may_set_aside(self, name: TopicPartition) -> bool:
-        """Return whether a damaged log may be set aside and copied again: at most TIMES_MAX times a day. Counts it.
+        """Return whether a damaged log may be set aside again, at most TIMES_MAX times a day. If so, count this time.
 
         The limit is per log and not per directory, because one mistake or failure often damages many logs.
         """

@@ -29,13 +29,13 @@ R = TypeVar("R")
 
 
 class DirectorySpace(NamedTuple):
-    """The file system of a log directory. ``room_bytes`` is what moves may write there."""
+    """The disk usage of a log directory's file system. ``room_bytes`` is how much replica moves may write there."""
 
     usage: DiskUsage
     room_bytes: int
 
     def bytes_above(self, share: float) -> float:
-        """Return by how much the file system is fuller than this share of its size. Negative if it is not."""
+        """Return the used bytes beyond the fraction ``share`` of the file system's size; negative if it is below."""
         return self.usage.kept_bytes - share * self.usage.total_bytes
 
     def share(self) -> float:
@@ -80,7 +80,7 @@ class DirectoryBalancer:
         self._is_blocked = False
 
     def report(self) -> DirectoryStatus | None:
-        """Return the state for a heartbeat, or None if nothing moves or is blocked."""
+        """Return the status for a heartbeat, or None if there is no automatic move and no full directory is stuck."""
         status = DirectoryStatus(self._moves.automatic_count, self._is_blocked)
         return status if any(status) else None
 
@@ -124,7 +124,7 @@ class DirectoryBalancer:
             self._is_blocked = any(self._logs.home_of(replica.name) in self._logs.full for replica in replicas)
 
     def _measure(self, directories: Sequence[LogManager], strays: Collection[Path]) -> dict[Path, DirectorySpace]:
-        """Return each directory's space. Blocks. A newly replaced one gets no room: it may be a bare mount point."""
+        """Return each directory's space. Blocks. A just replaced disk gets no room: it may be a bare mount point."""
         devices = {each.path: self._storage.disk_space(each.path).device for each in directories}
         spaces = {}
         for each in directories:

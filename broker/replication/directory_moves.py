@@ -1,7 +1,7 @@
 """Moves this broker's replicas between its log directories, one at a time, in the order in which they were requested.
 
 The metadata does not know a broker's log directories, so a move concerns no other node. The requests are in memory
-only: a restart ends all moves that have not switched.
+only: a restart ends all moves whose replica has not switched to its copy yet.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ RETRY_S = 0.1
 
 @dataclass(slots=True, eq=False)
 class RequestedMove:
-    """A requested move of a replica to ``target``. ``move`` is None while it waits for other replicas."""
+    """A requested move of a replica to ``target``. ``move`` is None while it is queued behind other moves."""
 
     replica: Replica
     target: LogManager
@@ -39,12 +39,12 @@ class RequestedMove:
 
     @property
     def copied_bytes(self) -> int:
-        """Size of the segments that the copy has."""
+        """The size of the segments that were copied to the target directory so far."""
         return 0 if self.move is None else self.move.copy.size_bytes
 
     @property
     def offset_lag(self) -> int:
-        """About how many offsets the copy lacks."""
+        """About how many offsets remain to be copied to the target directory."""
         partition_log = self.replica.log
         copied_to = Offset(0) if self.move is None else self.move.copy.end_offset
         return max(0, partition_log.log_end_offset - max(copied_to, partition_log.local_start_offset))

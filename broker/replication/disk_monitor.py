@@ -22,7 +22,7 @@ MEASURE_S = 10.0
 
 
 class DiskMonitor:
-    """Has the measurements for the next heartbeat. The responses to heartbeats drive it, so it needs no timer."""
+    """Measures disk usage and replica sizes for the next heartbeat. Heartbeat responses trigger it, not a timer."""
 
     def __init__(
         self, manager: ReplicaManager, logs: LogDirectories, storage: Storage, run_blocking: RunBlocking

@@ -157,7 +157,7 @@ class LogCleaner:
         await self.checkpoint()
 
     async def offload(self, partition_log: PartitionLog) -> None:
-        """Delete the segments that a tiered log no longer needs, because its pointer has changed."""
+        """Apply local retention to a tiered log at once. Call this when its ``RemotePointer`` has changed."""
         count = partition_log.segment_count
         await self._retain_log(partition_log)
         if partition_log.segment_count < count:
@@ -202,7 +202,7 @@ class LogCleaner:
         )
 
     async def _load_timestamps(self, partition_log: PartitionLog) -> None:
-        """Load and cache the segments' timestamps without blocking the event loop. Their next use reports errors."""
+        """Load and cache the segments' timestamps off the event loop. Errors are left to their next reader."""
         with suppress(LogError, OSError):
             await self._loader.read(partition_log.facts)
 
@@ -234,7 +234,7 @@ class LogCleaner:
         return count > SEGMENTS_AT_ONCE
 
     def _set_aside(self, partition_log: PartitionLog, count: int) -> list[Segment]:
-        """Remove the first segments, also on a full disk. Raises LogError."""
+        """Detach and return the first ``count`` segments. On a full disk, the active one may stay. Raises LogError."""
         try:
             return partition_log.detach_first(count)
         except StorageFull as full:
@@ -280,7 +280,7 @@ class LogCleaner:
             self._garbage.extend((due_s, path) for path in segment.paths)
 
     async def empty_garbage(self) -> None:
-        """Remove the unused files that are due."""
+        """Delete the files of discarded segments whose deletion delay has passed."""
         now_s = self._clock.monotonic()
         due = [path for due_s, path in self._garbage if due_s <= now_s]
         self._garbage = deque(entry for entry in self._garbage if entry[0] > now_s)
@@ -350,7 +350,7 @@ class LogCleaner:
         )
 
     async def _try_to_clean(self, partition_log: PartitionLog, plan: CleaningPlan) -> bool:
-        """Compact one log. Returns whether it is cleaner now."""
+        """Compact one log, and log any error. Returns whether the compaction made progress."""
         name, moves = partition_log.topic_partition, partition_log.moves
         try:
             return await self._clean(partition_log, plan)
@@ -443,7 +443,7 @@ class LogCleaner:
         return self._others.awaited(partition_log) if self._others is not None and is_in_use else []
 
     async def _announce(self, partition_log: PartitionLog, removed_below: Offset | None) -> bool:
-        """Store that compaction removes tombstones and markers below this offset. Returns False if they must stay.
+        """Persist that tombstones and markers below ``removed_below`` may be gone. Returns False if they must stay.
 
         Raises OSError.
         """
@@ -466,7 +466,7 @@ class LogCleaner:
             await self._run_blocking(lambda: removals.store(directory))
 
     async def _sync_swap(self, partition_log: PartitionLog, new: Segment) -> None:
-        """Make a prepared swap durable. On OSError it is abandoned, since a log with a pending swap cannot move."""
+        """Make a prepared segment swap durable. On OSError, abandon it: a pending swap would block directory moves."""
         try:
             await self._run_blocking(lambda: self._storage.sync_directory(partition_log.directory))
         except OSError:

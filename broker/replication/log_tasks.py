@@ -114,7 +114,7 @@ class LogRemover:
         await removed
 
     def prioritize(self, name: TopicPartition) -> None:
-        """Remove this log with the next call if it is queued, because a new partition needs its directory's name."""
+        """Move this log to the front of the removal queue, because a new partition needs its directory's name."""
         if name in self._queued:
             self._queued.move_to_end(name, last=False)
 
@@ -153,7 +153,7 @@ RETRY_S = 1.0
 
 
 class DeletionWriter:
-    """Writes the log start offsets of all replicas, once for all that changed meanwhile.
+    """Checkpoints the log start offsets of all replicas. Changes made during one write share the next write.
 
     ``write_all`` writes the checkpoint, and ``report`` is called for each replica afterwards.
     """

@@ -40,7 +40,7 @@ AT_ONCE = 500
 
 
 class Replicas(Protocol):
-    """What this module needs of the ReplicaManager, which explains the methods."""
+    """The part of ``ReplicaManager`` that this module uses. The methods are documented there."""
 
     image: MetadataImage
     run_blocking: RunBlocking
@@ -76,7 +76,7 @@ class MirrorTruncations:
         return replica in self._working or bool(self._unapplied(replica))
 
     def begin(self, replica: Replica) -> None:
-        """Apply the truncations to a replica without a role, and then let the manager give it one."""
+        """Start applying the truncations to a replica without a role. Afterwards the manager gives it a role."""
         if unapplied := self._unapplied(replica):
             replica.uncommit(unapplied[0].offset)
         if replica not in self._working:

@@ -255,7 +255,7 @@ class Replica:
     ) -> AppendResult:
         """Append one batch of a producer. Raises ApiError; then nothing was written.
 
-        ``need_all`` is true for acks=all, which needs min.insync.replicas. The others are explained at
+        ``need_all`` is true for acks=all, which needs min.insync.replicas. The other arguments are explained at
         ``PartitionLog.append_as_leader``.
         """
         leader = self.require_leader() if self.leader is None else self.leader
@@ -471,7 +471,7 @@ class Replica:
             self.wake_readers()
 
     def set_pointer(self, pointer: RemotePointer, remote: RemoteRecords | None) -> None:
-        """Apply the committed pointer to the log's remote records. ``remote`` reads them, or is None if none exist."""
+        """Give the log its committed ``RemotePointer``. ``remote`` reads the remote records; None if there are none."""
         start, self.pointer = self.log.log_start_offset, pointer
         self.log.set_remote(pointer, remote)
         self._high_watermark = max(self._high_watermark, self.log.log_start_offset)
@@ -804,7 +804,7 @@ def response_of(replica: Replica, leader: PartitionLeader, size: int, diverging:
 
 
 def refusal(replica: Replica, fetch: FetchPartition, error: ErrorCode, message: str) -> FetchResult:
-    """Count an error, and return the response, with the partition's leader if this broker knows it (KIP-951)."""
+    """Count a refused read, and return its error response, which names the partition's leader if known (KIP-951)."""
     replica.traffic.reads += 1
     replica.traffic.refused_reads += 1
     return FetchResult(
@@ -845,9 +845,9 @@ def read_as_follower(
 ) -> PartitionRead:
     """Read a partition as its follower, up to the high watermark known here.
 
-    If ``committed`` is true, the records end below the last stable offset that follows from it.
+    If ``committed`` is true, the records end below this replica's last stable offset.
 
-    A consumer that names its leader epoch must have the same one. Older clients name none and are served too (KIP-320).
+    A consumer's leader epoch must equal this replica's (KIP-320). Older clients send none, and are served too.
     Every error sends the consumer back to the leader, because only the leader can detect truncations.
     """
     log = replica.log

@@ -71,7 +71,7 @@ Facts = Mapping[BrokerId, ReplicaFacts]
 
 
 class View(NamedTuple):
-    """What is compared of one replica. ``digests`` has the first offset of each range with its digest."""
+    """One replica's data for the comparison. ``digests`` has the first offset and the digest of each offset range."""
 
     digests: tuple[tuple[int, bytes], ...]
     hanging: frozenset[tuple[ProducerId, Offset]]  # its open transactions that have ended on another replica
@@ -185,7 +185,7 @@ class ReplicaComparison:
             await self._steps.work.stop()
 
     async def handle(self, request: ScrubRequest) -> ScrubResponse:
-        """Begin or continue a client's scrub, or a leader's step. Raises ApiError."""
+        """Start or poll a client's scrub, or one step that the partition's leader requests. Raises ApiError."""
         if not self._has_level():
             raise level_too_low("a scrub needs", REPLICA_COMPARISON_LEVEL)
         if isinstance(request, ScrubReplicaRequest):

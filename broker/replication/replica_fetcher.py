@@ -280,7 +280,7 @@ class ReplicaFetcher:
             self._fail_stream(error)
 
     def _fail_stream(self, error: Exception) -> None:
-        """End the stream after a bug, because the next one names all partitions again."""
+        """Log an unexpected exception and end the stream. The next stream recovers by naming all partitions again."""
         log.error("replica.stream.failed", leader=self.leader, exc_info=error)
         self._end(LinkLost(repr(error)))
 
@@ -492,7 +492,7 @@ class ReplicaFetcher:
                 self._absent.note_fresh_start(replica, log_end, notice)
 
     def _cut(self, key: TopicIdPartition, replica: Replica, step: FollowerStep) -> None:
-        """Truncate the log or start it anew, and fetch from there."""
+        """Truncate or reset the log as ``step`` says, and fetch from its new end."""
         try:
             if self._postpones(key, replica, step.truncate_to):
                 return
@@ -600,7 +600,7 @@ class ReplicaFetcher:
 
 
 class _Named:
-    """A partition in the leader's fetch session: its number, its role when added, and the log's last epoch."""
+    """A partition in the fetch session: its number in short messages, and its role and last epoch when added."""
 
     __slots__ = ("follower", "is_dropped", "key", "last_epoch", "number", "replica")
 
@@ -620,7 +620,7 @@ class _Named:
         self.is_dropped = False  # after an error, the next fetch must be a full one; data may still be in flight
 
     def is_continued(self) -> bool:
-        """Return whether a fetch in the short form is enough: only the log's end has changed, and may be reported."""
+        """Return whether a short fetch is enough: only the log end has changed, and it is synced if it must be."""
         replica, follower = self.replica, self.follower
         log = replica.log
         return (
@@ -633,7 +633,7 @@ class _Named:
 
 
 def _taken(keys: dict[TopicIdPartition, Any]) -> list[TopicIdPartition]:
-    """Remove the first partitions, as many as one request names, and return them."""
+    """Remove and return the first NAMED_AT_ONCE partitions of ``keys``, which is the limit for one request."""
     taken = list(islice(keys, NAMED_AT_ONCE))
     for key in taken:
         del keys[key]
@@ -647,7 +647,7 @@ def _is_below_segments(replica: Replica, batches: Buffer) -> bool:
 
 
 def _is_empty_ahead(replica: Replica, result: FetchResult) -> bool:
-    """Return whether the log is empty, and begins above the leader's end. It has no epochs to show that divergence.
+    """Return whether the log is empty, and begins above the leader's log end. No leader epoch can reveal this.
 
     That happens if an earlier leader had moved the start of its empty log, and the present one had not learned it.
     """

@@ -275,9 +275,9 @@ class ReplicaManager:
         return None if replica is None or replica.log is not partition_log else replica.high_watermark
 
     def fork_of(self, partition_log: PartitionLog) -> Offset | None:
-        """Return the offset from which on a mirror may still truncate committed records. None: it is not mirrored.
+        """Return the first offset that a mirror may still truncate although it is committed, or None if not mirrored.
 
-        These records must neither replace older ones in a compaction, nor be uploaded.
+        The records from there on must neither replace older ones in a compaction, nor be uploaded.
         """
         if not partition_log.config.mirror_writer:
             return None
@@ -285,7 +285,7 @@ class ReplicaManager:
         return Offset(0 if origin is None else origin.fork(partition_log.topic_partition.partition))
 
     def log_start_changed(self, partition_log: PartitionLog) -> None:
-        """Let the consumers of a log know its new start."""
+        """Wake the waiting fetches of a log's consumers, because its log start offset has changed."""
         replica = self.replicas.get(TopicIdPartition(partition_log.topic_id, partition_log.topic_partition.partition))
         if replica is not None:
             replica.wake_readers()
@@ -492,7 +492,7 @@ class ReplicaManager:
         self._throttle(replica, topic, state)
 
     def _config_of(self, topic: Topic) -> LogConfig:
-        """Return the effective configs of the topic's logs. Topics with equal settings share them."""
+        """Return the effective configs of the topic's logs. Topics with equal settings share one ``LogConfig``."""
         if self._configs_under is not self.image.broker_configs or len(self._configs) > CONFIGS_KEPT:
             self._configs, self._configs_under = {}, self.image.broker_configs
         may_tier = bool(self.image.remote.store_id) and topic.name not in INTERNAL_TOPICS
@@ -564,7 +564,7 @@ class ReplicaManager:
     def restart_log(
         self, replica: Replica, offset: Offset, epochs: Sequence[EpochStart], producers: list[SnapshotEntry]
     ) -> None:
-        """Drop a non-leader's log and restart it at ``offset``, after its remote records: ``Replica.restart_at``."""
+        """Drop a non-leader's log, and restart it at ``offset``, the end of its remote records. See ``restart_at``."""
         self._unfollow(replica)
         try:
             replica.restart_at(offset, epochs, producers)
@@ -573,7 +573,7 @@ class ReplicaManager:
         self._report(replica)
 
     def complete(self, replica: Replica, leader_start: Offset) -> None:
-        """Resume a follower whose first segments are missing. It starts anew if the leader's log begins earlier."""
+        """Resume a follower whose first segments are missing. Its log is dropped if the leader's log begins earlier."""
         if replica.log.local_start_offset <= leader_start:
             replica.log.accept_start()
         else:
@@ -596,7 +596,7 @@ class ReplicaManager:
         await self.run_blocking(self.logs.checkpoint_log_starts)
 
     def _report(self, replica: Replica) -> None:
-        """Make a follower fetch, so that its leader learns the log's state. A log with missing segments does not."""
+        """Make a follower fetch, so that its leader learns the log's state. Does nothing if segments are missing."""
         if replica.follower is not None and self.fetchers is not None and replica.log.missing_from is None:
             self.fetchers.follow(replica)
 
@@ -694,7 +694,7 @@ class ReplicaManager:
             self._log_leaderships()
 
     def _check_start(self, replica: Replica) -> None:
-        """Note a log whose first segments are missing, unless the remote store has their records."""
+        """Mark a replica as incomplete if its first segments are missing, unless the remote store has their records."""
         opened, pointer = replica.log, self.image.remote.pointer(replica.topic_id, replica.partition)
         if opened.missing_from is None:
             return

@@ -198,7 +198,7 @@ class PartitionLeader:
         return moved
 
     def log_starts(self) -> list[tuple[BrokerId, Offset]]:
-        """Return the followers with the start offsets of their logs, as far as known."""
+        """Return each follower with the log start offset that it has last reported, or 0 if it has reported none."""
         return [(replica, follower.log_start) for replica, follower in self.followers.items()]
 
     def all_start_at(self, offset: Offset) -> bool:
@@ -224,8 +224,8 @@ class PartitionLeader:
     def is_throttled(self, replica: BrokerId) -> bool:
         """Return whether replication to ``replica`` is throttled (KIP-73).
 
-        That is so until the replica is in sync, if the topic throttles this leader or, without such a choice, if a
-        reassignment adds the replica.
+        A replica in the ISR never is. For others, ``throttles`` (from the topic's config) decides. If that is None, the
+        replicas that a reassignment adds are throttled.
         """
         chosen = replica in self.adding if self.throttles is None else self.throttles
         return chosen and replica not in self.isr.committed
@@ -378,7 +378,7 @@ class PartitionFollower:
         )
 
     def note_position(self, log_end: int) -> None:
-        """Note that the next fetch names this offset."""
+        """Note that the next fetch is at ``log_end``. ``is_repeated`` needs to know if the last fetch was there too."""
         if log_end == self._fetch_offset:
             self._repeated_offset = log_end
         self._fetch_offset = log_end

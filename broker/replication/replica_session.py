@@ -68,7 +68,7 @@ RESPONSE_PARTITIONS_MAX = 500
 
 
 class CachedPartition:
-    """One partition of a session, in one leader epoch. ``leader`` is the leader object of this epoch."""
+    """One partition of a fetch session, in one leader epoch. ``leader`` is the ``PartitionLeader`` of this epoch."""
 
     __slots__ = ("fetch", "leader", "number", "replica", "sent", "sent_high_watermark", "sent_log_start", "session")
 
@@ -145,7 +145,7 @@ class ReplicaSession:
             self._name(fetch)
 
     def receive_short(self, positions: list[ShortPosition]) -> None:
-        """Apply a request in the short form. The follower has named all its partitions before."""
+        """Apply a request in the short form, which has only partitions that an earlier full request has named."""
         self.clock.heard_at_s = self._time.monotonic()
         for number, offset in positions:
             entry = self._entries.get(number)
@@ -264,7 +264,7 @@ class ReplicaSession:
         return results, parts
 
     def _read(self, entry: CachedPartition, budget: int, is_first: bool) -> Content:
-        """Return the next batches of a ready partition. There are none if it is refused, or must wait."""
+        """Return the next batches of a ready partition, or nothing if the partition gets an error or must wait."""
         replica, leader, fetch = entry.replica, entry.leader, entry.fetch
         if replica.leader is not leader:
             message = f"{replica.name} has a new leader epoch"
@@ -439,7 +439,7 @@ class FollowerStream:
             self._stop()
 
     def _set_timer(self) -> None:
-        """Set the timer that successive fetches share to this deadline. If it fires early, ``_poll`` sets it again."""
+        """Set the long poll's timer to ``_due_s``. Later fetches reuse it; if it fires early, ``_poll`` resets it."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer, self._timer_due_s = self._loop.call_at(self._due_s, self._expire), self._due_s

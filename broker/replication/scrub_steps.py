@@ -222,7 +222,7 @@ class ScrubSteps:
 
     @staticmethod
     async def _unless_deleted(replica: Replica, segment: Segment, reading: Awaitable[None]) -> None:
-        """Ignore the errors of a segment that retention has deleted. The leader sees that by the new log start."""
+        """Await ``reading``, ignoring errors if the segment was deleted. The leader sees that by the new log start."""
         try:
             await reading
         except (LogError, OSError):

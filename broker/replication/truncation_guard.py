@@ -30,7 +30,7 @@ log = structlog.get_logger(__name__)
 
 
 class TruncationGuard:
-    """Judges the truncations of one broker's followers that would remove committed records."""
+    """Decides whether this broker's followers may truncate committed records, and saves a copy of those they drop."""
 
     def __init__(self, image: Callable[[], MetadataImage], ask: Ask, logs: Logs) -> None:
         self.dropped = 0
@@ -44,7 +44,7 @@ class TruncationGuard:
         yield "ottla_log_committed_dropped", "Committed offsets that followers dropped for a new leader", self.dropped
 
     def refuses(self, replica: Replica, truncate_to: Offset, leader_high_watermark: Offset | None) -> bool:
-        """Return whether the follower must keep its records, and call ``depose``."""
+        """Return whether the follower must refuse the truncation. If so, the caller must call ``depose``."""
         image = self._image()
         state = image.partition(replica.topic_id, replica.partition)
         # With an empty ELR no other candidate is known to have all committed records, as after an unclean election.
@@ -54,7 +54,7 @@ class TruncationGuard:
         return committed_above(replica, truncate_to) > 0 and (leader_high_watermark or 0) <= truncate_to
 
     async def depose(self, replica: Replica, follower: PartitionFollower, truncate_to: Offset) -> None:
-        """Tell the leader to give up its replica. If it does not, its next response causes another call."""
+        """Tell the leader to take its replica out of service. If it does not, its next response causes another call."""
         problem = f"it lacks the committed offsets {truncate_to} to {replica.high_watermark - 1}, which a follower has"
         log.error("replica.leader_lacks_records", partition=str(replica.name), leader=follower.leader, problem=problem)
         position = replica.topic_id, replica.partition, follower.leader_epoch

@@ -58,7 +58,7 @@ def raise_file_limit() -> int:
 
 
 class FileBudget:
-    """Divides the limit of open files between logs and connections. Logs must use ``storage``, which counts theirs."""
+    """Divides the limit of open files between logs and connections. Logs must open their files through ``storage``."""
 
     def __init__(self, clock: Clock, limit: int = LIMIT_MAX) -> None:
         self.limit = limit
@@ -80,7 +80,7 @@ class FileBudget:
         return max(0, self.segments_max * 3 // 4 - max(replicas, self.storage.open_files))
 
     def _admit_segments(self, directory: Path, count: int, is_new_log: bool) -> None:
-        """Raise OSError unless so many more segments may be opened. Any thread may call this."""
+        """Raise OSError unless ``count`` more segments may be opened. Any thread may call this."""
         files_max = self.segments_max * 15 // 16 if is_new_log else self.segments_max
         # Groups and transactions must continue.
         if directory.name.rpartition("-")[0] in INTERNAL_TOPICS:
@@ -98,7 +98,7 @@ class FileBudget:
         return ""
 
     def note_refusal(self, what: str, problem: str = "") -> None:
-        """Count a refusal, and log it at a limited rate."""
+        """Count a refused "connection", "topic" or "segment" (``what``), and log it at a limited rate."""
         self._refusals[what] += 1
         now_s = self._clock.monotonic()
         if now_s >= self._quiet_until_s.get(what, now_s):
@@ -133,7 +133,7 @@ def _next_descriptor() -> int:
 
 @dataclass(frozen=True, slots=True)
 class Budgets:
-    """A node's memory for clients, and its open files."""
+    """A node's budgets: of memory for clients, and of open files."""
 
     memory: MemoryBudget
     files: FileBudget

@@ -62,7 +62,7 @@ class _Queue:
 
 
 class Reservation:
-    """Some bytes of the budget, or none. It can be used many times. As a context manager it is released at the end.
+    """A reusable claim on bytes of the budget, at first on none. As a context manager it is released at the end.
 
     ``on_granted`` is called when a reservation is granted for which ``reserve`` has returned False.
     """
@@ -109,7 +109,7 @@ class Reservation:
         return False
 
     def try_resize(self, size: int) -> bool:
-        """Reserve ``size`` bytes if they are free now. Otherwise keep the current ones, and return False."""
+        """Resize the reservation to ``size`` bytes if that needs no wait. Otherwise keep its size, and return False."""
         queue = self._queues[bisect_left(SIZE_CLASSES, size)]
         if queue.waiting or not self._budget.has_capacity(queue, size):
             return False
@@ -117,7 +117,7 @@ class Reservation:
         return True
 
     def hold(self, size: int) -> None:
-        """Count ``size`` bytes instead of any earlier ones, without waiting."""
+        """Set the reservation to ``size`` bytes at once, even if that exceeds the budget."""
         before, self.size = self.size, size
         self._queue.held_bytes -= before
         self._queue = self._queues[bisect_left(SIZE_CLASSES, size)]

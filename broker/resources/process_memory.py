@@ -89,7 +89,7 @@ Python's lists of free objects, which costs throughput. So the default stays whi
 
 
 class GcFreezer:
-    """Freezes what survives a full collection, from ``start`` on."""
+    """Hides the objects that survive a full garbage collection from later ones (``gc.freeze``), from ``start`` on."""
 
     def __init__(self, growth_max: int = GROWTH_MAX, new_objects: int = NEW_OBJECTS) -> None:
         self._growth_max = growth_max
@@ -100,7 +100,7 @@ class GcFreezer:
         self._thresholds = gc.get_threshold()
 
     def start(self) -> None:
-        """Freeze all present objects, which are mostly loaded modules, and from now on the survivors."""
+        """Freeze all present objects, mostly loaded modules, and from now on the survivors of each full collection."""
         gc.freeze()
         self._alive = gc.get_freeze_count()
         self._plan(self._alive)

@@ -69,7 +69,7 @@ class Permits:
         self._renewal: asyncio.Task[None] | None = None
 
     def are_available(self, callback: Callable[[], None]) -> bool:
-        """Return whether a job may be delivered now. Otherwise ``callback`` is called in its turn when one may."""
+        """Return whether a job may be delivered now. If not, ``callback`` is queued until there are permits again."""
         if self.left > 0 and self._clock.monotonic() <= self._until_s:
             return True
         self.left = 0

@@ -210,7 +210,7 @@ class InFlightRecords:
     # --- the order of keys -------------------------------------------------------------------------------------------
 
     def _offer(self, offset: Offset) -> None:
-        """Queue the first unfinished job of a key for acquisition, which happens once its own state allows that."""
+        """Queue the first unfinished job of a key for acquisition. It is acquired only once it is available."""
         if offset not in self._jobs:
             self._jobs[offset] = InFlightRecord()
         heappush(self._available, offset)
@@ -287,7 +287,7 @@ class InFlightRecords:
     # --- the stored state --------------------------------------------------------------------------------------------
 
     def restore(self, stored: StateResult, cut: Offset | None, now_s: float, now_ms: int) -> None:
-        """Restore the state of the previous leader. Each held job gets a full lock from now on.
+        """Restore the state of the previous leader. The lock of each held job restarts with its full duration.
 
         From ``cut`` on, the log has diverged from that leader's, so the stored state of these offsets is discarded.
         """
@@ -341,7 +341,7 @@ class InFlightRecords:
     ) -> None:
         """Add the scanned records at ``offsets`` as jobs. Other offsets from ``next_scan_offset`` to ``end`` are done.
 
-        ``delayed`` has the delivery time (ms) of those that have one. Only an ordered queue needs their ``keys``.
+        ``delayed`` has the delivery time (ms) of each delayed record. Only an ordered queue needs their ``keys``.
         """
         at = self.end
         if (
@@ -517,7 +517,7 @@ class InFlightRecords:
         return job.attempts >= self._limits().attempts_max or job.acquisition >= ACQUISITIONS_MAX
 
     def unacquire(self, jobs: Sequence[AcquiredRange]) -> None:
-        """Undo acquisitions in the step in which they were decided, because these jobs are not sent after all."""
+        """Undo acquisitions whose jobs will not be sent after all. Call this without an await after ``acquire``."""
         for acquired in reversed(jobs):
             run = self._runs.find(acquired.first)
             if run is not None:
@@ -686,7 +686,7 @@ class InFlightRecords:
 
     @property
     def next_lock_s(self) -> float:
-        """The time at which the next lock ends, or an earlier one."""
+        """The time at which the next lock expires, or an earlier time. Infinite if no expiry is scheduled."""
         return self._locks[0][0] if self._locks else inf
 
     def next_event(self, now_s: float, now_ms: int) -> float | None:
@@ -735,7 +735,7 @@ def _job_of(run: AcquiredRun) -> InFlightRecord:
 
 
 def _together_after_expiries(job: InFlightRecord, attempts_max: int) -> int:
-    """Return how many jobs a worker may have at once with the next attempt of this one, or 0 for any number.
+    """Return the most jobs that a worker may hold together with the next attempt of ``job``, or 0 for no limit.
 
     A worker that dies loses all its jobs, so each of them is suspected. One crash is ordinary. After the second, the
     number halves with each attempt. The last attempt is alone, so only the job that crashes its worker ends as dead.

@@ -77,7 +77,7 @@ class KeyOrder:
         return None
 
     def longest(self, count: int) -> list[tuple[bytes, Offset, int]]:
-        """Return the keys with the most blocked jobs, each as its first bytes, its first job and its blocked count."""
+        """Return the ``count`` keys with the most blocked jobs, as (key prefix, first job's offset, blocked jobs)."""
         keys = nlargest(count, self._jobs.items(), key=lambda item: len(item[1]))
         return [
             (name[:KEY_BYTES_SHOWN], Offset(jobs[0]), len(jobs) - 1)

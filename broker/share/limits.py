@@ -43,13 +43,13 @@ class ShareLimits(msgspec.Struct, frozen=True, kw_only=True):
 def value_for_all_groups(settings: Settings, name: str) -> str:
     """Return the value of a group config that a group has not set.
 
-    The node's setting for ``share.x.ms`` is ``group.share.x.ms``. If there is none, it is the default.
+    The node's setting for ``share.x.ms`` is ``group.share.x.ms``. Without such a setting, the config's default applies.
     """
     return str(getattr(settings, f"group_{name.replace('.', '_')}", NEWEST_GROUP_CONFIGS[name].default))
 
 
 def share_limits(configs: Mapping[str, str], settings: Settings) -> ShareLimits:
-    """Return the limits of a group. ``configs`` are its own ones, which the image has in ``group_configs``."""
+    """Return the limits of a group. ``configs`` are those set on the group, from the image's ``group_configs``."""
 
     def text(name: str) -> str:
         if name in configs:  # level 2 has stored blanks around some values

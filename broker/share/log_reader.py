@@ -39,7 +39,7 @@ WINDOW_BYTES = 2 << 20
 
 
 class _Parsed:
-    """A batch, whose records are only parsed one by one if a worker gets some of them."""
+    """A decompressed batch. The positions of its records are only parsed when a worker gets a part of the batch."""
 
     def __init__(self, batch: RecordBatch) -> None:
         self.batch = batch
@@ -105,7 +105,7 @@ class ShareLogReader:
     def scan(
         self, in_flight: InFlightRecords, now_ms: int, *, committed: bool, wanted: int = 1, max_bytes: int = 0
     ) -> bool:
-        """Scan further records until there is a job. Returns whether another scan may find more.
+        """Scan further records until a job is available. Returns True if none is yet, but another call may find one.
 
         If there are fewer new jobs than ``wanted``, the scan continues, up to ``max_bytes`` of records. With
         ``committed``, records of open transactions are left for later, and those of aborted ones are no jobs. Raises
@@ -171,7 +171,7 @@ class ShareLogReader:
                 return
 
     def _add_pieces(self, in_flight: InFlightRecords, parsed: _Parsed, pieces: Iterator[Piece], now_ms: int) -> None:
-        """Add the next records of a batch, and note if some are left for the next step."""
+        """Add the next records of a batch to ``in_flight``. If the scan's limit is reached, keep the rest for later."""
         offsets: list[Offset] = []
         delayed: dict[Offset, int] = {}
         keys: list[bytes | None] = []
@@ -242,7 +242,7 @@ class ShareLogReader:
         return next(RecordBatch.parse(rebuilt(parsed.batch, parsed.data, [span], compressed=False)).records())
 
     def timestamp_ms(self, offset: Offset) -> int | None:
-        """Return the time of the batch that contains an offset, or None if there is none. Raises ApiError."""
+        """Return the base timestamp of the batch with ``offset``, or None if there is none. Raises ApiError."""
         if not self._replica.log.log_start_offset <= offset < self._replica.high_watermark:
             return None
         found = next(whole_batches_in(self._read(offset, 1, self._replica.high_watermark)), None)
@@ -255,9 +255,9 @@ class ShareLogReader:
         return self._sampled_ms
 
     def cut(self, acquired_ranges: Sequence[AcquiredRange], max_bytes: int) -> SlicedBatches:
-        """Return the batches with these jobs, which are sorted, and with no others. Raises ApiError.
+        """Return batches with only the records of ``acquired_ranges``, which must be sorted. Raises ApiError.
 
-        They have at most ``max_bytes``, or one larger job.
+        The batches have at most ``max_bytes`` in total, unless the first job alone is larger.
         """
         result = SlicedBatches([], [], [], [])
         left = list(reversed(acquired_ranges))
@@ -347,7 +347,7 @@ def _close(result: SlicedBatches, parsed: _Parsed, spans: list[RecordSpan]) -> N
 
 
 def _delayed(parsed: _Parsed, columns: DecodedColumns) -> dict[Offset, int]:
-    """Return the records that have a delivery time, and these times."""
+    """Return the delivery time in milliseconds, by offset, of each record that has the DELIVER_AT header."""
     if not parsed.may_have_delays:
         return {}
     times = {}

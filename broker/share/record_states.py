@@ -50,7 +50,7 @@ class InFlightRecord:
 
     @property
     def attempts(self) -> int:
-        """The number of acquisitions that count."""
+        """The number of acquisitions that count towards the delivery limit."""
         return self.acquisition - self.uncounted
 
 
@@ -215,7 +215,7 @@ class AcquiredRun:
 
 
 class AcquiredRuns:
-    """Runs that do not overlap, in the order of their offsets."""
+    """``AcquiredRun`` objects that do not overlap, in the order of their offsets."""
 
     def __init__(self) -> None:
         self._runs: list[AcquiredRun] = []
@@ -276,7 +276,7 @@ class UndeliveredRanges:
 
     @property
     def next(self) -> range:
-        """The first job, and those that follow it without a gap."""
+        """The offsets of the first range of adjacent undelivered jobs."""
         return self._ranges[0]
 
     def add(self, first: Offset, end: Offset) -> None:
@@ -295,7 +295,7 @@ class UndeliveredRanges:
             self._ranges.appendleft(range(end, found.stop))
 
     def put_back(self, first: Offset, last: Offset) -> None:
-        """Add jobs before all others again."""
+        """Put the jobs from ``first`` to ``last`` back at the front, because their acquisition was undone."""
         self._count += last + 1 - first
         if self._ranges and self._ranges[0].start == last + 1:
             self._ranges.appendleft(range(first, self._ranges.popleft().stop))

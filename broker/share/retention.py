@@ -27,13 +27,13 @@ class ConsumedRetention:
         self._queues = queues
 
     async def run(self) -> None:
-        """Delete what is done, repeatedly, until cancelled."""
+        """Call ``trim`` every TRIM_S, until cancelled."""
         while True:
             await asyncio.sleep(TRIM_S)
             self.trim()
 
     def trim(self) -> None:
-        """Delete what all groups have finished now."""
+        """In each partition that this node leads, delete the records that all its retention groups have finished."""
         for topic in self._manager.image.topics.values():
             groups = groups_of(topic.configs.get(RETENTION_GROUPS, ""))
             for number in range(len(topic.partitions)) if groups else ():

@@ -145,7 +145,7 @@ class SharePartition:
 
     @property
     def is_idle(self) -> bool:
-        """Whether this can be unloaded, and loaded again later, without any loss."""
+        """Whether this share partition can be unloaded, and loaded again later, without any loss."""
         return not (self._waiters or self._commit_waiters or self._writing or self._dead_lettering) and (
             self.in_flight is None or not (self.in_flight.held or self.in_flight.archiving or self.in_flight.is_changed)
         )
@@ -345,7 +345,7 @@ class SharePartition:
         self._try_complete()
 
     def state_changed(self) -> None:
-        """Write what was decided, and give jobs to the requests that wait."""
+        """Schedule a write of the changes to the share coordinator, update the timer, and serve waiting fetches."""
         self._write_soon()
         self._arm()
         if self._waiters:
@@ -397,7 +397,7 @@ class SharePartition:
             self._context.tasks.begin(self._write(), f"write-jobs-{self.replica.name}")
 
     async def _write(self) -> None:
-        """Write until nothing is left. What is decided in the same turn of the loop shares a write."""
+        """Write changes to the share coordinator until none is left. Those of one event loop turn share a write."""
         in_flight = self.in_flight
         assert in_flight is not None
         try:
@@ -441,7 +441,7 @@ class SharePartition:
     # --- time --------------------------------------------------------------------------------------------------------
 
     def _arm(self) -> None:
-        """Set the timer to the next lock or delay that ends. One that is too early does no harm."""
+        """Set the timer to the next end of a lock or a delay. A timer that is set to an earlier time is kept."""
         if self.closed is not None or self.in_flight is None:
             return
         if (

@@ -118,7 +118,7 @@ class DelayedShareFetch:
         self.end()
 
     def end(self) -> None:
-        """Wait no longer."""
+        """End the wait, so that the fetch responds with what it has."""
         if not self.over.done():
             self.over.set_result(None)
 
@@ -460,7 +460,7 @@ class SharePartitionManager:
     async def _decide(
         self, acknowledgements: Sequence[AcknowledgementBatch]
     ) -> tuple[list[ErrorCode], list[SharePartition]]:
-        """Apply acknowledgements, in one step unless a partition is loading. Returns results and touched partitions."""
+        """Apply acknowledgements. Returns their results and the share partitions touched. Only a load is awaited."""
         results: list[ErrorCode] = []
         touched: dict[SharePartition, None] = {}
         for each in acknowledgements:
@@ -506,7 +506,7 @@ class SharePartitionManager:
         return ShareFetchResult(sent, refused, available, confirmed(acknowledgements, results, errors), is_throttled)
 
     async def _wait_for_reservation(self, fetch: ShareFetch) -> bool:
-        """If the fetch has no wait time, briefly await its group's pending rate slot. Returns whether there was one."""
+        """If the fetch has no wait time, briefly await its group's slot reservation. Returns whether it waited."""
         permits = self._permits.get(fetch.keys[0].group) if fetch.keys and not fetch.wait_s else None
         if permits is None or permits.response is None:
             return False
@@ -572,7 +572,7 @@ class SharePartitionManager:
             share_partition.configs_changed()
 
     async def drain(self) -> None:
-        """Stop acquiring jobs, and wait until acquisitions are committed. A leader change could leave them locked."""
+        """Stop acquiring jobs and await pending commits, so that a leader change leaves no undelivered job locked."""
         for share_partition in (loaded := self.all()):
             share_partition.is_draining = True
         await committed(loaded)

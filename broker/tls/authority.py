@@ -50,7 +50,7 @@ class Authority(NamedTuple):
 
 
 def authority_of(secret: bytes) -> Authority:
-    """Return the CA of the cluster with this secret. It takes 0.1 s by intent. Raises ShortSecret."""
+    """Derive the CA from the cluster's secret. That is deliberately slow (scrypt, 0.1 s). Raises ShortSecret."""
     if len(secret) < CA_SECRET_BYTES_MIN:
         raise ShortSecret(f"the cluster's secret has {len(secret)} bytes; a CA needs {CA_SECRET_BYTES_MIN}")
     seed = hashlib.scrypt(secret, salt=b"ottla certificate authority 1", n=1 << 15, r=8, p=1, maxmem=64 << 20, dklen=32)
@@ -91,7 +91,7 @@ def node_certificate(authority: Authority, subject: str, names: Iterable[str], u
 
 
 def worker_key(pem: str) -> ec.EllipticCurvePublicKey | None:
-    """Return the public key in a text, or None if it has none of the curve P-256."""
+    """Return the public key in ``pem``, or None unless it is a valid key on the curve P-256."""
     try:
         key = load_pem_public_key(pem.encode())
     except (ValueError, UnsupportedAlgorithm):

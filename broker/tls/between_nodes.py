@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class NodesContext(ssl.SSLContext):
-    """The context for connections to nodes whose certificates have a name that begins with ``uri``."""
+    """A client TLS context that accepts only certificates with a URI name that begins with ``uri``."""
 
     uri: str
 
@@ -37,7 +37,7 @@ NodesContext.sslobject_class = _ToNode
 def nodes_context(loaded: LoadedCertificate) -> ssl.SSLContext:
     """Return the context with which this node connects to others.
 
-    Certificates of the cluster's own CA name the cluster and the node. Others must have the host's name.
+    Certificates of the cluster's own CA name the cluster and the node. A certificate of another CA must name the host.
     """
     return trusting_context(loaded.uri, loaded.ca)
 

@@ -49,7 +49,7 @@ class CertificateSource(Protocol):
 
 
 class ConfiguredFiles:
-    """The files that the settings name."""
+    """A ``CertificateSource`` that reads the certificate, key and CA files that the settings name."""
 
     def __init__(self, files: CertificateFiles, clients: ClientCertificates = NO_CLIENT_AUTH) -> None:
         self._files = files

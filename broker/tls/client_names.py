@@ -111,7 +111,7 @@ def common_name(certificate: Mapping[str, Any]) -> str:
 
 
 class ClientCertificates(NamedTuple):
-    """The ports' demands for client certificates: OFF, OPTIONAL or REQUIRED. ``rules`` are for foreign CAs."""
+    """Whether each port asks for client certificates (OFF, OPTIONAL, REQUIRED), and the rules that map DNs to users."""
 
     kafka: str = OFF
     http: str = OFF

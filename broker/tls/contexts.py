@@ -1,7 +1,7 @@
 """Builds TLS contexts from files, and tries them before they are used.
 
-A context is never changed: the CAs that are loaded into one add up, and none is forgotten. After a change of the files
-there is another one.
+A context is never changed, because a CA that was loaded into it cannot be removed again. When the files change, a new
+context is built.
 """
 
 import hashlib
@@ -37,7 +37,7 @@ class CertificateFiles(NamedTuple):
 
 
 class LoadedCertificate(NamedTuple):
-    """A certificate that can be used: the context of a server, and when it expires. ``names`` are those of the host.
+    """A tested certificate, with its server contexts and its expiry. ``names`` are its host names and IP addresses.
 
     ``ca`` has the CAs of the nodes as PEM. None stands for those that this machine trusts. ``uri`` is the name of the
     node if the cluster's own CA has issued the certificate, or "". ``kafka`` is the context for the Kafka ports, which
@@ -60,7 +60,7 @@ class BadCertificate(ConfigError):
 
 
 def load(files: CertificateFiles, clients: ClientCertificates = NO_CLIENT_AUTH) -> LoadedCertificate:
-    """Read the files, and try the certificate as a client would. Raises BadCertificate."""
+    """Load the files, and test the certificate with a TLS handshake in this process. Raises BadCertificate."""
     server = _server(files)
     try:
         shown = _shown(server, client_context(files.ca))
@@ -123,7 +123,7 @@ def _explain_error(error: ssl.SSLError, files: CertificateFiles) -> str:
 
 
 def client_context(ca: Path | None) -> ssl.SSLContext:
-    """Return a context that trusts these CAs, and does not compare the host's name. Raises BadCertificate."""
+    """Return a client context that trusts ``ca`` (None: system CAs) and ignores host names. Raises BadCertificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.check_hostname = False

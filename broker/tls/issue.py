@@ -20,7 +20,7 @@ BAD_KEY = "the public key is not a P-256 key in PEM format"
 
 
 class CertificateRequest(msgspec.Struct, frozen=True):
-    """A certificate to issue. The results are ``ca.pem`` and ``node.pem`` in ``directory``. The latter has the key."""
+    """A certificate to issue. It is written with its key to ``node.pem`` in ``directory``, and the CA to ``ca.pem``."""
 
     secret: bytes
     other: bytes | None  # another secret, whose CA is trusted, too
@@ -40,14 +40,14 @@ class NotIssued(Exception):
 
     @property
     def is_bad_key(self) -> bool:
-        """Whether the reason is the public key of a worker."""
+        """Whether the request failed because its ``worker_key`` is invalid."""
         return str(self) == BAD_KEY
 
 
 def issue(request: CertificateRequest, mark: str = "") -> str:
     """Let another process issue a certificate, and wait for it. Blocks. Raises NotIssued.
 
-    ``mark`` becomes the first line of the file. Returns the certificate if it is that of a worker.
+    ``mark`` becomes the first line of ``node.pem``. Returns the certificate if the request has a ``worker_key``.
     """
     request = msgspec.structs.replace(request, mark=mark)
     command = [sys.executable, "-P", "-m", "ottla.broker.tls.issue"]
@@ -81,7 +81,7 @@ def make(request: CertificateRequest) -> None:
 
 
 def _write(path: Path, content: bytes) -> None:
-    """Replace a file, which only its owner can read."""
+    """Replace a file atomically. Only its owner can read the new file."""
     temporary = path.with_name(path.name + ".tmp")
     with suppress(FileNotFoundError):
         temporary.unlink()

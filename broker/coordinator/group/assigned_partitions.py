@@ -18,7 +18,7 @@ SHARED_MAX = 64
 class AssignedPartitions(Set[TopicIdPartition]):
     """An immutable set of partitions, stored by topic.
 
-    An operation takes a step of the interpreter for each topic, not for each partition. The other operand may be any
+    A set operation loops in Python over the topics, not over the partitions. The other operand may be any
     set of partitions.
     """
 
@@ -112,7 +112,7 @@ class AssignedPartitions(Set[TopicIdPartition]):
         return ((topic_id, tuple(sorted(self.topics[topic_id]))) for topic_id in sorted(self.topics))
 
     def encode(self) -> bytes:
-        """Return the set as records contain it. The bytes are cached, so a thread can encode them in advance."""
+        """Encode the set for a coordinator record. The bytes are cached, so a thread can encode them in advance."""
         if self._encoded is None:
             topics = [topic_id_bytes(topic_id) + _encoded(self.topics[topic_id]) for topic_id in sorted(self.topics)]
             self._encoded = uvarint(len(topics) + 1) + b"".join(topics)

@@ -408,7 +408,7 @@ class ClassicProtocol:
     def _send_assignments(self, group: ClassicGroup, now_s: float) -> list[GroupReply]:
         """Send the assignment, which has been written, to all members that wait for it.
 
-        The others have the rest of the rebalance timeout to request it. After that they lose their partitions.
+        The other members must send SyncGroup within the rebalance timeout, or they lose their partitions.
         """
         replies: list[GroupReply] = []
         for member in group.members.values():

@@ -40,7 +40,7 @@ MAY_FOLLOW: dict[ClassicGroupState, frozenset[ClassicGroupState]] = {
 
 @dataclass(slots=True)
 class ClassicMember:
-    """One member. ``joining`` and ``syncing`` are its waiting requests."""
+    """A member of a classic group. ``joining`` and ``syncing`` are its pending JoinGroup and SyncGroup requests."""
 
     member_id: str
     instance_id: str | None
@@ -139,7 +139,7 @@ class ClassicGroup:
         return GroupRecord(GroupKey(GROUP, self.group_id), value)
 
     def read_topics(self) -> set[str] | None:
-        """Return the members' subscribed topics. None means: not a stable group of consumers, or not decodable."""
+        """Return the subscribed topics. None if this is no stable group of consumers, or they cannot be decoded."""
         if self.protocol_type != CONSUMERS or self.state is not ClassicGroupState.STABLE:
             return None
         topics: set[str] = set()

@@ -231,7 +231,7 @@ def state_of(group: ConsumerGroupState) -> str:
 
 
 def as_topics(partitions: AssignedPartitions) -> tuple[TopicPartitions, ...]:
-    """Return partitions by topic, as responses contain them."""
+    """Group partitions by topic, in the form that responses use."""
     return tuple(TopicPartitions(topic_id, numbers) for topic_id, numbers in partitions.by_topic())
 
 
@@ -309,7 +309,7 @@ def _change_identity(
 ) -> bool:
     """Return whether the topics that a member with a pattern may see differ between its old and its new identity.
 
-    If so, its partitions are revoked at once, since the next target may take a while, unless ``before`` is unknown.
+    If so, and ``before`` is not None, the member's partitions are revoked at once: the next target may take a while.
     """
     if topics.visibility(before) == topics.visibility(now):
         return False

@@ -110,7 +110,7 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
             )
 
     async def first_target(self, group_id: str, member_epoch: int) -> bool:
-        """Wait briefly for a one-member group's target assignment. Returns whether it is newer than the member's."""
+        """Wait briefly for a one-member group's target assignment. Returns whether its epoch is above the member's."""
         task, group = self._assigning.get(group_id), self.state.groups.get(group_id)
         if not isinstance(group, ConsumerGroupState | ShareGroupState) or len(group.members) != 1:
             return False
@@ -308,8 +308,8 @@ PAUSE_S = 0.5
 class ShareStateInitializer:
     """Initializes and deletes share state as the records of share groups require, and retries until it succeeds.
 
-    After a crash, the group's next coordinator resumes. It acts only on committed records, so that no group loses state
-    because of a decision that is itself lost.
+    After a crash, the group's next coordinator resumes the work. Only committed records are acted on, so that no group
+    loses state because of a decision that is itself lost.
     """
 
     def __init__(self, states: Persister) -> None:
@@ -618,7 +618,7 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
 class GroupProgress(NamedTuple):
     """A group with the number of its members, and its committed offsets in topics that exist.
 
-    ``assigned`` has the partitions of its members. With the consumer protocol, they are in ``assigned_by_id``.
+    ``assigned`` has the partitions of its members. A consumer group has them in ``assigned_by_id`` instead.
     """
 
     group_id: str
@@ -636,9 +636,9 @@ GROUP_AS_OFFSETS = 8
 def progress_in_pieces(
     tables: Sequence[GroupTable], groups_max: int, offsets_max: int, of_group_max: int
 ) -> Iterator[list[GroupProgress]]:
-    """Yield the first groups by name: at most ``groups_max``, with at most ``offsets_max`` partitions in total.
+    """Yield the progress of the first ``groups_max`` groups by name, with at most ``offsets_max`` partitions in total.
 
-    They come in pieces, between which the tables may change. A group with more than ``of_group_max`` partitions is left
+    The tables may change between two yielded lists. A group with more than ``of_group_max`` partitions is left
     out, since it would block the event loop for too long.
     """
     found: list[GroupProgress] = []

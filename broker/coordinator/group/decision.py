@@ -125,7 +125,7 @@ _LIMITS = {
 
 
 def limits_with(limits: GroupLimits, configs: Mapping[str, str]) -> GroupLimits:
-    """Return the limits of a group that has these configs of its own."""
+    """Return ``limits`` with the values that a group's own ``configs`` override."""
     if not configs:
         return limits
     return replace(

@@ -48,7 +48,7 @@ class GroupTable:
     """The groups of one partition, with their offsets and limits.
 
     ``find_topic`` looks up a topic in the newest image. The coordinator increments ``topics_version`` when topics are
-    created, deleted or get more partitions. ``changed_names`` has their names for each of the last versions. The
+    created, deleted or get more partitions. ``changed_names`` has those topics' names for each recent version. The
     coordinator increments ``permissions_version`` when ``visibility_of`` may have other results.
     """
 

@@ -20,7 +20,7 @@ of all topics in memory."""
 class _Matched(NamedTuple):
     """The topic names that match a pattern.
 
-    ``among`` has all topics at the time of the match, and ``image`` the number of changes of the topics until then.
+    ``among`` has all topics at the time of the match, and ``image`` counts how often the topics had changed by then.
     """
 
     among: Mapping[str, Any]

@@ -144,7 +144,7 @@ def check_own_epoch(
 
 
 def check_size(members: int, size_max: int, setting: str) -> None:
-    """Raise ApiError if a group with so many members cannot take another one. ``setting`` is the limit's name."""
+    """Raise ApiError if a group of ``members`` members is full. ``setting`` is the name of the limit ``size_max``."""
     if members >= size_max:
         raise ApiError(
             ErrorCode.GROUP_MAX_SIZE_REACHED, f"the group already has {size_max} members, the limit of {setting}"

@@ -167,7 +167,7 @@ def _subscription(group: ClassicGroup, member: ClassicMember) -> tuple[MemberVal
 
 
 def metadata_of(session_timeout_ms: int, protocols: Iterable[JoinProtocol]) -> ClassicMetadata:
-    """Return what a member sent when it joined with the classic protocol."""
+    """Return the session timeout and protocols of a classic member's JoinGroup request, in the form that is stored."""
     return ClassicMetadata(session_timeout_ms, tuple((each.name, bytes(each.metadata)) for each in protocols))
 
 
@@ -352,7 +352,7 @@ class MixedProtocol:
     def _admit(
         self, decision: ConsumerGroupDecision, request: JoinGroupRequest, member_id: str
     ) -> tuple[tuple[str, ...], str | None] | None:
-        """Add the member, or let it replace a static member. Returns its previous subscription, or None."""
+        """Add the member, or let it replace a static member. Returns its previous subscription; None if it is new."""
         group, instance_id = decision.group, request.group_instance_id
         owner = None if instance_id is None else group.instances.get(instance_id)
         if owner is not None and not request.member_id:

@@ -36,7 +36,7 @@ class PendingOffsets:
         return self.groups.get(group_id, {})
 
     def add(self, producer_id: ProducerId, group_id: str, where: TopicPartitionKey, value: CommittedOffset) -> None:
-        """Note an offset of a producer's transaction, in place of an earlier one."""
+        """Add a pending offset of a producer's transaction, replacing the producer's earlier one for the partition."""
         waiting = self.groups.setdefault(group_id, {}).setdefault(where, {})
         waiting.pop(producer_id, None)  # so that the new one is the last
         waiting[producer_id] = value
@@ -159,7 +159,7 @@ def fetch(
 ) -> tuple[FetchedOffset, ...]:
     """Return committed offsets in the requested order, or all of them, sorted.
 
-    If the request wants stable ones, those that a transaction may still change get an error instead.
+    With ``require_stable``, a partition with a pending offset of a transaction gets UNSTABLE_OFFSET_COMMIT instead.
     """
     held = offsets.of(request.group_id)
     waiting = offsets.pending.of(request.group_id)
@@ -210,8 +210,8 @@ def _fetched(
 def _is_of_current(where: TopicPartitionKey, value: CommittedOffset, find_topic: FindTopic) -> bool:
     """Return whether the offset belongs to the topic that has this name now.
 
-    A missing topic was deleted: this node cannot merely lag, because the metadata log has its election as coordinator
-    after the creation of every topic with earlier commits.
+    A topic that the image lacks was deleted. The image cannot be too old, because this node's election as coordinator
+    follows, in the metadata log, the creation of every topic with earlier commits.
     """
     found = find_topic(where[0])
     return found is not None and value.topic_id in (None, found[0])

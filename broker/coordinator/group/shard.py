@@ -81,7 +81,7 @@ class GroupCoordinatorShard(GroupTable):
         self._assign_later: AssignLater | None = None
 
     def defer_large_targets(self, assign_later: AssignLater) -> None:
-        """Leave the targets of large groups to ``assign_later``, which uses ``target_input`` and ``set_target``."""
+        """Have ``assign_later`` compute large groups' target assignments, with ``target_input`` and ``set_target``."""
         self._assign_later = self.mixed.assign_later = self.share.assign_later = assign_later
 
     def loaded(self, now_s: float, now_ms: int) -> None:
@@ -156,7 +156,7 @@ class GroupCoordinatorShard(GroupTable):
     def _watched(self, outcome: GroupResult, group_id: str, now_s: float, version: int | None = None) -> GroupResult:
         """Extend ``outcome.accept`` for a consumer group: count a rebalance, and schedule a possible downgrade.
 
-        ``version`` is the version of the topics for which the target was computed.
+        ``version`` is the ``topics_version`` for which the target assignment was computed.
         """
         accept = outcome.accept
 

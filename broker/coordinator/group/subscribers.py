@@ -14,7 +14,7 @@ SubscribedTopics = tuple[tuple[str, ...], str | None]
 
 
 class ResolvedSubscription(NamedTuple):
-    """Members that subscribe to the same topics. ``is_restricted``: ACLs may hide topics from their pattern."""
+    """Members with the same subscribed topics. ``is_restricted`` is true if ACLs may hide matches of their pattern."""
 
     named: tuple[str, ...]
     matched: tuple[str, ...]
@@ -46,7 +46,7 @@ class Subscribers:
         now: SubscribedTopics | None,
         identity: ClientIdentity | None = None,
     ) -> "Subscribers":
-        """Return a copy in which one member's subscription is ``now`` instead of ``before``. None: not a member."""
+        """Return a copy in which a member's subscription is ``now``, not ``before``. None stands for a non-member."""
         entries, identities = dict(self._entries), dict(self.identities)
         identities.pop(member_id, None)
         if before is not None:
@@ -87,7 +87,7 @@ class Subscribers:
         )
 
     def read_any(self, topics: Collection[str], visibility_of: FindVisibility) -> bool:
-        """Return whether a member names one of these topics, or has a pattern for one that it may see."""
+        """Return whether any member subscribes to one of ``topics``, by name or by a pattern that its ACLs allow."""
         for (names, regex), members in self:
             if any(_has(names, topic) for topic in topics):
                 return True

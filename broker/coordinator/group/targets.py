@@ -104,7 +104,7 @@ class TargetInput(NamedTuple):
 
 
 class ComputedTarget(NamedTuple):
-    """A new target, as the members' assignments that have changed. With ``needs_epoch``, the group epoch must rise."""
+    """A new target assignment; ``changes`` has the members that it changes. ``needs_epoch`` demands a new epoch."""
 
     input: TargetInput
     needs_epoch: bool
@@ -152,8 +152,8 @@ def _is_large(group: AssignedGroup[Any], topics: TopicLookup) -> bool:
 def write_target(decision: TargetDecision, computed: ComputedTarget) -> bool:
     """Add the records of a computed target. Returns whether it is the target of the group's present epoch.
 
-    It is dropped if another target was written since its input was taken. In the input's group epoch, it is also
-    dropped if a static member was replaced; in a later one, if the input's epoch already had a target.
+    Nothing is written if, since the input was taken, another target was written or a static member was replaced without
+    a new group epoch. Nor is it if the group epoch has risen, and the input's epoch already had a target.
     """
     group, given = decision.group, computed.input
     is_newest = group.epoch == given.epoch

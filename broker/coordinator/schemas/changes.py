@@ -73,7 +73,7 @@ def look_up(table: SchemaTable, subject: str, found: CompressedVersion | None, *
 
 
 def merged(table: SchemaTable, subject: str, schema: CheckedSchema) -> CheckedSchema:
-    """Return the schema with the metadata and rules that the settings add.
+    """Return the schema merged with the default and override metadata and rules of the subject's settings.
 
     A schema without metadata or rules of its own inherits those of the previous version.
     """
@@ -125,9 +125,9 @@ def register(
 
 
 def _new_id(table: SchemaTable, context: str) -> int:
-    """Return an id that no context has had, because the id in a Kafka record does not name its context.
+    """Return a schema id that no context has had, because the id in a Kafka record does not name its context.
 
-    A context in which an import has used the highest possible id does not count for the others.
+    The ids of another context are ignored if an import there has used the highest possible id.
     """
     highest = table.highest_ids
     return max([highest.get(context, 0), *(each for each in highest.values() if each < ID_MAX)]) + 1
@@ -157,7 +157,7 @@ def _import(
 
 
 def _version(table: SchemaTable, subject: str, schema: CheckedSchema, number: int, schema_id: int) -> SchemaVersion:
-    """Return a new version. If the id is in use, its stored text is kept, which may differ in comments."""
+    """Return a new version. If ``schema_id`` is in use, it gets that id's stored text, which may differ in comments."""
     known = table.with_id(context_of(subject), schema_id)
     return SchemaVersion(
         subject=subject,

@@ -58,15 +58,15 @@ class SchemaCoordinatorContext(CoordinatorContext[SchemaTable, RegistryRecord, S
 
 
 def refused(refusal: RegistryError) -> SchemasResponse:
-    """Return the response with an error."""
+    """Return the HTTP status and JSON body that report a RegistryError."""
     found = {"error_code": refusal.code, "message": str(refusal), "hint": refusal.hint}
     return SchemasResponse(refusal.status, msgspec.json.encode(found))
 
 
 class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
-    """Handles requests to the registry. ``forward`` sends one to the node that leads it.
+    """Handles requests to the registry. ``forward`` sends a request to the node that leads `__schemas`.
 
-    ``confirm`` returns once this node has applied all earlier changes of the metadata, and raises ApiError.
+    ``confirm`` returns once this node has applied all earlier changes of the metadata, or else raises ApiError.
     """
 
     topic_name = SCHEMA_TOPIC

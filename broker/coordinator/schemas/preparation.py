@@ -149,7 +149,7 @@ class Preparation:
         *,
         deleted: bool,
     ) -> CompressedVersion | None:
-        """Return the newest version that has this schema, perhaps written differently."""
+        """Return the subject's newest version with this schema or an equivalent one, or None."""
         found = changes.find(table, subject, schema, deleted=deleted)
         if found is not None or schema.has_more:
             return found

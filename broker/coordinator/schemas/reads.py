@@ -112,7 +112,7 @@ def existing(table: SchemaTable, subject: str, *, deleted: bool = False) -> list
 
 
 def version_at(table: SchemaTable, subject: str, text: str, *, deleted: bool = False) -> CompressedVersion:
-    """Return the version that a path names. Raises RegistryError."""
+    """Return the subject's version that ``text`` names, a number or "latest". Raises RegistryError."""
     number = version_number(text)
     found = existing(table, subject, deleted=deleted)
     for version in reversed(found):
@@ -211,7 +211,7 @@ def _resolve(table: SchemaTable, text: str, request: RegistryRequest) -> _Resolv
 
 
 def _differ(by_context: dict[str, list[CompressedVersion]]) -> bool:
-    """Return whether an id may mean different schemas in these contexts. References count as a difference."""
+    """Return whether an id may mean different schemas in these contexts: digests differ, or there are references."""
     versions = [found[0] for found in by_context.values()]
     return any(each.md5 != versions[0].md5 or each.references for each in versions[1:])
 

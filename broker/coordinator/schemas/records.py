@@ -222,7 +222,7 @@ def identity(md5: str, metadata: SchemaMetadata | None, rule_set: RuleSet | None
 
 
 def encode_key(record: RegistryRecord) -> bytes:
-    """Return the key. Its fields have the order that other registries expect."""
+    """Encode a record's key as JSON. Its fields have the order that other registries expect."""
     key: dict[str, Any] = {"keytype": record.kind}
     if record.subject:
         key["subject"] = record.subject
@@ -232,7 +232,7 @@ def encode_key(record: RegistryRecord) -> bytes:
 
 
 def encode_value(record: RegistryRecord) -> bytes | None:
-    """Return the value, or None for a deletion."""
+    """Encode a record's value as JSON. Returns None for a tombstone."""
     return None if record.value is None else msgspec.json.encode(record.value)
 
 

@@ -36,12 +36,12 @@ class RegistryRequest(NamedTuple):
 
     @property
     def context(self) -> str:
-        """The context of the parameter ``subject``, in which an id has its meaning."""
+        """The schema context that the URL parameter ``subject`` names, in which a schema id is looked up."""
         return context_of(self.query.get("subject", ""))
 
 
 def parse_request(request: SchemasRequest) -> RegistryRequest:
-    """Parse a request. A context before its path becomes a part of the subject's name."""
+    """Parse a request. If its path begins with a schema context, the subject's name is qualified with that context."""
     context, path = split_path(request.path)
     query = dict(request.query)
     match path:
@@ -100,7 +100,7 @@ def version_number(text: str) -> int | None:
 
 
 def check_subject(subject: str) -> str:
-    """Return the name. Raises RegistryError if no subject can have it."""
+    """Return ``subject`` unchanged. Raises RegistryError if it is not a valid name for a subject."""
     name = without_context(subject)
     if not name or name in ("__GLOBAL", "__EMPTY") or not subject.isprintable():
         raise RegistryError(42208, f"{subject[:100]!r} cannot be the name of a subject")

@@ -23,7 +23,7 @@ class ResponseCache:
         self._size = 0
 
     def get(self, request: SchemasRequest) -> SchemasResponse | None:
-        """Return the response to a request, if it is known."""
+        """Return the cached response to a GET request, or None. A request that a node has forwarded gets None."""
         if request.method != "GET" or request.passed_on:
             return None
         until_s, response = self._responses.get(_key(request), (0.0, None))
@@ -49,7 +49,7 @@ def _key(request: SchemasRequest) -> CacheKey:
 
 
 def _is_fixed(request: SchemasRequest) -> bool:
-    """Return whether the request is for the schema of an id or GUID, or for owners that need not be current."""
+    """Return whether the request is cacheable: for a schema by id or GUID, or for its subjects, which may be stale."""
     if request.path[:1] == (OWNERS,):
         return "current" not in request.query and not {"latest", "-1"} & set(request.path[-1:])
     _, path = split_path(request.path)

@@ -38,7 +38,7 @@ ZSTD_LEVEL = 3
 
 
 class SchemaCompressor:
-    """Compresses texts. Those before the dictionary is trained are compressed without it."""
+    """Compresses schema texts with a zstd dictionary. The first texts train it, and are compressed without it."""
 
     def __init__(self) -> None:
         self._first: list[bytes] = []
@@ -113,7 +113,7 @@ class CompressedVersion(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         return identity(self.md5, self.metadata, self.rule_set)
 
     def whole(self, *, deleted: bool) -> SchemaVersion:
-        """Return the version as it is stored."""
+        """Return the uncompressed ``SchemaVersion``, with its flag ``deleted`` set as given."""
         return SchemaVersion(
             subject=self.subject,
             version=self.version,
@@ -147,7 +147,7 @@ class ContextIds:
 
 
 class SchemaTable:
-    """The registry's state. ``changes`` counts the records, so that a slow decision can see whether it is outdated."""
+    """The registry's state. ``changes`` counts replayed records, so a slow decision can see that it is outdated."""
 
     def __init__(self) -> None:
         self.timers: Timers[str] = Timers()
@@ -237,7 +237,7 @@ class SchemaTable:
         return [version for _, version in found if deleted or not version.deleted]
 
     def at(self, subject_version: SubjectVersion) -> CompressedVersion | None:
-        """Return a version, also a deleted one."""
+        """Return the version with this subject and number, even if it is soft-deleted, or None."""
         return self._subjects.get(subject_version[0], {}).get(subject_version[1])
 
     def with_id(self, context: str, schema_id: int) -> list[CompressedVersion]:

@@ -19,7 +19,7 @@ class ShareSummary(NamedTuple):
 
 
 class SinceTimestamp(NamedTuple):
-    """The first record with this timestamp or a later one; if there is none, the end."""
+    """A start position: the first record with this timestamp or a later one, or else the end of the partition."""
 
     timestamp_ms: int
 

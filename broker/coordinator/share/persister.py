@@ -207,10 +207,10 @@ async def write_progress(
     stored: ShareSnapshot,
     state_epoch: int | None = None,
 ) -> None:
-    """Replace the group's share state in a partition by ``stored``, acting as its leader. Raises ApiError.
+    """Replace a share partition's state by ``stored``, acting as the partition's leader in ``epoch``. Raises ApiError.
 
-    The records of all jobs must have been written in leader epochs up to ``epoch``. If ``state_epoch`` is given and the
-    state has another one, nothing is written.
+    The records of all jobs must have been written in leader epochs up to ``epoch``. If ``state_epoch`` is given and
+    differs from the current state epoch, FENCED_STATE_EPOCH is raised.
     """
     present = _checked(await states.execute_with_retries(ReadState(key, epoch)))
     if state_epoch not in (None, present.state_epoch):

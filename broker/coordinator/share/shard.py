@@ -86,7 +86,7 @@ class ShareUpdate(NamedTuple):
 
 
 class StateRecord(NamedTuple):
-    """A record with its key. The value None removes the state."""
+    """A record of `__share_group_state`. If ``value`` is None, it deletes the state of the share partition ``key``."""
 
     key: SharePartitionKey
     value: ShareSnapshot | ShareUpdate | None
@@ -341,7 +341,7 @@ class ShareCoordinatorShard:
             _update(state, value)
 
     def note_offset(self, record: StateRecord, offset: Offset) -> None:
-        """Note the offset of a record that was replayed just now."""
+        """Note the offset of a record that was just replayed, if it is a snapshot. ``needed_from`` uses it."""
         if isinstance(record.value, ShareSnapshot) and record.key in self.states:
             self.states[record.key].snapshot_at = offset
 

@@ -105,7 +105,7 @@ class AddPartitionsManager:
         self._newest: dict[ProducerId, _Transaction] = {}  # the producer that began last comes last
 
     def use(self, replica: Replica, producer: ProducerId, epoch: ProducerEpoch) -> bool:
-        """Note that a producer writes to a partition. Returns whether it was added to the transaction in advance."""
+        """Note a producer's write to a partition. Returns whether the partition is already in the transaction."""
         known = self._newest.get(producer)
         if known is None or known.epoch < epoch:
             known = self._begin(producer, _Transaction(epoch, known))

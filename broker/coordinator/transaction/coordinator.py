@@ -177,7 +177,7 @@ class TransactionCoordinatorContext(
 
 
 class _Decided:
-    """Waits until decisions are committed."""
+    """Calls ``begin`` with the transactional ids ``names`` once their PREPARE records are committed."""
 
     def __init__(self, begin: Callable[[list[str]], None], names: list[str]) -> None:
         self._begin = begin
@@ -209,8 +209,8 @@ _FATAL = frozenset({ErrorCode.INVALID_PRODUCER_ID_MAPPING, ErrorCode.INVALID_TXN
 class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
     """Coordinates the transactions of this broker's transactional ids.
 
-    ``end`` writes the markers of a decided transaction. ``new_id`` returns an unused producer id, and raises ApiError.
-    ``confirm`` returns once this node has applied all earlier changes of the metadata, and raises ApiError. Commits
+    ``end`` writes the markers of a decided transaction. ``new_id`` returns an unused producer id, or raises ApiError.
+    ``confirm`` returns once this node has applied all earlier changes of the metadata, or raises ApiError. Commits
     wait while ``hold`` is active.
     """
 
@@ -278,7 +278,7 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
         """Return ``refusal`` if the quorum confirms that the shard still leads, and otherwise a retriable error.
 
         A deposed coordinator does not know the transactions and epochs that its successor has begun, and a refusal
-        needs no append that would fail.
+        writes no record, so no failed commit would reveal that it is deposed.
         """
         try:
             await self._confirm()

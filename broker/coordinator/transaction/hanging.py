@@ -182,7 +182,7 @@ class HangingTransactions:
     async def end(
         self, hanging: OpenPartitionTransaction, *, commits: bool, coordinator_epoch: int | None = None
     ) -> None:
-        """Write a marker, and return once it is committed. Raises ApiError."""
+        """Write a hanging transaction's commit or abort marker, and wait until it is committed. Raises ApiError."""
         replica, _, transaction = hanging
         if replica.log.config.mirror_writer:
             raise ApiError(ErrorCode.POLICY_VIOLATION, f"{replica.name} is mirrored, so it takes no markers")
@@ -213,8 +213,8 @@ _Key = tuple[Replica, LeaderEpoch, ProducerId, Offset]
 class HangingTransactionMonitor:
     """Queries the coordinators about old transactions in the partitions that this broker leads.
 
-    A new leader checks at once those that began under an earlier one, because an unclean election may have lost their
-    markers. ``timeout_max_s`` is the longest timeout that a producer may request.
+    A new leader at once checks the transactions that began under an earlier leader, because an unclean election may
+    have lost their markers. ``timeout_max_s`` is the longest timeout that a producer may request.
     """
 
     def __init__(self, manager: ReplicaManager, hanging: HangingTransactions, timeout_max_s: float) -> None:
@@ -235,7 +235,7 @@ class HangingTransactionMonitor:
                 log.exception("transactions.not_compared")
 
     async def check(self) -> None:
-        """End the hanging ones among the transactions that are due. Raises ApiError if a coordinator is unavailable.
+        """End those transactions due for a check that are hanging. Raises ApiError if a coordinator is unavailable.
 
         A transaction that its coordinator knows as committed has only lost its marker, and gets it again.
         """

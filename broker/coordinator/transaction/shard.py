@@ -390,7 +390,7 @@ class TransactionShard:
     ) -> TransactionResult:
         """Complete a transaction whose markers are committed, and decide on the requests that waited for this.
 
-        Only one record is written, which has the state after all of them. If a request ends the next transaction, it
+        One record is written, with the state after all these requests. If a request ends the next transaction, it
         and all later requests get no response yet.
         """
         current = completed(self.decided[name], now_ms)

@@ -65,7 +65,7 @@ def begin(decision: ShareGroupDecision, names: Iterable[str], find_topic: FindTo
 
 
 def seek(decision: ShareGroupDecision, topic_id: TopicId, starts: Mapping[int, ShareStartPosition]) -> None:
-    """Record that the share state of these partitions is to be reset."""
+    """Record that the share state of the partitions in ``starts`` must be reset to those start positions."""
     topic = decision.group.progress[topic_id]
     epochs = tuple(epoch + (number in starts) for number, epoch in enumerate(topic.state_epochs))
     _write(decision, {topic_id: replace(topic, state_epochs=epochs, making={**topic.making, **starts})})
@@ -123,7 +123,7 @@ class StateChanges(NamedTuple):
 
 
 def work_of(group: ShareGroupState, enough: float = inf) -> StateChanges:
-    """Return a group's pending initializations and deletions, in whole topics, stopping once there are ``enough``."""
+    """Return a group's pending initializations and deletions. No further topic is added once there are ``enough``."""
     make: list[StateInitialization] = []
     remove: list[StateDeletion] = []
     for topic_id in sorted(group.progress):

@@ -259,7 +259,7 @@ class ShareProtocol:
     ) -> GroupResult:
         """Alter offsets for a mirror, and create the group if necessary. ``epochs`` gets the new state epochs.
 
-        The other partitions of a new topic start at their first records, so that none is skipped.
+        In a topic that is new for the group, partitions that the request omits start at their earliest offsets.
         """
         group_id, find_topic = request.group_id, self._table.find_topic
         group = self.find(group_id, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
@@ -278,7 +278,7 @@ class ShareProtocol:
     def done(
         self, group_id: str, done: StateChanges, waiter: ResponseHandle, left: list[StateChanges], enough: float = inf
     ) -> GroupResult:
-        """Record the completed changes of share state, and append the next ones to ``left``; see ``work_of``."""
+        """Record the completed changes of share state. Once that is replayed, ``left`` gets the next ``work_of``."""
         group = self._table.groups.get(group_id)
         if not isinstance(group, ShareGroupState):
             return GroupResult(replies=[(waiter, _opened(ready=True))])

@@ -57,9 +57,9 @@ class ShareCurrentValue(msgspec.Struct, frozen=True):
 class TopicProgress(msgspec.Struct, frozen=True):
     """The partitions of a topic for which a share group has share state.
 
-    ``state_epochs`` has the state epoch of each partition, by number. A higher one resets the partition. ``making`` has
-    the partitions that may not be initialized yet, with their start positions. If ``deleting`` is true, the state of
-    all partitions is being deleted.
+    ``state_epochs`` has the state epoch of each partition, by number. A higher epoch resets the share state. ``making``
+    has the partitions that may not be initialized yet, with their start positions. If ``deleting`` is true, the state
+    of all partitions is being deleted.
     """
 
     name: str
@@ -149,7 +149,7 @@ def _progress(topics: Mapping[TopicId, TopicProgress]) -> bytes:
 
 @lru_cache(256)
 def _of_partitions(epochs: tuple[int, ...], making: tuple[tuple[int, ShareStartPosition], ...]) -> tuple[bytes, bytes]:
-    """Encode a topic's initializing and initialized partitions, if it has any. Most topics of a group are alike."""
+    """Return a topic's encoded initializing and initialized partitions; each is empty if there are none."""
     topic = TopicProgress("", epochs, dict(making))
     numbers = sorted(topic.making)
     starts = compact_array([_encode_start(topic.making[number]) for number in numbers], i64)

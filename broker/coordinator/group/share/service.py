@@ -52,7 +52,7 @@ class ShareService:
     """Handles requests about share groups.
 
     ``level`` returns the cluster's feature level, and ``confirm`` waits until this node has the newest metadata and is
-    still the coordinator. It raises ApiError if it cannot.
+    still the coordinator. ``confirm`` raises ApiError if it cannot establish that.
     """
 
     def __init__(
@@ -81,7 +81,7 @@ class ShareService:
             return refusal(request, refused.error, str(refused))
 
     async def _heartbeat(self, request: ShareGroupHeartbeatRequest) -> GroupResponse:
-        """Handle a heartbeat. A new member gets its partitions at once if the group's share state is stored soon."""
+        """Handle a heartbeat. If share state is pending, wait briefly for it, so that a new member gets partitions."""
         check_request(request)
         await self._coordinator.admit(request.group_id, request.member_id, len(request.subscribed_topic_names or ()))
         shard, clock = self._coordinator.shard_of(request.group_id), self._coordinator.clock

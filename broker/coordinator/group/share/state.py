@@ -98,7 +98,7 @@ class ShareGroupState(AssignedGroup[ShareMember]):
         return "Stable" if self.members else "Empty"
 
     def check_empty(self) -> None:
-        """Raise ApiError with the names of the members if there are some."""
+        """Raise ApiError, NON_EMPTY_GROUP, if the group has members. The message names them."""
         if self.members:
             hosts = ((name, member.subscription.client_host) for name, member in sorted(self.members.items()))
             named = some_of([f"{name} at {host}" if host else name for name, host in hosts])

@@ -46,7 +46,7 @@ def assign(
 
 
 class _Before:
-    """The former owners of a task: first the member with the active one, then those with copies of its state."""
+    """The former owners of each task: first the member that had it as active, then as standby or warm-up task."""
 
     def __init__(self, processes: Mapping[str, str], current: Mapping[str, TasksByRole]) -> None:
         self._processes = processes

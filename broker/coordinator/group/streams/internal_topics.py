@@ -18,7 +18,7 @@ async def create_missing(
 ) -> StreamsGroupHeartbeatResponse:
     """Create the missing topics that a response names, and return the response for the member.
 
-    After the first failure, the status has the reason. The member's next heartbeat tries again.
+    The first failure stops this, and the response's status gets its reason. The member's next heartbeat tries again.
     """
     failure = ""
     for topic in response.missing_topics:

@@ -178,7 +178,7 @@ def reconcile(
 
 
 def _since(current: StreamsCurrentValue, tasks: TasksByRole, epoch: int) -> dict[TaskId, int]:
-    """Return the epoch from which on the member has each active task. New ones get ``epoch``."""
+    """Return the member epoch in which the member got each active task of ``tasks``. A new task gets ``epoch``."""
     return {task: current.since.get(task, epoch) for task in tasks.active}
 
 

@@ -16,7 +16,7 @@ from ...record_format import RecordCursor, compact, compact_array, i8, i16, i32,
 
 
 class TaskId(NamedTuple):
-    """One task: it reads the partitions with this number of its subtopology's source topics."""
+    """One task of a subtopology. It reads the partition ``partition`` of each of the subtopology's source topics."""
 
     subtopology: str
     partition: int
@@ -78,7 +78,7 @@ def by_subtopology(tasks: Iterable[TaskId]) -> dict[str, list[int]]:
 
 
 def as_ids(tasks: Iterable[TaskId]) -> tuple[TaskIds, ...]:
-    """Return tasks as responses contain them."""
+    """Group tasks by subtopology, in the form that responses use."""
     return tuple(TaskIds(subtopology, tuple(numbers)) for subtopology, numbers in by_subtopology(tasks).items())
 
 

@@ -48,7 +48,7 @@ class ConfiguredTopology(msgspec.Struct, frozen=True):
 
     @property
     def ready_epoch(self) -> int | None:
-        """The topology's epoch if tasks can be assigned."""
+        """The topology's epoch if tasks can be assigned, and otherwise None."""
         return None if self.problem else self.topology.epoch
 
 
@@ -127,7 +127,7 @@ def _partition_counts(topology: Topology, find_topic: FindTopic) -> dict[str, in
 
 
 def _of_repartition_topics(topology: Topology, find_topic: FindTopic) -> dict[str, int]:
-    """Return the number of partitions of each repartition topic, as if none existed.
+    """Return the number of partitions that each repartition topic should have, ignoring whether it exists already.
 
     The number comes from the first subtopology that writes to the topic and has a source with a known partition count.
     Kafka Streams does the same, so topics that it has created itself fit.
