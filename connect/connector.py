@@ -91,7 +91,7 @@ class Source(Connector):
         return False
 
     def shares_resources(self, position: Any) -> bool:
-        """Return whether ``remove`` may harm a source of the same name with ``position`` in another worker group."""
+        """Whether ``remove`` may harm a source of the same name in another worker group, which is at ``position``."""
         return True
 
     async def describe_resources(self) -> str | None:
@@ -149,7 +149,7 @@ class Sink(Connector):
         return False
 
     async def copy_empty_table(self, table: CapturedTable) -> None:
-        """Create the destination table of a CDC table with an empty topic. Called at each start, and if it changes."""
+        """Create the destination of a CDC table whose topic is empty. Called at each start and after schema changes."""
 
     def identity_fields(self, record: Record) -> Sequence[str] | None:
         """Return the fields of the value by which a record replaces earlier ones, or None if they are not known.
@@ -159,9 +159,9 @@ class Sink(Connector):
         return ()
 
     async def write(self, batch: Batch) -> Mapping[tuple[str, int], int] | None:
-        """Store all records. If it raises an error, they are redelivered.
+        """Store all records of a batch. If this method raises an error, they are redelivered.
 
-        If the other system has later records already, it may return the offset after the last one of each partition.
+        If the destination already has later records, this may return the offset after them for each partition.
         """
         raise NotImplementedError
 

@@ -574,7 +574,7 @@ def _in_order(dead_letters: Sequence[DeadLetter]) -> list[DeadLetter]:
 
 
 def _may_follow(dead_letter: DeadLetter, last: DeadLetter) -> bool:
-    """Return whether a dead letter may be newer than the one that ``_in_order`` has put last."""
+    """Whether a dead letter may be newer than ``last``, which ``_in_order`` has put last among those of its key."""
     one, other = dead_letter.record, last.record
     if last.number("offset") is not None or header(other.headers, ORDER) is not None:
         return False
@@ -622,7 +622,7 @@ def _choose(
 async def _check_not_overtaken(
     client: Client, topic: str, ends: Mapping[int, int], sent: Mapping[tuple[int, bytes | None], int]
 ) -> None:
-    """Raise _Overtaken if a record of the same key, also of an open transaction, precedes one that was just sent."""
+    """Raise _Overtaken if a record written since ``ends``, even uncommitted, precedes a retried one with its key."""
     async with client.consumer(topic, isolation="read_uncommitted") as consumer:
         for partition, end in ends.items():
             await consumer.seek(topic, partition, end)

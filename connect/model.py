@@ -95,8 +95,8 @@ class Position(NamedTuple):
 class CaughtUp:
     """An item that reports that a ``read`` which never returns has read everything. It holds until the next record.
 
-    With ``valid_s``, the source yields its next item within this many seconds if its origin responds. Otherwise the
-    task reports that it waits, and its lag counts from this item.
+    ``valid_s`` promises the next item within this many seconds, as long as the other system responds. If none comes,
+    the task reports that it is waiting, and its lag counts from this item.
     """
 
     valid_s: float | None = field(default=None, compare=False)
@@ -210,7 +210,7 @@ class DestinationError(Exception):
 
 @contextmanager
 def blaming(topic: str, kind: type[Exception] = Exception) -> Iterator[None]:
-    """Note in a sink's error that it concerns only one topic, so that the task pauses only that topic."""
+    """Mark an error of type ``kind`` in the block as concerning only ``topic``, which the task then pauses."""
     try:
         yield
     except kind as error:

@@ -118,7 +118,7 @@ def log_to_stderr(title: str = "") -> None:
 
 
 def check_reference(setting: str, text: str, *, may_be_path: bool = False) -> None:
-    """Raise ConfigError unless a secret setting has a reference, or is a URL or an allowed path without a password."""
+    """Raise ConfigError if a secret setting is literal text, except for a URL or allowed path that has no password."""
     if not text or REFERENCE.search(text):
         return
     try:

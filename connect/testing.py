@@ -59,7 +59,7 @@ class MemoryOffsetStore:
 
     @property
     def seen(self) -> list[Seen]:
-        """The records as a reader gets them."""
+        """The topic, key and value of each stored record, with keys and values as the bytes that a consumer gets."""
         return [(record.topic, encoded(record.key), encoded(record.value)) for record in self.records]
 
 

@@ -51,7 +51,7 @@ class TableRegistry:
         return [replace(it, topic_id=topic_id) for it in self._by_topic.get(topic, {}).values() if it.topic_id in ids]
 
     async def current_tables(self, topic: str, topic_id: str) -> list[CapturedTable]:
-        """Return ``tables``, including those of the topic from which this one was restored or promoted.
+        """Return the tables of a topic, including those of the topic from which it was restored or promoted.
 
         That origin is looked up once, and later calls of ``tables`` include it too.
         """

@@ -28,7 +28,7 @@ def _is_unlimited(config: TopicConfig) -> bool:
 
 
 def keeping_config(table: CapturedTable, defaults: TopicConfig) -> dict[str, str]:
-    """Return the config that keeps the rows of a table, and its changes for as long as ``defaults`` would."""
+    """Return a topic config that keeps a table's rows for ever, and its changes for the retention in ``defaults``."""
     if _is_unlimited(defaults):
         return dict(UNLIMITED)
     retention_ms = int(defaults.get("retention.ms", -1))

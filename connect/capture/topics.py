@@ -61,7 +61,7 @@ class CaptureTopics:
     async def declare(self, tables: Sequence[CapturedTable], resumed: Collection[str], *, may_share: bool) -> None:
         """Prepare the topics of new and changed tables. Raises ConfigError.
 
-        ``resumed`` names the tables for which the source has a stored position.
+        ``resumed`` names the tables with a stored position. With ``may_share``, other sources may use the same topics.
         """
         if not (self._declared or resumed or self._has_transforms):
             await self._check_permissions(tables)

@@ -8,7 +8,7 @@ TIMES_MS = range(-62_135_596_800_000, 253_402_300_800_000)
 
 
 def end_of_day(offsets: Sequence[int], times_ms: Sequence[int], begin: int) -> int:
-    """Return the index after the records from ``begin`` on that have the same UTC day. An offset is never split."""
+    """Return the index after ``begin`` at which the UTC day changes, or the end. Equal offsets stay together."""
     day = times_ms[begin] // DAY_MS
     for index in range(begin + 1, len(offsets)):
         if times_ms[index] // DAY_MS != day and offsets[index] != offsets[index - 1]:

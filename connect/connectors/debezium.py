@@ -51,7 +51,7 @@ ZONED_TIMESTAMP = re.compile(r"([-+]?\d{4,6})(-\d\d-\d\d)T(\d\d:\d\d:\d\d)(\.\d+
 
 
 class ColumnEncoding(NamedTuple):
-    """How the values of a column are written."""
+    """How Debezium encodes the values of a column in JSON."""
 
     name: str  # a key of READERS
     size: int | None = None  # the scale of a decimal, the nanoseconds in a time's unit, or the length of a bit string
@@ -428,7 +428,7 @@ def _bits(value: Any, encoding: ColumnEncoding) -> str:
 
 
 def _day(days: int) -> tuple[str, str]:
-    """Return the date ``days`` days after 1970-01-01, and its era."""
+    """Return the date ``days`` days after 1970-01-01 as YYYY-MM-DD, and its era suffix: " BC" or ""."""
     cycles, ordinal = divmod(days + EPOCH_ORDINAL - 1, DAYS_IN_400_YEARS)
     day = date.fromordinal(ordinal + 1)
     year, era = _year(day.year + cycles * 400)

@@ -66,7 +66,7 @@ ChangeValue = Callable[[Any, Record], Any]
 
 
 class KeyOrValue:
-    """Accesses the part of records that ``name`` says: "key" or "value". It is decoded as JSON, or else as text."""
+    """Reads and replaces the key or the value of records, as ``name`` says. It is decoded as JSON, or else as text."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -385,7 +385,7 @@ def timestamp_router(options: TransformOptions) -> RecordTransform:
 
 
 def filter_out(options: TransformOptions) -> RecordTransform:
-    """Return Kafka's Filter, which drops every record that it gets. A predicate in the settings limits it to some."""
+    """Return Kafka's Filter, which drops all records, or with a predicate in the settings only those that match it."""
     return lambda _: None
 
 

@@ -246,7 +246,7 @@ def _fields(record: Record) -> frozenset[str | None]:
 
 
 async def _write_one(write: WriteBatch, part: Batch) -> object:
-    """Write a single record, again if the destination ends the connection. Raises the last error."""
+    """Write a single record, and retry if the destination drops the connection. Raises the last error."""
     for _ in range(DROPS - 1):
         try:
             return await write(part)

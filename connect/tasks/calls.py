@@ -53,7 +53,7 @@ async def call(method: Callable[..., Any], *arguments: Any) -> Any:
 async def iterate(
     method: Callable[..., Any], threads: ThreadPoolExecutor, *arguments: Any
 ) -> AsyncGenerator[Any, None]:
-    """Yield the items of ``method(*arguments)``. A plain generator runs in one of ``threads``, an async one here."""
+    """Yield the items of ``method(*arguments)``. A plain generator runs in ``threads``, an async one in the loop."""
     items = method(*arguments)
     if inspect.iscoroutine(items):
         items = await items

@@ -65,7 +65,7 @@ class CopyEnds:
             return False
 
     async def topic_id(self, topic: str) -> str:
-        """Return the id of a topic that other tasks of the sink read."""
+        """Fetch a topic's current id from the cluster, for a topic that only other tasks of the sink read."""
         return await current_topic_id(self._client.cluster, topic)
 
     async def _reported_ends(

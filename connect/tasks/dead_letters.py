@@ -47,10 +47,7 @@ TEXT_MAX = 2_000
 
 
 def dead_letter_record(name: str, bad: Bad, partitions: int | None = None) -> Record:
-    """Return the dead letter for a record whose topic has ``partitions`` partitions.
-
-    The first headers are Kafka Connect's.
-    """
+    """Return the dead letter for a record whose topic has ``partitions`` partitions, with Kafka Connect's headers."""
     record, value = bad.record, _bytes(bad.record.value)
     about: dict[str, Any] = {
         "connector.name": name,

@@ -265,7 +265,7 @@ class SinkGroupInputs:
             self._progress.behind_since(min(blocked.values()))
 
     async def watch(self, subscription: SinkSubscription) -> None:
-        """Commit the positions of an idle sink. Close the consumer between two batches if its topics have changed."""
+        """Commit an idle sink's positions periodically. If its topics change, close the consumer between batches."""
         while not (self._has_new_topic and self._reader.is_fetching) and not self.consumer.closed:
             await asyncio.sleep(CHECK_INTERVAL_S / 100 if self._has_new_topic else CHECK_INTERVAL_S)
             self._report_transactions()

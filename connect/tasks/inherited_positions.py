@@ -84,10 +84,10 @@ class AdoptsPositions(Protocol):
     """A sink whose destination has the topic's id with each position. Its methods may be async or blocking."""
 
     async def foreign_positions(self, topic: str) -> Mapping[str, Offsets]:
-        """Return, by id, the positions stored under this topic name whose id differs from that in ``topic_ids``."""
+        """Return, by topic id, the positions stored for this topic name under other ids than its current one."""
 
     async def adopt_positions(self, topic: str, former_id: str, offsets: Offsets) -> None:
-        """Replace the positions that still have the former id by these, with the id in ``topic_ids``."""
+        """Replace the positions stored under ``former_id`` by ``offsets``, stored under the topic's current id."""
 
 
 @runtime_checkable
@@ -107,7 +107,7 @@ class SinkCommit(NamedTuple):
 
 
 class ForkConflict(NamedTuple):
-    """Why a sink cannot resume. ``places`` replace ``{}`` in ``problem``, and ``arguments`` do so in ``remedy``."""
+    """Why a sink cannot resume. ``places`` fill the ``{}`` in ``problem``, and ``arguments`` the one in ``remedy``."""
 
     problem: str
     places: Sequence[str]
@@ -180,7 +180,10 @@ async def adopted_offsets(
     former: tuple[str, Offsets],
     commits: Mapping[int, SinkCommit],
 ) -> Offsets | ForkConflict:
-    """Return the offsets at which a sink resumes, or an unconfirmed conflict. ``former`` is (old topic id, offsets)."""
+    """Return the offsets at which a sink resumes, or a conflict if it has written beyond the fork offset.
+
+    The user resolves the conflict by seeking the group. ``former`` is the old topic id with its stored offsets.
+    """
     topic_id, offsets = former
     if not (beyond := _beyond(origin, topic_id, offsets)):
         return offsets

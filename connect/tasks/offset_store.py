@@ -325,7 +325,7 @@ async def begin_anew(client: Client, name: str, group: str, topic: str) -> None:
 
 
 async def records_in_group(client: Client, name: str, topic: str) -> Copies:
-    """Return a source's last records in a group's offsets topic, with tombstones. They show that it has run there."""
+    """Return a source's last record of each key in a group's offsets topic, including tombstones. Empty if none."""
     try:
         copies = await read_copies(client, name, await topic_to_write(client, name, topic))
     except TopicNotFound:

@@ -64,7 +64,7 @@ async def topic_to_write(client: Client, name: str, topic: str = OFFSETS_TOPIC) 
 async def move_positions(
     client: Client, name: str, writer: Producer[bytes, bytes] | Transaction[bytes, bytes]
 ) -> Copies:
-    """Move the positions to the connector's own topic, which must exist, unless that was done. Returns them."""
+    """Copy a connector's positions to its own topic, which must exist, unless that was done. Returns the positions."""
     topic = own_offsets_topic(name)
     copies = await read_copies(client, name, topic)
     if copies.pop(MOVED, None) is not None:

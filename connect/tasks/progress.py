@@ -62,7 +62,7 @@ class TaskProgress:
             self._complete_s, self.was_complete = as_of_s, True
 
     def behind_since(self, since_s: float) -> None:
-        """Let the lag count from this time at the latest, because the task was not caught up as it had seemed."""
+        """Make the lag count from ``since_s`` or earlier, because the task only seemed to be caught up after that."""
         self._complete_s = min(self._complete_s, since_s)
 
     def lag_s(self, is_idle: bool) -> float:

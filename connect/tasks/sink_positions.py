@@ -133,7 +133,7 @@ def first_offset(
 
 
 def finished_offset(stored: int | None, commit: tuple[int, str] | None) -> int:
-    """Return the offset up to which a destination is complete, given its own and the group's (offset, metadata)."""
+    """Return the offset up to which a destination is complete, from its ``stored`` offset and the group's commit."""
     if commit is None:
         return stored or 0
     written = _note(commit[1]).written
@@ -181,7 +181,7 @@ class TopicIds:
         log.warning("%s %s: %s", self._name, problem, error)
 
     async def check(self, consumer: GroupConsumer[bytes, bytes], ids: Mapping[str, str]) -> None:
-        """Store the ids of topics. Raises ConfigError if the destination has offsets of another id or replaced ones."""
+        """Store the topic ids. Raises ConfigError if the destination's offsets are of other ids or replaced records."""
         if any(self._known.get(topic, topic_id) != topic_id for topic, topic_id in ids.items()):
             await self.load()  # another task may have accepted the new id
             await self._check_others(ids)
@@ -202,7 +202,7 @@ class TopicIds:
     async def _check_replacements(
         self, consumer: GroupConsumer[bytes, bytes], ids: Mapping[str, str]
     ) -> dict[str, list[int]]:
-        """Return the replacements that are new to the sink. Raises ConfigError if it may skip records after one."""
+        """Return each topic's failback or resync that is new to the sink. Raises ConfigError if it may skip records."""
         if not self._is_needed or stores_offsets(self._sink):  # for which see ``SinkPositions._check_replaced``
             return {}
         new, conflicts = dict[str, list[int]](), dict[str, ForkConflict]()

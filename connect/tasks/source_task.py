@@ -232,7 +232,7 @@ class SourceTask(BaseTask):
         return min((self._caught_up_s.get(key, -math.inf) for key in behind), default=self.progress.now_s())
 
     def _check(self, discovery: "asyncio.Task[None]") -> None:
-        """Raise the error of a reader, once what it has yielded before is stored."""
+        """Raise the error of a failed reader or of ``discovery``, but only once no items are left in the buffer."""
         if self._waiting:
             return
         for task in (discovery, *self._readers.values()):

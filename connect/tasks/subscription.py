@@ -24,7 +24,7 @@ class SinkSubscription:
         self._topics: list[str] = []
 
     async def renew(self, sink: Sink, progress: TaskProgress, interval_s: float) -> list[str]:
-        """Return the existing topics, once there is one, and create empty tables. The sink must not be writing."""
+        """Wait until a topic exists, create the empty tables, and return the topics. Never call it during a write."""
         while True:
             self._topics = progress.topics = await self._selection.existing(self._client)
             missing = self._selection.missing(self._topics)

@@ -71,7 +71,7 @@ def checked(name: str, properties: Properties) -> Configured:
 def check_properties(name: str, properties: Properties) -> None:
     """Check the settings of a connector. Raises ConfigError.
 
-    One that needs another Python environment cannot be imported here, so its task checks its own settings.
+    A connector with the setting ``python`` cannot be imported in this environment, so its task checks its settings.
     """
     given = _given(name, properties)
     if "python" not in properties:

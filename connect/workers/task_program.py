@@ -164,7 +164,7 @@ async def _remove(client: Client, connector: Configured, spec: TaskSpec) -> None
 
 
 def listen(channel: socket.socket, stop: Callable[[], object]) -> None:
-    """Execute the worker's commands. If it has died, exit at once, before another worker starts the same task."""
+    """Execute the worker's commands. If the worker dies, exit at once, before another one starts the same task."""
     try:
         for line in channel.makefile("rb"):
             if line != STOP:

@@ -111,7 +111,7 @@ class DltColumns:
     def _cells(
         self, table: tuple[str, ...], row: dict[str, Any], path: tuple[str, ...] = (), seen: set[str] | None = None
     ) -> Iterator[DltCell]:
-        """Yield the cells of a row, and of its nested tables. With ``seen``, raises Inexact if names collide."""
+        """Yield the cells of a row and its nested tables. With ``seen``, raises Inexact if column names collide."""
         for field, value in row.items():
             inner = (*path, self._name(field))
             if isinstance(value, dict):

@@ -57,7 +57,7 @@ def main() -> None:
 def _examine(
     pipeline: Any, rows: RowsByTable, keys: list[str], streams: list[str]
 ) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the hints for the columns of each stream, and the report, which is empty if all rows can be loaded."""
+    """Return dlt's column hints by stream, and the report of problems (see ``main``), which is empty without any."""
     client = pipeline.destination_client()
     schema: Schema = client.schema
     with client:

@@ -57,7 +57,7 @@ def _widest(*kinds: str) -> str:
 
 @dataclass
 class CellTypes:
-    """The column types of all files of a source. See FileSource's settings. ``warn`` takes a subject and a text."""
+    """The column types of all files of a FileSource. ``warn`` is called with a warning's subject and its text."""
 
     null_values: frozenset[str]
     text_columns: frozenset[str]
@@ -129,7 +129,7 @@ class CellTypes:
         return self._known[column]
 
     def convert(self, file: str, row: dict[str, Any], types: dict[str, str] | None) -> Headers:
-        """Convert a row in place, and return its headers. Without ``types``, only ``null_values`` apply."""
+        """Convert a row's cells in place, and return its record's headers. Without ``types``, only convert nulls."""
         not_finite = {}
         for column, cell in row.items():
             if column in self.text_columns:

@@ -69,7 +69,7 @@ class FileOffset(NamedTuple):
         return FileOffset.at(file, byte)._replace(crc=_checksum(file, begin, byte, crc))
 
     def fits(self, file: BinaryIO, verified_bytes: int = VERIFIED_BYTES) -> bool:
-        """Return whether the file's bytes before the offset match the digests. See VERIFIED_BYTES."""
+        """Whether a file's bytes before the offset match the digests. Beyond ``verified_bytes`` the CRC is skipped."""
         if size_of(file) < self.byte:
             return False
         now = FileOffset.at(file, self.byte)
@@ -94,12 +94,12 @@ def size_of(file: BinaryIO) -> int:
 
 
 def identity_of(stat: os.stat_result) -> str:
-    """Return the unit of a file, which a new name does not change."""
+    """Return a file's source partition (its *unit*): its device and inode, which a rename does not change."""
     return f"{stat.st_dev}-{stat.st_ino}"
 
 
 def inode_generation(path: str, unit: str) -> str | None:
-    """Return what distinguishes a file from a deleted one with the same inode, if the file system reports it."""
+    """Return the inode's generation number, which tells a file from a deleted one with that inode, or None."""
     with suppress(OSError), open(path, "rb", buffering=0) as file:
         if IS_LINUX and identity_of(os.fstat(file.fileno())) == unit:
             return fcntl.ioctl(file, FS_IOC_GETVERSION, bytes(8)).hex()
@@ -137,7 +137,7 @@ def unrotated(path: str) -> str:
 
 
 def _origins(path: str) -> set[str]:
-    """Return the names of which this one may be a rotation. They include ``app.log`` for ``app-1.log``."""
+    """Return the paths of the logs from which ``path`` may have been rotated, such as ``app.log`` for ``app-1.log``."""
     directory, name = os.path.split(COMPRESSED.sub("", path))
     names = {name, *(name[: each.start()] for each in re.finditer(rf"(?=(?:{NUMBER}|\.old)$)", name))}
     if NUMBERED.fullmatch(name):
@@ -299,7 +299,7 @@ class FileFinder:
         return False
 
     def _is_later_generation(self, path: str, stat: os.stat_result, displaced: StoredPosition) -> bool:
-        """Return whether a file was written and rotated after ``displaced``, for example during a source's stop."""
+        """Whether ``path`` is a rotation of the same log as the position ``displaced``, with content written later."""
         if displaced["path"] != unrotated(path) or displaced["modified"] > stat.st_mtime_ns:
             return False
         if displaced["byte"]:
@@ -318,7 +318,7 @@ class FileFinder:
         return path if path in self._matched else self._generations.get(path) or unrotated(path)
 
     def is_reused_inode(self, path: str, own: StoredPosition, generation: str | None) -> bool:
-        """Return whether a matching file is a new one that reuses the inode of ``own``, and not that file renamed."""
+        """Whether ``path`` is a new file that reuses the inode of the position ``own``, and not the old one renamed."""
         generations = {own.get("inode_generation"), generation} - {None}
         return len(generations) > 1 and path in self._matched and path != own["path"]
 
@@ -339,7 +339,7 @@ class FileFinder:
         return self._unnamed_position(file) if is_packed else None
 
     def _check_duplicate(self, path: str, file: BinaryIO, origins: set[str]) -> None:
-        """Raise DuplicateFile if an original, or an uncompressed rotation of one, begins with all of this file."""
+        """Raise DuplicateFile if a file in ``origins``, or its uncompressed rotation, begins with all of ``file``."""
         whole = FileOffset.at(file, size_of(file))
         names = {self._paths.get(position["file"], path) for position in self._known() if position["path"] in origins}
         for other in sorted((origins & self._matched) | (names - {path})):
@@ -364,7 +364,7 @@ class FileFinder:
         return max(fitting, key=lambda position: position["byte"], default=None)
 
     def _is_elsewhere(self, position: StoredPosition, path: str) -> bool:
-        """Return whether another file continues a position, so that this one only begins with the same bytes."""
+        """Whether the content read up to ``position`` is in another file, so that ``path`` only begins the same way."""
         if position["path"] == path:
             return _has_copy(position)
         return self._paths.get(position["file"]) == position["path"] and _has(position["path"], FileOffset.of(position))

@@ -72,7 +72,7 @@ class FileParser:
         return self._record(text.encode())
 
     def rest_of_line(self, begin: int) -> ParsedRecords | None:
-        """Return what follows a line that was read without its end, or None if that is still incomplete."""
+        """Return the rest of a line that was read only up to ``begin``, as a Bad. None if it is still incomplete."""
         text = self._text(begin)
         line = next(text, None)
         if line is None:
@@ -108,7 +108,7 @@ class FileParser:
         return self._record(line, value.get(self.key) if self.key and isinstance(value, dict) else None)
 
     def groups(self, begin: int, start: re.Pattern[str], is_quiet: Callable[[], bool]) -> Iterator[ParsedRecords]:
-        """Yield a record for each line that matches ``start``, together with the lines up to the next one."""
+        """Yield multi-line records. Each begins at a line that matches ``start``, and ends before the next match."""
         text = self._text(begin)
         records: list[Record | Bad] = []
         group: list[str] = []

@@ -61,7 +61,7 @@ class Dialect(NamedTuple):
 
 
 class SampleRow(NamedTuple):
-    """A row of the sample. ``end`` is the number of lines up to its end."""
+    """A row among a file's first lines, from which the layout is detected. ``end`` counts the lines up to its end."""
 
     end: int
     cells: list[str]
@@ -98,7 +98,7 @@ def _is_spaced(lines: list[str], separator: str) -> bool:
 def _choose_layout(
     tables: dict[str, list[SampleRow]], dialect: Dialect, skipped: int, spaced: set[str]
 ) -> tuple[CsvLayout, int] | None:
-    """See find_layout. ``tables`` has the sample as each separator splits it."""
+    """Return the result of ``find_layout``. ``tables`` has the sample's rows for each candidate separator."""
     has_header = bool(dialect.header_line) or (dialect.header_line is None and not dialect.columns)
     if not has_header:
         tables = {each: [SampleRow(0, dialect.columns), *rows] for each, rows in tables.items()}

@@ -195,7 +195,7 @@ class FileSource(Source):
             self._finder.note(unit, None, is_reading=has_moved)
 
     def _refuse(self, unit: str, message: str, error: Exception, *, is_new: bool) -> None:
-        """Report a file that cannot be read. The others continue, unless the settings are at fault."""
+        """Warn about an unreadable file. Raises ConfigError if the settings are at fault or tolerate no errors."""
         self._refused += 1
         is_setting = isinstance(error, NoColumn) and is_new and self._count == 1 and not self.stored_positions
         if is_setting or self.errors_tolerance == "none" or (self._notes is not None and self._refused == self._count):

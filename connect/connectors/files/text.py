@@ -40,7 +40,7 @@ class FileEncoding(NamedTuple):
         return f'is not {self.name}. Save the file as UTF-8, or set its encoding, such as encoding = "windows-1252"'
 
     def decode(self, data: bytes) -> str:
-        """Return text in which UNDECODED finds the invalid bytes."""
+        """Decode bytes. Invalid bytes become lone surrogates, which the pattern UNDECODED finds."""
         return data.decode(self.name, self.errors)
 
     def encode(self, text: str) -> bytes:
@@ -144,7 +144,7 @@ def text_lines(text: str) -> list[str]:
 
 
 class TextLines:
-    """The lines of a file as text. ``end`` is the byte after the last one that was returned."""
+    """An iterator over a file's lines as text. ``end`` is the byte offset after the last line that was returned."""
 
     def __init__(self, file: BinaryIO, encoding: FileEncoding, begin: int, is_complete: Callable[[], bool]) -> None:
         self._lines = self._read(chunks(file, encoding, begin, is_complete), encoding)

@@ -179,11 +179,11 @@ class HttpPollSource(Source):
         return self._with_secrets(URL(at, encoded=True), self._secret_query) if at else self._origin
 
     def _stored(self, url: URL) -> str:
-        """Return a URL for a position, which must not have secrets."""
+        """Return a URL without its secret query parameters, so that it can be stored in a position."""
         return str(self._with_secrets(url, []))
 
     def _with_secrets(self, url: URL, secrets: list[str]) -> URL:
-        """Replace the secret parameters in a URL of the origin. The others keep their encoding."""
+        """Replace a URL's secret query parameters by ``secrets``, if it has the origin of the configured URL."""
         if not self._secret_query or not is_same_origin(url, self._origin):
             return url
         names = {_name_of(pair) for pair in self._secret_query}
@@ -254,7 +254,7 @@ class HttpPollSource(Source):
 
 
 def _checked(record: Record, *, is_valid: bool) -> Record | Bad:
-    """Return the record of an item, or its dead letter."""
+    """Return ``record``, or a Bad if its value is null or no strict JSON. ``is_valid`` skips the JSON check."""
     if record.value is None:
         return Bad(record, "the item is null, and would be a tombstone")
     if is_valid or (reason := strict_json_error(record.value)) is None:

@@ -238,7 +238,7 @@ def _decompressed(body: bytes, coding: str) -> bytes:
 
 
 def _inflated(body: bytes, coding: str) -> bytes:
-    """Return the content of all members, up to one byte more than BYTES_MAX. Raises zlib.error."""
+    """Decompress a gzip or deflate body, but stop at BYTES_MAX + 1 bytes of output. Raises zlib.error."""
     # Some clients send deflate without zlib's header (RFC 9110, 8.4.1.2).
     window_bits = 31 if coding != "deflate" else 15 if body[0] & 0xF == zlib.DEFLATED else -15
     content, at = bytearray(), 0

@@ -328,7 +328,7 @@ class _UpsertConversion:
             raise ConfigError(f"{problem} Their fields are {fields:.300}.", hint=hint)
 
     def _convert_columns(self, columns: Sequence[TableColumn], records: Columns) -> ConvertedBatch:
-        """Convert only these columns. Their types count as given, so text and numbers are converted into each other."""
+        """Convert records to rows with only ``columns``, whose types are fixed: text and numbers are cast to them."""
         given = tuple(replace(column, is_given=True) for column in columns)
         layout, names = replace(self._result.state.layout, columns=given), [column.name for column in columns]
         return RowConverter(layout, self._registry.schema, names, FORM).convert(records)
@@ -351,9 +351,9 @@ class _UpsertConversion:
         return rows
 
     def _rest(self, shape: RecordShape, texts: Sequence[str | None]) -> Iterator[bytes | None]:
-        """Yield each row's ``_rest`` without the fields that a migration has dropped since.
+        """Yield each row's ``_rest`` (the fields that fit no column) without those that a migration has dropped since.
 
-        A row counts as unfit, unless only its fields with a changed type remain: the source will copy those again.
+        A row with remaining fields counts as unfit, unless all have changed type: the source will copy those again.
         """
         state = self._result.state
         is_former = shape.types != state.declared and digest(shape.types) in state.former

@@ -42,7 +42,7 @@ def commit_position(table: Table, position: TablePosition) -> None:
 
 
 def publish(copy: TableCopy, position: TablePosition) -> Table:
-    """Make the branch of a copy the main one, with its schema, and return the table after that."""
+    """Make the branch of a table copy the main branch, with the copy's schema, and return the updated table."""
     head = copy.current_snapshot()
     assert head is not None
     sequences = Sequences(head.sequence_number or 0, _files_sequence(copy, ()))

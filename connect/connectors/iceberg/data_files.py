@@ -95,7 +95,7 @@ class DataFiles:
     def read(
         self, entry: ManifestEntry, columns: Sequence[str] | None = None, *, with_deleted: bool = False
     ) -> Iterator[pa.Table]:
-        """Yield the rows of a file in parts."""
+        """Yield a data file's rows in batches. Rows with position deletes are left out, unless ``with_deleted``."""
         wanted = self.plan.arrow if columns is None else pa.schema(map(self.plan.arrow.field, columns))
         names = {self.plan.sources[name]: name for name in wanted.names if name in self.plan.sources}
         if (scan := self._scans.get(tuple(names))) is None:

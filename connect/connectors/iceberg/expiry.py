@@ -130,7 +130,7 @@ def _is_limited_by_size(table: Table) -> bool:
 
 
 def _within_size(table: Table, line: list[Snapshot]) -> Iterator[Snapshot]:
-    """Yield snapshots, the newest first, up to the first one that keeps more replaced files than the limit allows."""
+    """Yield the snapshots of ``line``, newest first, until the replaced files that they retain exceed a size limit."""
     # The largest snapshot counts, so that a TRUNCATE or a large DELETE does not expire the rows before it.
     largest = max((summarized(each, TOTAL_FILE_SIZE) for each in table.snapshots()), default=0)
     spare_bytes = max(COPIES_MAX * largest, HISTORY_BYTES_MIN)

@@ -36,7 +36,7 @@ UNUSED_FILES = "metadata/ottla-unused-files"
 
 
 def compact(files: DataFiles) -> None:
-    """Replace the files that slow down readers by others with the same rows."""
+    """Merge small data files, rewrite those with many deleted rows, and remove obsolete delete files."""
     snapshot = files.table.current_snapshot()
     has_deletes = summarized(snapshot, TOTAL_DELETE_FILES) > 0
     if has_deletes:

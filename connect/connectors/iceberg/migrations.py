@@ -30,7 +30,7 @@ FORMER_MAX = 50
 
 
 class DeclaredRuns(NamedTuple):
-    """Runs that declare the same columns, or none, and the newest timestamp among them."""
+    """Runs of records whose table headers declare the same columns, or none, and their newest timestamp."""
 
     header: TableHeader | None
     newest_ms: int
@@ -167,7 +167,7 @@ def _retyped(state: ColumnState, column: TableColumn, wanted: FieldType) -> Colu
 
 
 def without_outgoing(state: ColumnState, successors: Collection[str]) -> ColumnState:
-    """Drop the outgoing columns that these columns replace."""
+    """Return the state without the outgoing columns (those with an old type) that ``successors`` replace."""
     dropped = {column.name for name, column in state.outgoing.items() if name in successors}
     return replace(
         state,

@@ -179,7 +179,7 @@ def plan_schema(table: Table | None, state: ColumnState, rows: pa.Schema, *, for
 
 
 def _identifiers(table: Table | None, state: ColumnState, fields: dict[str, NestedField]) -> list[int]:
-    """Return the identifier field ids. In the sink's own tables, it also makes just these ``fields`` required."""
+    """Return the identifier field ids. In a table that the sink creates, also make only those ``fields`` required."""
     if table and CREATED not in table.properties:
         ids = {field.field_id for field in fields.values()}
         return list(table.schema().identifier_field_ids) if ids >= {*table.schema().identifier_field_ids} else []
@@ -236,7 +236,7 @@ def spark_problems(table: Table) -> Iterator[str]:
 
 
 def _column_of(term: str, state: ColumnState) -> tuple[str, str]:
-    """Return the column's name in the table, and the transform. A term may have the name from before a rename."""
+    """Return the current column name and the transform of a ``partition_by`` term, which may use a former name."""
     column, transform_name = partition_term(term)
     return state.names.get(column, column), transform_name
 

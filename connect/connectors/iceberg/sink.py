@@ -265,7 +265,7 @@ class IcebergWriter(TypedSink):
         return {key: max(end, self._seen.get(key, 0)) for key, end in batch.ends.items()}
 
     async def _write_topic(self, partitions: list[Columns], ends: dict[int, int]) -> dict[tuple[int, int], str]:
-        """Commit the records that the table lacks. If some are bad, commit nothing and return the reasons."""
+        """Commit the records that the table lacks. If any are bad, only return the reasons by (partition, offset)."""
         topic, conflict = partitions[0].topic, ""
         for attempt in range(ATTEMPTS):
             table, position = await self._current(topic)
@@ -365,10 +365,9 @@ class IcebergWriter(TypedSink):
                 await self._define(stored, table)
 
     async def _define(self, stored: Table | None, table: CapturedTable) -> None:
-        """Commit the columns of a source's definition. Rows and offsets stay, and any later record overrides them.
+        """Commit the columns of a source's definition, which later records override. Rows and offsets do not change.
 
-        The definition is converted as a made-up TRUNCATE record, so that the same code chooses the columns as for
-        records.
+        The definition is converted as a synthetic TRUNCATE record, so its columns are chosen as those of records are.
         """
         if table.has_envelope:
             return
@@ -451,8 +450,7 @@ class IcebergWriter(TypedSink):
     def _for_new_generation(self, table: Table, position: TablePosition) -> Table:
         """Return the table that a new generation empties and fills.
 
-        If a copy replaces existing rows, it gets a branch, so that readers keep the old rows until the copy is
-        complete.
+        A copy that replaces existing rows gets a branch, so that readers keep the old rows until it is complete.
         """
         name = name_of(table)
         if position.copy is None or not expiry.summarized(published(table).current_snapshot(), TOTAL_DATA_FILES):

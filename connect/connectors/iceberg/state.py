@@ -79,7 +79,7 @@ class ColumnState(msgspec.Struct, frozen=True):
     """The names that other programs have given to columns. The sink keeps them."""
 
     def column_of(self, field: str) -> TableColumn | None:
-        """Return the first column of a field, if its type is known."""
+        """Return the first column with a known type that stores this field of the records, or None."""
         columns = (column for column in self.layout.columns if column.field == field and column.type.kind != "null")
         return next(columns, None)
 

@@ -48,7 +48,7 @@ def _with_columns(rows: pa.Table, columns: Mapping[str, Any]) -> pa.Table:
 
 
 def _merged_rest(own: str | None, earlier: str | None, keeps: Collection[str]) -> str | None:
-    """Return a row's ``_rest``, with the entries of the earlier row's ``_rest`` for the columns in ``keeps``."""
+    """Return the ``_rest`` JSON ``own``, adding the entries of ``earlier`` that it lacks and that ``keeps`` names."""
     kept = {name: value for name, value in parse_json(earlier).items() if name in keeps} if earlier and keeps else {}
     return json_text(kept | parse_json(own or "{}")) if kept else own
 

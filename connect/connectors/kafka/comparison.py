@@ -37,7 +37,7 @@ class LogTails:
     is_compacted: bool
 
     def translated(self, offset: int) -> tuple[int, bool]:
-        """Return the offset in the copy for one in Kafka, and whether the same records follow it."""
+        """Translate a Kafka offset to the copy's. The bool says whether the same records follow it in both logs."""
         unread = self.originals[bisect_left(self.originals, (offset,)) :]
         if not unread:
             return self.copy_end, True
@@ -49,9 +49,9 @@ class LogTails:
         return copies[0].offset if copies else self.copy_end, is_equal
 
     def lacking(self, is_whole: bool) -> int | None:
-        """Return how many of the originals the copy lacks, or None if it has a record that is not among them.
+        """Return how many of Kafka's records (``originals``) the copy lacks, or None if it has one that Kafka lacks.
 
-        Records before the first original count only with ``is_whole``: if the originals are the partition's whole log.
+        Copied records before the first original count only with ``is_whole``: if ``originals`` is the whole log.
         """
         originals, index, found = self._newest_first(self.originals), 0, 0
         for record in self._newest_first(self.copies):

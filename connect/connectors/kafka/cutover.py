@@ -127,9 +127,9 @@ async def groups_of(source: KafkaSource) -> dict[str, bool]:
 async def planned(
     source: KafkaSource, client: Client, name: str, groups: list[str], *, compares: bool, offsets_topic: str
 ) -> CutoverPlan:
-    """Plan the move of these groups with their topics, or without ``groups`` that of everything. Raises OttlaError.
+    """Plan the cutover of ``groups`` and their topics, or of all groups and topics if it is empty. Raises OttlaError.
 
-    ``name`` is that of the source's connector. With ``compares``, the records must be equal in both clusters.
+    ``name`` is the connector's name. With ``compares``, the records must be equal in both clusters.
     """
     planner = _Planner(source, await source.admin(), client, name, offsets_topic, compares)
     try:
@@ -271,7 +271,7 @@ class _Planner:
     # --- topics ------------------------------------------------------------------------------------------------------
 
     async def _topics(self, positions: PartitionPositions, only_read: bool) -> dict[str, KafkaTopic]:
-        """Return the copied topics, with ``only_read`` those that the groups read. A note names the uncopied ones."""
+        """Return the copied topics, and name the others in a note. ``only_read`` omits topics that no group reads."""
         source = self._source
         names = set((await asyncio.to_thread(self._admin.list_topics, timeout=RESPONSE_TIMEOUT_S)).topics)
         if only_read:
@@ -320,7 +320,7 @@ class _Planner:
     # --- partitions --------------------------------------------------------------------------------------------------
 
     async def _check_partitions(self, window: int) -> None:
-        """Compare the pending partitions and translate their offsets. Those copied further meanwhile stay pending."""
+        """Compare the pending partitions, and translate offsets. A partition whose copy advances stays pending."""
         positions = await self._positions()
         logs = await self._logs(positions)
         begins = {
@@ -369,7 +369,7 @@ class _Planner:
     async def _tails(
         self, logs: dict[KafkaPartition, _Log], begins: dict[KafkaPartition, int]
     ) -> dict[KafkaPartition, tuple[LogTails, int | None]]:
-        """Read partitions on both sides. Each comes with the offset of its first record that is not copied, if any."""
+        """Return each partition's last records in both clusters, and the offset of its first uncopied one, or None."""
         originals: dict[KafkaPartition, list[RecordHash]] = {at: [] for at in logs}
         uncopied: dict[KafkaPartition, int] = {}
 

@@ -143,7 +143,7 @@ class KafkaSource(Source):
         return OttlaError(f"{self.servers} cannot be read: {error.args[0].str()}{needs.get(error.args[0].code(), '')}")
 
     def divergence(self, partition: KafkaPartition) -> ConfigError:
-        """Return the error for a partition that ``diverged`` has found."""
+        """Return the error for a partition in which Kafka now has other records at offsets that were copied."""
         message = "{}-{} has diverged: Kafka has other records at offsets that were copied.".format(*partition)
         return ConfigError(message, hint=self.truncation_hint(partition[0]))
 
@@ -403,7 +403,7 @@ class _Reading:
             log.warning("%s", gap)
 
     async def _valid_position(self, name: str, topic: KafkaTopic) -> dict[str, Any]:
-        """Return a topic's position as a new dict, without offsets if it was recreated in Kafka or deleted here."""
+        """Return a copy of a topic's position, without offsets if the topic was recreated or its copy was deleted."""
         position = self._positions.get(name, {})
         if is_recreated(position, topic):
             log.warning(

@@ -129,7 +129,7 @@ class MqttSource(Source):
         return True
 
     def _connected(self, client: Client, _data: Any, flags: Any, reason: Any, _properties: Any) -> None:
-        """Change the subscriptions, in the client's thread. Subscribing again would repeat retained messages."""
+        """Update the subscriptions, in the client's thread. Renewing an existing one would repeat retained messages."""
         if reason.is_failure:
             kind = ConfigError if str(reason) in REFUSED else ConnectionError
             self._enqueue(kind(f"the MQTT broker refuses the connection: {reason}."))

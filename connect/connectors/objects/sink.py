@@ -207,7 +207,7 @@ class ObjectSink(Sink):
             raise store_failure(f"the objects of {topic} cannot be looked up", self._bucket, error) from error
 
     def _lines(self, batch: Batch, columns: Columns) -> list[bytes]:
-        """Return the lines of one partition. Raises Bad for a record that has no line, or whose object has no name."""
+        """Return one partition's records as lines. Raises Bad if a record cannot be a line, or gives no object name."""
         topic_partition, times_ms = (columns.topic, columns.partition), columns[3]
         records = (record for record in batch if (record.topic, record.partition or 0) == topic_partition)
         if "{date}" in self.name and not (min(times_ms) in TIMES_MS and max(times_ms) in TIMES_MS):

@@ -47,7 +47,7 @@ class OutboxTable(ABC):
         return Unavailable(f"the table {self._name}, which Outbox.create_table or a migration creates")
 
     async def claim(self, new: BatchClaim) -> BatchClaim | None:
-        """Return the claimed batch, or None without rows. If no batch is claimed, ``new`` claims the first rows."""
+        """Return the table's claim, or None if it is empty. If there is none yet, claim the first rows as ``new``."""
         table = self._table
         if not await self._execute(f"SELECT id FROM {table} ORDER BY id LIMIT 1"):  # an idle relay never writes
             return None

@@ -133,7 +133,7 @@ def _new_type(values: Sequence[Any], declared: FieldType, level: _Level) -> Fiel
 
 
 def _evolved(present: FieldType, values: Sequence[Any], declared: FieldType, level: _Level) -> FieldType | None:
-    """Return the type that holds values and can be read together with the present one, or None."""
+    """Return a type that holds ``values`` and that readers can combine with files of type ``present``, or None."""
     if present.kind == "null":
         return _new_type(values, declared, level)
     if present.kind == "json":  # it holds any value, but a declared type gets a column of that type

@@ -85,7 +85,7 @@ class FileNames:
         )
 
     def schema_name(self, topic: str, number: int) -> str:
-        """Return the name of a schema object. It is outside the topic's folder, which so has only Parquet files."""
+        """Return the name of a schema object. It is outside the topic's folder, which has only Parquet files."""
         name = f"{OWN_FOLDER}/schemas/{quote(topic, safe='')}/{number:010}.json"
         return f"{root}/{name}" if (root := _fixed_folder(self._template)) else name
 

@@ -116,7 +116,7 @@ class ParquetSink(TypedSink):
         return topics, reasons
 
     def _nameless(self, records: Columns) -> Iterator[tuple[int, str]]:
-        """Yield the offset of each record whose file can have no name, and the reason."""
+        """Yield the offset and the reason for each record whose topic or timestamp gives no valid file name."""
         if not self._names.is_valid(records.topic, records.partition):
             for offset in records.offsets:
                 yield offset, f"the topic {records.topic!r:.100} makes no valid name of a file"

@@ -96,7 +96,7 @@ class BulkCopy:
         return CopyBatch(gone, values, fields, shape.types.keys() >= set(fields))
 
     async def insert(self, table: DestinationTable, rows: CopyBatch, into: str = "") -> None:
-        """Insert rows. Raises NotCopyable, and UniqueViolation if one exists already."""
+        """COPY rows into ``table``, or into the table ``into``. Raises NotCopyable, and UniqueViolation."""
         names = ", ".join(map(quoted, rows.fields))
         command = (
             f"COPY {into or qualified(table.name)} ({names}) FROM STDIN (FORMAT csv, NULL 'null', ENCODING 'UTF8')"
@@ -125,7 +125,7 @@ def _keys_and_values(runs: Sequence[RecordRun]) -> tuple[list[Any], list[Any]]:
 def _has_key_of_several_rows(
     table: DestinationTable, fields: tuple[str, ...], keys: list[Any], given: list[Any]
 ) -> bool:
-    """Return whether records with one key have different primary keys, so that the last does not replace the rest."""
+    """Whether two records have the same record key, but values with different primary keys, and so are two rows."""
     values = _present(given)
     key_of = attrgetter(*(f"f{fields.index(name)}" for name in table.primary_key))
     row_keys = map(msgspec.json.encode, map(key_of, map(_decoder(fields), values)))  # checks all fields
@@ -139,7 +139,7 @@ def qualified(name: TableName) -> str:
 
 
 def upsert(table: DestinationTable, names: Sequence[str], select: str, key: Sequence[str]) -> str:
-    """Return a statement that inserts the rows of a query, or with a key updates them. Other columns stay."""
+    """Return an INSERT of the rows of ``select``. On a conflict in ``key``, it updates only the columns ``names``."""
     insert = f"INSERT INTO {qualified(table.name)} AS t ({', '.join(map(quoted, names))}) OVERRIDING SYSTEM VALUE"
     updated = [quoted(name) for name in names if name not in key and not table.columns[name].is_identity]
     action = "UPDATE SET " + ", ".join(f"{name} = EXCLUDED.{name}" for name in updated) if updated else "NOTHING"

@@ -40,7 +40,7 @@ class PrimaryKey(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PublicationMember(msgspec.Struct, frozen=True, array_like=True):
-    """The entry by which a publication has a table. Another ``oid`` means that the table was left out for a time."""
+    """A table's membership in a publication. If ``oid`` changes, the table was removed and added again."""
 
     oid: int
     columns: tuple[int, ...] | None  # its column list
@@ -85,7 +85,7 @@ class NamePattern(NamedTuple):
 
     @classmethod
     def parse(cls, text: str, count: int = 2) -> "NamePattern":
-        """Read ``count`` parts that dots separate. The first one is ``public`` if it is missing."""
+        """Parse a dotted name of ``count`` parts, such as ``schema.table``. The schema defaults to ``public``."""
         quoted = r'"(?:[^"]|"")+"'
         is_quoted = '"' in text and re.fullmatch(rf'(?:(?:{quoted}|[^".]+)(?:\.(?!$)|$)){{1,{count}}}', text)
         parts = re.findall(rf'{quoted}|[^".]+', text) if is_quoted else text.rsplit(".", count - 1)
@@ -102,7 +102,7 @@ class NamePattern(NamedTuple):
         return cls(tuple(expressions), ".".join(names), tuple(names) if is_literal else None)
 
     def matches(self, *names: str) -> bool:
-        """Whether the first parts match these names."""
+        """Whether ``names``, such as a schema and a table, match the leading parts of this pattern."""
         if self.names is not None:
             return self.names[: len(names)] == names
         return all(re.fullmatch(part, name, re.DOTALL) for part, name in zip(self.parts, names, strict=False))
@@ -213,7 +213,7 @@ def with_oid(oid: int) -> sql.Composable:
 
 
 async def ancestors_of(session: SourceConnection, oid: int) -> list[int]:
-    """Return the tables of which a table is a partition now."""
+    """Return the OIDs of the partitioned tables above a partition, at all levels."""
     statement = (
         "WITH RECURSIVE up AS (SELECT oid FROM pg_class WHERE oid = %s::int8::oid AND relispartition UNION "
         "SELECT inhparent FROM up JOIN pg_inherits ON inhrelid = up.oid) SELECT oid::int8 FROM up"

@@ -248,7 +248,7 @@ class ChangeDecoder:
         return [name for name, state in self.states.items() if state.oid == oid or oid in state.partitions]
 
     def bind(self, relation: Relation, ancestors: Iterable[int]) -> None:
-        """Record the definition of a relation from this LSN on. A new partition comes with its ancestors."""
+        """Record a relation's definition from this LSN on. For a new partition, ``ancestors`` has its parents' OIDs."""
         self._relations[relation.number] = relation
         self._bindings.pop(relation.number, None)
         self._fast.pop(relation.number.to_bytes(4, "big"), None)
@@ -324,7 +324,7 @@ class ChangeDecoder:
     def _columns(
         self, name: str, relation: Relation, table: SourceTable | None
     ) -> tuple[dict[str, TypeInfo], dict[str, int]]:
-        """Return the columns of a table's records, and the index in the relation of each one that it has."""
+        """Return the types of the columns in a table's records, and the index of each column that ``relation`` has."""
         excluded = self._excluded_columns(name, relation, table)
         wanted = {} if table is None else {column.name: column for column in table.columns}
         generated = set() if table is None else {column.name for column in table.entry.columns if column.generated}
@@ -439,7 +439,7 @@ class ChangeDecoder:
             self._obsolete.pop((entry.writer.name, entry.writer.rows.key(entry.change.new)), None)
 
     def expire_obsolete(self, end: int) -> None:
-        """Forget the obsolete rows whose removal was received. ``end`` is the end of the server's WAL now."""
+        """Forget the obsolete rows (found gone by a read) whose deletes have arrived. ``end`` is the WAL's end now."""
         if not any(isinstance(each, Incomplete) for each in self.produced):
             ends = {key: until or end for key, until in self._obsolete.items()}
             self._obsolete = {key: until for key, until in ends.items() if until > self.committed}
@@ -459,7 +459,7 @@ class ChangeDecoder:
 
 
 def _key_of(relation: Relation, state: TableState, table: SourceTable | None) -> tuple[str, ...]:
-    """Return the primary key of a relation at this LSN, or nothing if its changes do not have it."""
+    """Return the primary key's columns of a relation at this LSN, or () if its changes do not include them."""
     marked = tuple(column.name for column in relation.columns if column.is_key)
     known = (state.key, () if table is None else table.key_names)
     if marked and relation.identity != "f":

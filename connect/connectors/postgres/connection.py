@@ -101,7 +101,7 @@ class SourceConnection:
 
     @asynccontextmanager
     async def transaction(self, locks: str, mode: str = "READ ONLY") -> AsyncIterator[None]:
-        """Run a transaction. Raises Blocked if it cannot have a lock on what ``locks`` names."""
+        """Run the block in a transaction. A lock timeout or deadlock raises Blocked, whose message names ``locks``."""
         await self.execute(f"BEGIN {mode}")
         try:
             yield
@@ -114,7 +114,7 @@ class SourceConnection:
         await self.execute("COMMIT")
 
     async def is_alive(self) -> bool:
-        """Whether the server has not ended the connection."""
+        """Whether the connection is still open. An idle one is tested with a query."""
         if self.connection.info.transaction_status == psycopg.pq.TransactionStatus.IDLE:
             with suppress(psycopg.Error, TimeoutError):
                 await self.execute("SELECT")

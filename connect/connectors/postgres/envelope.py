@@ -210,7 +210,7 @@ def _timestamp(per_unit: int, text: str) -> int | str:
 
 
 def _zoned_timestamp(precision: int, text: str) -> str:
-    """Return ISO 8601 for a time in UTC. There 1 BC is the year 0, and years after 9999 have a sign."""
+    """Return a UTC timestamp in ISO 8601, in which 1 BC is the year 0, and years after 9999 have a sign."""
     if text in debezium.INFINITE_DAYS:
         return text
     day, time, *era = text.split(" ")

@@ -122,7 +122,7 @@ def plain_row(data: bytes, key: Sequence[int]) -> PlainRow | None:
 
 
 def _plain_values(data: bytes, position: int, old: PlainRow | None) -> tuple[PlainRow | None, int]:
-    """Return a row and the position after it. Unsent values come from ``old``; without it, the row is None then."""
+    """Return the row at ``position`` and its end. Unchanged TOAST values come from ``old``, or make the row None."""
     row: PlainRow = []
     count = data[position] << 8 | data[position + 1]
     position += 2

@@ -96,7 +96,7 @@ class TableState(msgspec.Struct, frozen=True, omit_defaults=True):
         return any(kind == EXCLUDED for _, kind in _pairs(self.columns))
 
     def with_former(self, columns: Iterable[str]) -> "TableState":
-        """Return this state with more names of columns that are gone."""
+        """Return this state with ``columns`` added to the names of the table's former columns."""
         return replace(self, former=tuple(sorted({*self.former, *map(_digest, columns)})))
 
 
@@ -120,7 +120,7 @@ class Checkpoint(NamedTuple):
 
 
 class PositionCodec:
-    """Writes checkpoints as JSON. Tables change seldom, so their text is reused, and parts are not stored again."""
+    """Encodes checkpoints as JSON. Table states seldom change, so their encoding is reused, and not stored again."""
 
     def __init__(self, origin: SlotIdentity) -> None:
         self._origin = msgspec.to_builtins(origin)
@@ -165,7 +165,7 @@ def _encoded(tables: Mapping[str, TableState]) -> dict[str, Any]:
 
 
 def joined(position: Mapping[str, Any], stored: Iterable[Mapping[str, Any]]) -> Mapping[str, Any]:
-    """Return a position with its parts, which are among all ``stored`` positions. Raises ConfigError."""
+    """Return a position merged with its separately stored parts, which are among ``stored``. Raises ConfigError."""
     if "parts" not in position:
         return position
     parts = [part for part in stored if "lsn" not in part]
@@ -184,7 +184,7 @@ def complete_copies(position: Mapping[str, Any]) -> Iterator[tuple[str, str, int
 
 
 def origin_of(position: Mapping[str, Any], slot: str) -> SlotIdentity:
-    """Return the server, slot and publication of a stored position. One of an earlier release gets ``slot``."""
+    """Return a position's server, slot and publication. For an old position without them, ``slot`` is both names."""
     if "slot" in position:
         return msgspec.convert(position, SlotIdentity)
     return SlotIdentity(slot, slot, upgraded=True)
@@ -266,7 +266,7 @@ def reconcile(
     policy: SnapshotPolicy,
     now_us: int,
 ) -> TableDecision:
-    """Compare a table with its state. A higher generation in the result must be announced, unless ``old`` is None."""
+    """Return a table's next state. If the generation rises above that of ``old``, the caller must announce it."""
     snapshot = policy.label_of(table)
     new = replace(state_of(table, old), snapshot=snapshot, options=publication.version, output=_crc(topic[:2]))
     if topic.id is not None or (old is not None and old.output != new.output):

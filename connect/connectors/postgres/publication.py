@@ -41,7 +41,7 @@ def named_slot(connector: str) -> str:
 
 
 async def read_publication(session: SourceConnection, name: str, comment: str) -> Publication:
-    """Describe a publication. ``comment`` is the one that this source gives its own."""
+    """Describe a publication. It is the source's own if it is absent, or if the user owns it and it has ``comment``."""
     described = await session.row(
         "SELECT to_jsonb(p), obj_description(oid, 'pg_publication'), pg_has_role(pubowner, 'USAGE'), "
         "xmin::text::int8 "
@@ -149,7 +149,7 @@ async def free_slot(session: SourceConnection, name: str) -> Slot | None:
 async def check_position(
     replication: Replication, server: Server, origin: SlotIdentity, slot: Slot | None, lsn: int
 ) -> None:
-    """Check that the server has every change after a stored LSN, and all before it. Raises ConfigError."""
+    """Raise ConfigError unless the slot still has all changes after ``lsn``, and the server's history reaches it."""
     if origin.system not in ("", server.system):
         raise ConfigError(f"the position in the slot {origin.slot} belongs to another server.", hint=RESET)
     if slot is None or slot.is_lost:

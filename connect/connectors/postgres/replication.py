@@ -127,7 +127,7 @@ class Replication:
             self._connection.flush()
 
     async def _wait(self, wait_s: float) -> None:
-        """Wait for bytes. Raises TimeoutError once waits without any add up to ``timeout_s``."""
+        """Wait up to ``wait_s`` for data. Raises TimeoutError once successive silent waits total ``timeout_s``."""
         loop, ready, socket = asyncio.get_running_loop(), asyncio.Event(), self._connection.socket
         wait_s = min(wait_s, self._timeout_s / 4)
         loop.add_reader(socket, ready.set)

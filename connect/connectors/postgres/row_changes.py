@@ -69,7 +69,7 @@ UNCHANGED: Any = object()
 
 
 def json_kind(column: ColumnType) -> int:
-    """Return the type by which a column is written. A domain is text, unless it is one over JSON or boolean."""
+    """Return the type OID that decides a column's JSON form. A domain is text, unless it is over JSON or boolean."""
     return column.oid if not column.is_domain or column.oid in JSON or column.oid == BOOL else TEXT
 
 

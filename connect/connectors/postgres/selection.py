@@ -22,7 +22,7 @@ class Publication(NamedTuple):
 
 
 class TablePartition(NamedTuple):
-    """A table that has rows of a partitioned table."""
+    """A table that stores rows: a leaf partition of a partitioned table, or an unpartitioned table itself."""
 
     table: CatalogTable
     attachment: int  # changes if it, or a table between it and the root, is detached and attached again

@@ -57,9 +57,9 @@ class PostgresSink(TableSink):
 
     @contextmanager
     def _timeout(self) -> Iterator[Callable[[], None]]:
-        """Raise TimeoutError if the block takes too long. Keepalives miss a server whose host still responds.
+        """Abort the connection and raise TimeoutError after ``timeout_s``. Yields a function that restarts the timer.
 
-        The block gets a function that restarts the time.
+        TCP keepalives do not detect a hung server whose host still responds.
         """
         expired = asyncio.Event()
 

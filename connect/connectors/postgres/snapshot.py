@@ -258,7 +258,7 @@ class SnapshotReader:
             raise Blocked(f"the end of the transaction {status.snapshot.oldest} on the primary")
 
     async def _conditions(self, table: SourceTable, partition: int) -> list[sql.Composable]:
-        """Return the conditions for the rows of one partition, or of all, that the publication has."""
+        """Return SQL conditions for the rows of ``partition`` (or WHOLE) that pass the publication's row filter."""
         found, member = [], table.entry.member
         if partition != WHOLE:
             exists = any(each.table.oid == partition for each in table.partitions)
@@ -325,10 +325,7 @@ class SnapshotReader:
         return sql.SQL(_LIMITED).format(fields=comma.join(map(sql.Identifier, fields)), rows=inner, limit=BYTES)
 
     def _adapt(self, table: SourceTable, values: Sequence[bytes | str], *, is_chunk: bool) -> int:
-        """Choose the row limit of the next query, so that the server reads few rows in vain.
-
-        Return the rows' size in bytes.
-        """
+        """Set the next query's row limit so that it returns about BYTES. Returns the size of ``values`` in bytes."""
         size = sum(map(len, values))
         self._counts[str(table), is_chunk] = max(1, min(ROWS, BYTES * len(values) // size if size else FIRST_ROWS))
         return size

@@ -231,7 +231,7 @@ class PostgresSource(Source):
     async def _adopt_publication(
         self, context: SourceContext, catalog_snapshot: CatalogSnapshot, origin: SlotIdentity
     ) -> None:
-        """Mark the publication as the source's own, if an earlier release has created it without that comment."""
+        """Mark an existing publication as the source's own with a comment, which earlier releases did not set."""
         if catalog_snapshot.publication.is_ours and catalog_snapshot.publication.exists:
             await server.mark_publication(context.session, origin.publication, self._comment, creates=False)
 
@@ -366,7 +366,7 @@ class PostgresSource(Source):
                 await self.capture_topics.report_copy(*copy)
 
     def _reads_for_compaction(self, topic: str) -> bool:
-        """Whether ``auto`` must read unchanged values, because compaction removes the records that have them."""
+        """Whether ``unchanged_columns`` is ``auto``, and compaction requires this topic's records to be whole rows."""
         topics = self.capture_topics
         return self.unchanged_columns == "auto" and topics is not None and topics.needs_whole_rows(topic)
 
@@ -552,7 +552,7 @@ def _has_run_before(slot: server.Slot | None, catalog_snapshot: CatalogSnapshot)
 async def _first_checkpoint(
     context: SourceContext, origin: SlotIdentity, *, is_reset: bool
 ) -> tuple[Checkpoint, list[Item]]:
-    """Return the position of a new slot. After a reset, an empty table needs a record for its new generation."""
+    """Return a new slot's first checkpoint, and with ``is_reset`` a truncate record for each empty table."""
     slot = await server.read_slot(context.session, origin.slot)
     if slot is None:
         raise OttlaError(f"the new slot {origin.slot} was dropped.")

@@ -216,7 +216,7 @@ class ChangeStream:
             self._replication.abort()
 
     async def _watch_for_shutdown(self) -> None:
-        """End the replication once the server has ended the other connection.
+        """Abort the replication connection once the server has closed the source's query connection.
 
         A server that shuts down waits for its replication clients to confirm. That takes long if nothing can be stored.
         """
@@ -225,7 +225,7 @@ class ChangeStream:
         self._replication.abort()
 
     async def _step(self, *, has_progress: bool) -> AsyncIterator[Items]:
-        """Yield the produced records, and do the work that is due at this LSN."""
+        """Yield the produced records, and apply the snapshot chunk or the migration that is due at this LSN."""
         changes = self._changes
         async for item in self._completed():
             yield item
@@ -329,7 +329,7 @@ class ChangeStream:
     # --- the catalog -------------------------------------------------------------------------------------------------
 
     async def _check(self) -> None:
-        """Read the catalog, unless nothing was committed and the topics are the same. Raises ConfigError."""
+        """Look for migrations in the catalog, if there were commits or the topic ids changed. Raises ConfigError."""
         changes, began_s = self._changes, time.monotonic()
         status = await read_status(self._session)
         changes.transactions = [xid for xid in changes.transactions if not status.snapshot.sees(xid)]
@@ -506,7 +506,7 @@ class ChangeStream:
                 yield item
 
     async def _complete(self, waiting: list[Incomplete]) -> None:
-        """Complete the first change, and later ones that lack the same columns. Raises Blocked."""
+        """Read the missing columns of the first waiting change, and of others that lack the same. Raises Blocked."""
         changes, writer, missing = self._changes, waiting[0].writer, waiting[0].missing
         alike = [entry for entry in waiting if entry.writer is writer and entry.missing == missing]
         table = changes.tables.get(writer.name)
@@ -524,7 +524,7 @@ class ChangeStream:
             changes.complete(entry, row)
 
     def _copy_again(self, name: str, waiting: list[Incomplete]) -> None:
-        """Schedule a snapshot for rows that could not be completed, even after a restart from an earlier position."""
+        """Schedule a new snapshot of a table, also in the checkpoints of ``waiting``, so that a restart keeps it."""
         self._changes.copy_again(name, "a migration has come between a change and the reading of its large values")
         for entry in waiting:
             if entry.before is not None and (state := entry.before.tables.get(name)) is not None and state.oid:

@@ -77,7 +77,7 @@ HINTS = {
 
 
 class PostgresTables:
-    """The ``Database`` for PostgreSQL. ``copied`` is the fast path."""
+    """The ``Database`` for PostgreSQL. Its attribute ``copied`` is the fast path, which writes rows with COPY."""
 
     dialect = "postgresql"
 
@@ -136,7 +136,7 @@ class PostgresTables:
             return await cursor.fetchall() if cursor.description else []
 
     async def own_table(self, name: str, definition: str = "") -> int | None:
-        """Look the table up first: CREATE TABLE IF NOT EXISTS needs the right to create one, even if it exists."""
+        """Return a table's OID or None. Looks before creating it, since IF NOT EXISTS also needs the CREATE right."""
         select = "SELECT to_regclass(?)::oid::bigint"
         if (await self.query(select, name))[0][0] is None and definition:
             await self.lock(TableName("", name), is_exclusive=True)
@@ -178,7 +178,7 @@ class PostgresTables:
         return {b'"': "text", b"t": "boolean", b"f": "boolean", b"{": "jsonb", b"[": "jsonb"}.get(value[:1], "numeric")
 
     def changed_type(self, column: Column, declared: str, dialect: str) -> str | None:
-        """Never change a type for a SQLite source, whose declared types imply too little about the values."""
+        """Return the wider type that a column needs, or None. A SQLite source's types are too vague to widen one."""
         return None if dialect == "sqlite" else widened(column.type, declared)
 
     def key_type(self, column: Column) -> str:
@@ -250,7 +250,7 @@ class PostgresTables:
             raise _no_policy(table, "DELETE")
 
     async def _restrict(self, table: DestinationTable, rows: "_Rows | None" = None, match: str = "") -> None:
-        """Raise ConflictError if deleting these rows, or all, would delete or change others through a foreign key."""
+        """Raise ConflictError if deleting ``rows`` (default: all) would cascade to other rows by a foreign key."""
         cascades = await self.query(CASCADES, table.id) if table.is_referenced else []
         if not cascades:
             return
@@ -279,7 +279,7 @@ class PostgresTables:
         await self._check_policy(rows, rows.match(changes[0]), "DELETE")
 
     async def _check_policy(self, rows: "_Rows", condition: str, command: str, done: Set[int] = frozenset()) -> None:
-        """Raise TableError if row-level security has let a command skip rows. ``done``: indexes of applied rows."""
+        """Raise TableError if row-level security made a command skip rows. ``done`` has the applied rows' indexes."""
         if rows.table.has_row_security:
             visible = await self._run(f"SELECT r.n FROM {rows.target}, {rows.source} WHERE {condition}", rows.json())
             if any(number not in done for (number,) in visible):
@@ -337,7 +337,7 @@ class PostgresTables:
         return rows.by_number(names, found)
 
     async def vacate(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[Cells]:
-        """If foreign keys refer to the table, set unique columns to NULL, since deleting the rows could cascade."""
+        """Delete rows, or set their unique columns to NULL if foreign keys refer to the table. Returns old cells."""
         rows = _Rows(table, [change.key for change in changes])
         if not table.is_referenced:
             return await self._removed(rows, rows.match(changes[0]))

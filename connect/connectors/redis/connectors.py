@@ -107,7 +107,7 @@ class RedisSource(Source):
     def _counted(
         self, stream: str, info: dict[str, Any], last: str | None, count: int | None, entries: list[Any]
     ) -> int | None:
-        """Return how many entries the stream ever got up to the last of ``entries``, if known. Logs the missed ones."""
+        """Return the number of entries ever added up to the last of ``entries``, or None. Logs any trimmed unread."""
         added: int | None = info.get("entries-added")  # from Redis 7 on
         before = count  # entries that were read or removed, without these
         if info.get("first-entry") and info["first-entry"][0] == entries[0][0]:  # all that was read is gone
@@ -258,7 +258,7 @@ def _number(record: Record) -> str:
 
 
 def _fields(record: Record) -> list[tuple[str, Any]]:
-    """Return the fields of an entry. A record without a value has no such field, unless the entry would be empty."""
+    """Return the stream entry's fields for a record. A tombstone gets no ``value`` unless it has no other field."""
     fields = [(f"header.{name}" if RESERVED.fullmatch(name) else name, value or b"") for name, value in record.headers]
     if record.key is not None:
         fields.append(("key", record.key))

@@ -132,8 +132,7 @@ class SearchSink(Sink):
         """Return the conflicting records that must be written nevertheless, each with a version above the document's.
 
         A conflict is expected if the version is that of a later record with the same key in the same partition.
-        Otherwise the document came from another partition, as after partitions were added, and offsets are not
-        comparable.
+        Otherwise the document came from another partition, as after the topic has grown, so offsets do not compare.
         """
         if self._client is None or not conflicts:
             return []

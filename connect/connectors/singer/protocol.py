@@ -261,7 +261,7 @@ def _keep_settings(name: str, path: Path, files: dict[str, Any]) -> None:
 
 
 def _message(line: bytes) -> tuple[dict[str, Any], str]:
-    """Return what can be read of a message, and why it is invalid. Other output is an empty message."""
+    """Parse a line of a tap's output. Returns its message, or {} if it has none, and why it is invalid, or ""."""
     try:
         return OBJECTS.decode(line), ""
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -322,7 +322,7 @@ def by_topic(records: Sequence[Record]) -> dict[str, list[Record]]:
 
 
 def messages(records: Sequence[Record], keys: Sequence[str], *, skips_tombstones: bool = True) -> Iterator[str]:
-    """Yield a schema for each topic, and its records. Raises Bad."""
+    """Yield a target's input lines: for each topic a SCHEMA message, and then its RECORD messages. Raises Bad."""
     rows: defaultdict[str, list[dict[str, Any]]] = defaultdict(list)
     lines: defaultdict[str, list[str]] = defaultdict(list)
     for record in records:

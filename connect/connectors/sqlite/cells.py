@@ -143,7 +143,7 @@ def _numeric_text(text: str, kind: str) -> str:
 
 
 def _exact_number(text: str, kind: str) -> int | float | None:
-    """Return a number for a column of this affinity, or None if it would be read back as another one."""
+    """Parse a number for a column of affinity ``kind``. Returns None if storing it would change its value."""
     if "." not in text and is_integer(text, kind):
         return int(text)
     number = float(text)

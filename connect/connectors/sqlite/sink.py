@@ -208,9 +208,9 @@ class SqliteTables:
         return self._run(statement, *arguments)
 
     async def own_table(self, name: str, definition: str = "") -> int | None:
-        """Return 1 as the id of any table that exists.
+        """Return 1 as the id of one of the sink's own tables, or None if it is missing. A ``definition`` creates it.
 
-        That id only serves to detect a restored dump, which changes tables' ids. In SQLite, their marker ids survive.
+        The id only serves to detect a restored dump, which changes table ids. SQLite's marker indexes keep their ids.
         """
         if definition:
             self._run(f"CREATE TABLE IF NOT EXISTS {name} ({definition}) WITHOUT ROWID")
@@ -257,7 +257,7 @@ class SqliteTables:
         return table
 
     def _set_collations(self, columns: dict[str, Column], create: str, indexes: list[Any]) -> None:
-        """Mark the columns that a collation such as NOCASE makes ambiguous: their own, or the primary key's."""
+        """Mark the columns that have a non-binary collation such as NOCASE, themselves or in the primary key."""
         found = [*Definition(create).collations().items()]
         for index in (name for name, _, origin in indexes if origin == "pk"):
             found += self._run("SELECT name, coll FROM pragma_index_xinfo(?) WHERE key", index)
@@ -465,7 +465,7 @@ def _changed_decimal_type(column: Column, wanted: str) -> str | None:
 
 
 def _match(table: DestinationTable, change: KeyChange, preceding: int = 0) -> str:
-    """Return the condition for the row of a change. Its parameters follow ``preceding`` others."""
+    """Return the SQL condition that finds a change's row. Its parameters are numbered from ``preceding`` + 1."""
     conditions = []
     for number, name in enumerate(change.key, preceding + 1):
         condition, column = f"{quoted(name)} IS ?{number}", table.columns[name]

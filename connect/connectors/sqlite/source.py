@@ -105,12 +105,12 @@ class NewRows:
         ]
 
     def _adopt(self, last: Any) -> None:
-        """Create anchors for a position of an earlier release, which has none, from the last rows up to ``last``."""
+        """Create the anchors (row digests) that a position of an earlier release lacks, from rows up to ``last``."""
         found = self._rows(f"{self._cursor_sql} <= ? ORDER BY {self._cursor_sql} DESC LIMIT {RECENT}", last)
         self._add_anchors([(cursor, row) for cursor, _, row in found][::-1])
 
     def _has_grown(self, count: int) -> bool:
-        """Note the number of rows before the position. If it has grown, some are unread: warn, and return True."""
+        """Store ``count``, the number of rows before the position. If it has grown, warn and return True."""
         has_grown = self._count is not None and count > self._count
         if has_grown:
             self._warn(f"{self._table} has new rows before its position, so it is read again from its first row")
@@ -171,7 +171,7 @@ class NewRows:
         return self._anchors[-1][1] if self._anchors else None
 
     def _sequence(self) -> float:
-        """Return the highest rowid that AUTOINCREMENT will never use again."""
+        """Return the highest rowid that AUTOINCREMENT has assigned in the table, or minus infinity if none."""
         if not self._database.execute("SELECT 1 FROM sqlite_master WHERE name = 'sqlite_sequence'").fetchone():
             return -math.inf
         select = "SELECT seq FROM sqlite_sequence WHERE name = ? COLLATE NOCASE"
@@ -179,7 +179,7 @@ class NewRows:
         return found[0] if found else -math.inf
 
     def by_column(self, position: Any, *, counts: bool) -> tuple[list[SqliteRow], Any]:
-        """Like ``by_rowid``, for a growing column. The position has the digests of the rows that share its value."""
+        """Like ``by_rowid``, by a cursor column. The position has the last value, and the digests of rows with it."""
         value, seen = self._resume_point(position, counts=counts)
         since = f"{self._cursor_sql} IS NOT NULL AND ? IS NULL" if value is None else f"{self._cursor_sql} >= ?"
         rows: list[tuple[Any, SqliteRow]] = []
@@ -384,7 +384,7 @@ class SqliteSource(Source):
 
 
 def _definition(database: sqlite3.Connection, table: str) -> dict[str, Any]:
-    """Return what a position notes about its table. A table that replaces another has another root page."""
+    """Return a table's root page and column names, for its position. A replaced table has another root page."""
     select = "SELECT rootpage FROM sqlite_master WHERE type IN ('table', 'view') AND name = ? COLLATE NOCASE"
     (page,) = database.execute(select, (table,)).fetchone() or (0,)
     return {"page": page, "columns": list(columns_of(database, table))}

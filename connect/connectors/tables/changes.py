@@ -303,7 +303,7 @@ class Decoder:
         return self._positional_key_row(parts)
 
     def _positional_key_row(self, parts: Sequence[str]) -> RawRow:
-        """Return the fields of a key that has values without names. Raises UnknownOrderError."""
+        """Return the key fields for a key's unnamed values. Raises UnknownOrderError if their order is unknown."""
         names, order = self._keying
         if not order and len(set(parts)) > 1:  # equal parts give the same row in any order
             raise UnknownOrderError

@@ -151,7 +151,7 @@ class Database(Protocol):
         """Return the type that a column needs for a source's column, or None if it can stay."""
 
     def key_type(self, column: Column) -> str:
-        """Return the type of PostgreSQL that a column corresponds to."""
+        """Return the PostgreSQL type that corresponds to a column's type, by which the values of keys are parsed."""
 
     def converter(self, table: DestinationTable, column: Column, name: str, shape: RecordShape) -> Converter:
         """Return the function that converts the values of a field. It raises RoundedError and ValueError."""
@@ -181,13 +181,16 @@ class Database(Protocol):
         """Delete all rows. Raises ConflictError if other tables refer to some, regardless of their ON DELETE action."""
 
     async def keys(self, table: DestinationTable, names: Sequence[str]) -> list[Sequence[str]]:
-        """Return these columns of all rows, as the texts that keys have."""
+        """Return the columns ``names`` of all rows, each value as text in the form that record keys use."""
 
     async def delete(self, table: DestinationTable, changes: Sequence[KeyChange]) -> None:
         """Delete the rows of these changes. The keys of all of them must have the same columns."""
 
     async def write(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[KeyChange]:
-        """Upsert rows that all have the same columns. Returns the partial or obsolete changes that found no row."""
+        """Upsert rows that all have the same columns. Returns the changes that may only update, and found no row.
+
+        Such a change lacks columns, or is obsolete: the source has found that its row is already gone.
+        """
 
     async def vacate(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[Cells]:
         """Delete rows, or set their unique columns to NULL, so that other rows can take those values.

@@ -54,7 +54,7 @@ class RecordShape(NamedTuple):
     def has_bytes(self, name: str, *, is_binary: bool) -> bool:
         """Whether a field's base64 text is decoded to bytes. ``is_binary`` says whether its column is binary.
 
-        A captured table's blob always is. Bytes of Avro or Protobuf stay base64 in any other column.
+        A captured table's blob is always decoded, and bytes of Avro or Protobuf only for a binary column.
         """
         return name in self.blobs and (is_binary or self.table is not None)
 
@@ -162,7 +162,7 @@ def unwrapped(run: RecordRun, types: Mapping[str, str], dialect: str, decimals: 
 
 
 def is_envelope(run: RecordRun) -> bool:
-    """Whether the first value of a run is a change event of Debezium, and not a row with such columns."""
+    """Whether a run's first value is a Debezium change event, and not a row with columns ``op`` and ``source``."""
     try:
         row = decode_row(next(filter(None, run.records.values), b"{}"))
         if row.keys() == {"schema", "payload"}:

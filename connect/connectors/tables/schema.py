@@ -97,7 +97,7 @@ class TableDefinition:
             await self._add(name, _inferred_type(self._database, run, name, value, is_key=False))
 
     async def widen_to_text(self, values: Mapping[str, bytes], warn: Callable[[str], None]) -> None:
-        """Let numeric columns keep these JSON strings. Raises TableError if that is not allowed."""
+        """Change the numeric columns named in ``values`` to text. Raises TableError if that is not allowed."""
         kind = self._database.inferred_type(b'""', is_key=True)
         for name, value in values.items():
             problem = (
@@ -215,7 +215,7 @@ def _inferred_definition(
 
 
 def null_columns(database: Database, runs: Sequence[RecordRun], known: Collection[str]) -> dict[str, str | None]:
-    """Return the first row's fields in order. Those not ``known`` get their type from later rows; the rest get None."""
+    """Map each field of the first row to a type inferred from later rows, or to None if ``known`` or always null."""
     rows = ((run, row_at(run.records, n)) for run in runs for n, value in enumerate(run.records.values) if value)
     first = next(rows, None)
     types: dict[str, str | None] = dict.fromkeys(first[1] if first and not first[0].shape.types else ())

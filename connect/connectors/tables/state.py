@@ -92,7 +92,7 @@ class Facts:
         return [name for (name,), is_inferred in self.all(Fact.INFERRED).items() if is_inferred]
 
     def key(self, topic: str) -> tuple[str, ...]:
-        """Return the columns that the keys of a topic had last."""
+        """Return the key columns that were last noted for a topic's records, or () if there are none."""
         found = [(count, about[1:]) for about, count in self.all(Fact.KEY).items() if about[0] == topic]
         return max(found, default=(0, ()))[1]
 
@@ -151,7 +151,7 @@ class StoredOffsets:
         return dict(await database.query(select, self._sink(topic_id), topic))
 
     async def foreign(self, database: Database, topic: str, topic_id: str) -> dict[str, dict[int, int]]:
-        """Return the offsets of earlier topics of this name by their ids, unless this topic has its own."""
+        """Return, by topic id, the offsets of earlier topics with this name. Empty if ``topic_id`` has offsets."""
         prefix = self._sink("").removesuffix('""]')
         found: dict[str, dict[int, int]] = {}
         for sink, partition, end in await database.query(

@@ -329,7 +329,7 @@ class DatabaseWriter:
                 self._note_staged(write.name, write.awaited)
 
     async def staged_copy(self, name: TableName, ids: Mapping[str, str]) -> StagedCopy | None:
-        """Return the copy that is staged for a table, with its positions in the topics that have these ids."""
+        """Return the copy that is staged for a table, or None. ``ids`` has the id of each of its topics by name."""
         async with self.database.transaction():
             await self.database.lock(name, is_exclusive=False)
             awaited = await StagedBatches(self.database, await self.facts(name), self.positions.owner).awaited()
@@ -363,7 +363,7 @@ class DatabaseWriter:
         self._note_staged(name, None)
 
     async def _replay(self, runs: list[RecordRun], routes: ReadRecords, done: "_TableWrite") -> list[Bad]:
-        """Write a staged batch without its bad records, and return these. ``done`` collects what is to be reported."""
+        """Write a staged batch's good records, and return the bad ones. ``done`` collects log lines and counts."""
         parts, bad = [runs], list[Bad]()
         while parts:
             part, write = parts.pop(), _TableWrite(self, self._name(runs[0]), True, routes)  # as records spell it
@@ -607,7 +607,7 @@ class _TableWrite:
             self._facts.put(Fact.INFERRED, (name,), 1)
 
     def _with_null_columns(self, types: dict[str, str], runs: Sequence[RecordRun]) -> dict[str, str]:
-        """Add the fields that are null in the first row, if they cannot get their columns later."""
+        """Return ``types`` plus the fields that are null in the first row, unless ``add_columns`` adds them later."""
         later = {} if self._sink.add_columns else null_columns(self._database, runs, types)
         if later.keys() <= types.keys():
             return types
@@ -785,7 +785,7 @@ class _TableWrite:
                 change.reason, self.left[identity] = reason, change
 
     async def _explain(self, failed: ChangeError, changes: TableChanges) -> None:
-        """Drop a NOT NULL that has refused a row, or raise an error that blames the record or the destination."""
+        """Handle a refused change: drop the NOT NULL that caused it, or raise RecordError or TableError."""
         change, error = changes.by_row[failed.identity], failed.error
         if change.is_typed and error.null_in in self._schema.table.columns:
             return await self._schema.allow_null(error.null_in)

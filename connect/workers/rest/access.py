@@ -94,7 +94,10 @@ class _Access:
         raise refusals[0]
 
     async def authorize(self, group: WorkerGroup) -> None:
-        """Check that the caller could do the same through the group's topics, or monitors the cluster."""
+        """Require permission to read the config topic, and to write it for a change, or to administer the cluster.
+
+        A monitor of the cluster may read the routes in MONITORED, without ``expand=info``. That sets ``is_monitor``.
+        """
         request = self._request
         route = request.match_info.route.resource
         is_monitored = request.method in READING and route is not None and route.canonical in MONITORED

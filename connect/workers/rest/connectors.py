@@ -146,7 +146,7 @@ class ConnectorHandlers:
         may_exist: bool = True,
         before: Properties | None = None,
     ) -> web.Response:
-        """Store the settings of a connector. With ``before``, the stored settings must still equal those."""
+        """Store a connector's settings. With ``before``, fail with 409 if the stored settings differ from it."""
         properties = {key: _text(key, value) for key, value in config.items() if value is not None}
         properties.setdefault("name", name)
         stored = self._worker.configs.connectors.get(name, {})
@@ -220,7 +220,7 @@ class ConnectorHandlers:
         return handle
 
     async def restart(self, request: web.Request) -> web.Response:
-        """Restart what has failed, or with ``includeTasks`` all tasks."""
+        """Restart a connector's failed tasks, or all its tasks with ``includeTasks`` and without ``onlyFailed``."""
         name = self.find(request)
         include, only = (request.query.get(key, "").lower() == "true" for key in ("includeTasks", "onlyFailed"))
         status = self._status(name)
