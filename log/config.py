@@ -74,7 +74,7 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def roll_ms(self) -> int:
-        """The time after which a segment is rolled. The compaction lag caps it, as the active one is never cleaned."""
+        """The age at which the active segment, which is never cleaned, is rolled. The max compaction lag caps it."""
         return min(self.segment_ms, self.max_compaction_lag_ms) if self.compacts else self.segment_ms
 
     @property

@@ -25,7 +25,7 @@ class RemotePart(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class PartsOrigin(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The folder of the partition from which another one was restored, and the end of the parts taken from it."""
+    """The parts that a restored partition reads in its origin's ``folder``: those numbered below ``end_number``."""
 
     folder: str
     end_number: int

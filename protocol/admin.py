@@ -92,7 +92,7 @@ class AlterPartitionReassignmentsRequest(Message, tag="alter_partition_reassignm
     The response comes when the moves are decided, not when they are complete; metadata lists the replicas that are
     being added and removed.
 
-    From level 3 on, ``placement`` "pin" exempts the partitions from automatic moves, and "keep" leaves that as it is.
+    From level 3 on, ``placement`` "pin" exempts the partitions from automatic moves, and "keep" changes no exemption.
     "unpin" ends the exemption and moves nothing; its moves have no replicas, so that an older node refuses them.
     """
 
@@ -142,7 +142,7 @@ class PartitionsChangedResponse(Message, tag="partitions_changed"):
 
 
 class DrainBrokerRequest(Message, tag="drain_broker"):
-    """Drain a broker: it gives up its leaderships and gets none until ``drained`` is false again.
+    """Drain a broker: it gives up its leaderships and gets none until a request sets ``drained`` to false.
 
     The response is ConfigsAltered.
     """
@@ -166,7 +166,7 @@ class MetadataSaved(Message, tag="metadata_saved"):
 class SetLevelRequest(Message, tag="set_level"):
     """Raise the cluster's feature level. Only the controller's node handles it, and responds with ConfigsAltered.
 
-    ``without`` are nodes that never come back. They are removed from the cluster.
+    ``without`` lists nodes that will never come back, and that are to be removed from the cluster.
     """
 
     level: Int32
@@ -181,7 +181,7 @@ class RetireNodeRequest(Message, tag="retire_node"):
 
 
 class DescribeReplicasRequest(Message, tag="describe_replicas"):
-    """Request the replication progress of followers. Only their leader handles it."""
+    """Request the replication progress of the followers of partitions. Only the partitions' leader handles it."""
 
     partitions: Annotated[tuple[tuple[TopicId, Int32], ...], Many]
 
@@ -248,7 +248,7 @@ class AlterConfigsRequest(Message, tag="alter_configs"):
 
 
 class ConfigsAltered(Message, tag="configs_altered"):
-    """Response to a successful change. A request with ``metadata_index`` as ``min_metadata_index`` sees it."""
+    """Response to a successful change. A later request with ``metadata_index`` as ``min_metadata_index`` sees it."""
 
     metadata_index: int
 

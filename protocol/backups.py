@@ -66,11 +66,11 @@ class QueueRestored(Message, tag="queue_restored"):
 
 
 class HoldForBackupRequest(Message, tag="hold_for_backup"):
-    """Have the receiving node postpone what would make a backup inconsistent, at most for these times.
+    """Have the receiving node postpone, for a limited time, the work that would make a backup inconsistent.
 
     For ``keep_ms`` it begins no compaction, and deletes no stored progress of queues. For ``commits_ms`` it commits no
-    transaction. The response comes when all partitions know of the transactions that it has committed before, or after
-    half of this time. Each ``holder`` has a hold of its own, so that backups can run at the same time.
+    transaction. The response comes when the transactions that it has already committed have all their markers, or after
+    half of ``commits_ms``. Each ``holder`` has a hold of its own, so that backups can run at the same time.
     """
 
     keep_ms: Int32
@@ -82,8 +82,8 @@ class HeldForBackup(Message, tag="held_for_backup"):
     """Response to HoldForBackupRequest: whether the hold has lasted without a gap since the holder's last request.
 
     ``kept`` says so for compaction, and ``commits_waited`` for commits. ``ending`` has the producers whose transactions
-    are committed, but still lack a marker in some partition. The node cannot determine them if ``knows_all`` is false,
-    for example because it has just become the coordinator of some.
+    are committed, but still lack a marker in some partition. ``knows_all`` is false if the node cannot list these
+    producers, for example because it has just become a transaction coordinator.
     """
 
     kept: bool
@@ -166,8 +166,8 @@ class ReadLogRequest(Message, tag="read_log"):
 class LogRead(Message, tag="log_read"):
     """Response to ReadLogRequest. The batches follow the header.
 
-    There are none if the replica has not yet got them, or if its ``high_watermark`` has reached the end of the request
-    and compaction has removed them.
+    If there are none and ``high_watermark`` is below the request's ``end``, the replica does not have them yet. If
+    there are none although it has reached ``end``, compaction has removed them.
     """
 
     high_watermark: Offset
@@ -186,7 +186,7 @@ class ListAbortedRequest(Message, tag="list_aborted"):
 
 
 class AbortedListed(Message, tag="aborted_listed"):
-    """The aborted transactions with records below ``end``, which may be lower than that of the request."""
+    """Response to ListAbortedRequest. It covers the offsets below ``end``; request any further ones from there."""
 
     aborted: tuple[Uncommitted, ...]
     end: Offset
@@ -198,7 +198,7 @@ _ObjectName = Annotated[str, msgspec.Meta(max_length=1_024)]
 
 
 class RestorePointersRequest(Message, tag="restore_pointers"):
-    """Point partitions of a topic that is being restored at records in the remote store. Existing pointers are kept.
+    """Set the RemotePointers of partitions of a topic that is being restored, except those that already have parts.
 
     Producers then get ids from ``next_producer_id`` on.
     """
@@ -209,7 +209,7 @@ class RestorePointersRequest(Message, tag="restore_pointers"):
 
 
 class AdvancePointersRequest(RestorePointersRequest, tag="advance_pointers"):
-    """Like RestorePointersRequest, but replaces a pointer that ends earlier and drops its log. From feature level 4."""
+    """Like RestorePointersRequest, but also replaces a pointer that ends earlier, and the local log. From level 4."""
 
 
 class PointersRestored(Message, tag="pointers_restored"):
@@ -223,7 +223,7 @@ class TakeOverRequest(Message, tag="take_over"):
 
 
 class TakenOver(Message, tag="taken_over"):
-    """Response to TakeOverRequest: pairs of a folder with the topic's parts and the folder of the topic that owns it.
+    """Response to TakeOverRequest. ``owners`` pairs each folder that has parts of the topic with its owner's folder.
 
     The folder of the topic in the backup is first.
     """
@@ -240,7 +240,7 @@ class ListStoreRequest(Message, tag="list_store"):
 
 
 class StoreListed(Message, tag="store_listed"):
-    """The name and the size of each object."""
+    """Response to ListStoreRequest, with the name and the size in bytes of each object."""
 
     objects: tuple[tuple[str, int], ...]
 
@@ -281,9 +281,9 @@ class DeletionsListed(Message, tag="deletions_listed"):
 
 
 class PurgeRequest(Message, tag="purge"):
-    """Delete the objects of the deletion note ``name`` now. ``is_forced`` overrides a PendingDeletion's ``doubt``.
+    """Delete the objects of the deletion note ``name`` now. ``is_forced`` does so even if it has a ``doubt``.
 
-    Objects that a topic still uses are never deleted.
+    ``doubt`` is PendingDeletion's reason not to delete. Objects that a topic still uses are never deleted.
     """
 
     name: _ObjectName

@@ -108,9 +108,9 @@ class BalanceProblem(NamedTuple):
 class BalanceDescription(msgspec.Struct, array_like=True, frozen=True):
     """The automatic moves of a cluster. ``mode`` is off, repair or balance, and ``paused`` a key of PAUSES or empty.
 
-    ``moving`` and ``waiting`` count the running and the planned moves by the keys of REASONS. With ``has_more``, the
-    plan has reached its limit. ``obstacles`` counts partitions, or nodes for ``disk_full`` and ``directory_full``, by
-    the keys of OBSTACLES.
+    ``moving`` and ``waiting`` count the running and the planned moves by the keys of REASONS. ``has_more`` means that
+    the plan was cut off at its size limit. ``obstacles`` counts partitions, or nodes for ``disk_full`` and
+    ``directory_full``, by the keys of OBSTACLES.
     """
 
     mode: str

@@ -24,7 +24,7 @@ class CommitPartition(Message):
 
 
 class TransactionOf(Message):
-    """The transaction in which offsets are committed. They count once it is committed.
+    """The transaction in which offsets are committed. The offsets take effect when the transaction commits.
 
     If ``begins`` is true, the group's coordinator adds itself to the transaction. Otherwise the producer has done so.
     """
@@ -89,8 +89,8 @@ class OffsetFetchRequest(Message, tag="offset_fetch"):
 
     A member of the consumer protocol may give its id and epoch, to learn whether it was fenced (STALE_MEMBER_EPOCH,
     UNKNOWN_MEMBER_ID). With ``require_stable``, partitions get UNSTABLE_OFFSET_COMMIT if an open transaction may still
-    change their offset. Without it, transactions count once they are committed. ``with_pending`` adds the offsets of
-    open ones. Kafka clients may commit negative offsets, which count as none without ``with_negative``.
+    change their offset. Otherwise open transactions are ignored, but ``with_pending`` also returns their offsets. Kafka
+    clients may commit negative offsets, which are returned only if ``with_negative`` is true.
     """
 
     group_id: GroupId

@@ -1,6 +1,6 @@
 """Requests for the part of Connect's shared topics that belongs to one connector, or to the topics of one user.
 
-An ACL covers a whole topic. So for users without one on ``connect-offsets`` or ``connect-tables``, a node reads and
+An ACL covers a whole topic. So for users without an ACL on ``connect-offsets`` or ``connect-tables``, a node reads and
 writes the records that their other permissions entitle them to.
 """
 
@@ -14,7 +14,7 @@ class ConnectAccessRequest(Message, tag="connect_access"):
 
 
 class ConnectAccess(Message, tag="connect_access_response"):
-    """Response to ConnectAccessRequest. The last four fields concern the shared topics."""
+    """Response to ConnectAccessRequest. The last four fields are for ``connect-offsets`` and ``connect-tables``."""
 
     has_own_offsets: bool
     """Whether the connector's own offsets topic exists. False for a caller who may see neither topic of positions."""
@@ -45,7 +45,7 @@ class StoredPositions(Message, tag="stored_positions"):
 class ReadTablesRequest(Message, tag="read_tables"):
     """Read the table descriptions in ``connect-tables`` of the topics that the caller may read.
 
-    Reading begins at the offset ``start`` only if ``connect-tables`` still has the id ``topic_id``.
+    Reading begins at the offset ``start`` if ``connect-tables`` still has the id ``topic_id``, otherwise at its start.
     """
 
     topic_id: Name

@@ -37,7 +37,7 @@ class ValidateSchemasRequest(SchemasRequest, tag="validate_schemas"):
 class CheckPermissionRequest(Message, tag="check_permission"):
     """Check whether the caller has a permission. If not, the response is the usual authorization error.
 
-    For topics, ``ALL`` means each one that exists.
+    For topics, the name ``ALL`` ("*") requires the permission on every existing topic.
     """
 
     operation: Operation

@@ -86,7 +86,7 @@ class DivergingEpoch(Message):
 class RemovalNotice(Message):
     """Tells a follower that its leader may have removed tombstones and transaction markers below an offset.
 
-    ``count`` identifies the leader's last removal in this epoch. Below ``clean_below``, its log has each key once.
+    ``count`` identifies the leader's last removal in this epoch. Below ``clean_below``, the leader's log is compacted.
     """
 
     below: Offset

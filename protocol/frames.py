@@ -156,7 +156,7 @@ def split_batches(body: memoryview, sizes: Sequence[int]) -> list[memoryview]:
 
 
 def request_batches(request: Request, body: memoryview) -> list[memoryview]:
-    """Return the batches of each partition of any request except Produce. Raises BadFrame unless they fit exactly."""
+    """Split the body of a request other than Produce into batches by partition. Raises BadFrame on a size mismatch."""
     if isinstance(request, MirrorAppendRequest | AppendIfRequest):
         return split_batches(body, [each.size for each in request.partitions])
     return split_batches(body, ())
@@ -250,7 +250,7 @@ class PartitionNumbers:
         self._next = 0
 
     def name(self, key: TopicIdPartition) -> int:
-        """Return a partition's number; a new partition gets the next one. Both ends call this in the stream's order."""
+        """Return a partition's number, assigning the next if it is new. Both ends must call this in the same order."""
         number = self._numbers.get(key)
         if number is None:
             number = self._numbers[key] = self._next

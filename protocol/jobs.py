@@ -62,7 +62,7 @@ class SettleJobsRequest(Message, tag="settle_jobs"):
     """Acknowledge jobs of partitions that the receiving broker leads.
 
     All locks of ``member_id`` in ``renewed_partitions`` are renewed, too. That includes those in a response which the
-    worker has not read yet, because its event loop is blocked. A broker of level 2 ignores both fields.
+    worker has not read yet, because its event loop is blocked. Brokers of feature level 2 ignore both fields.
     """
 
     group_id: GroupId
@@ -85,8 +85,8 @@ class SettleJobsResponse(Message, tag="settle_jobs"):
 class TakeJobsRequest(Message, tag="take_jobs"):
     """Acknowledge jobs, and take up to ``count`` others from partitions that the receiving broker leads.
 
-    If nothing is settled, the response may wait for jobs, at most ``max_wait_ms``. With a ``count`` of 0 it only
-    reports which partitions have some. StopWaitingRequest ends the wait with this ``wait_id``, a random number.
+    If ``settled`` is empty, the response may wait for jobs, at most ``max_wait_ms``. With a ``count`` of 0 it only
+    reports which partitions have jobs. StopWaitingRequest ends the wait with this ``wait_id``, a random number.
     """
 
     group_id: GroupId
@@ -117,7 +117,7 @@ class TakenJobs(Message):
 class TakeResult(Message):
     """The jobs of one partition. ``size`` bytes of batches follow the header, and contain only these jobs' records.
 
-    Partitions without jobs and errors are left out.
+    The response leaves out partitions that have neither jobs nor an error.
     """
 
     partition: int

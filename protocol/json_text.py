@@ -34,7 +34,7 @@ class JsonDocument(NamedTuple):
 
 
 def compact(text: bytes) -> bytes:
-    """Return JSON without spaces between its parts, in one spelling of strings. Numbers keep their digits.
+    """Return JSON without spaces between its parts, and with strings escaped uniformly. Numbers keep their digits.
 
     Raises msgspec.MsgspecError.
     """
@@ -42,9 +42,9 @@ def compact(text: bytes) -> bytes:
 
 
 def on_one_line(text: bytes) -> bytes:
-    """Return JSON without the line breaks and indents of a formatted document. All else keeps its text.
+    """Return JSON without the line breaks and indents of a formatted document. Everything else is unchanged.
 
-    Strings in JSON have no line breaks.
+    This cannot change a string, because JSON strings contain no raw line breaks.
     """
     return _LINE_BREAK.sub(_joined, text) if b"\n" in text or b"\r" in text else text
 

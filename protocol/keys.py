@@ -35,7 +35,7 @@ class KeyLookup(Message):
 
 
 class ReadKeysRequest(Message, tag="read_keys"):
-    """Read from partitions that the receiving broker leads. A single lookup may wait ``max_wait_ms`` for a value."""
+    """Look up keys on their partitions' leader. A request with one lookup may wait ``max_wait_ms`` for a value."""
 
     topic_id: TopicId
     lookups: Annotated[tuple[KeyLookup, ...], Many]
@@ -54,7 +54,7 @@ class KeyRecord(Message):
 class KeyResult(Message):
     """The result of a lookup or of a conditional append.
 
-    Errors: OFFSET_NOT_AVAILABLE (the index is not complete yet), UNSTABLE_OFFSET_COMMIT (a transaction has the key),
+    Errors: OFFSET_NOT_AVAILABLE (the index is incomplete), UNSTABLE_OFFSET_COMMIT (an open transaction wrote the key),
     INVALID_CONFIG (the topic has no index), POLICY_VIOLATION (keys are in the wrong partition), and those of Produce.
     """
 

@@ -37,7 +37,7 @@ T = TypeVar("T")
 
 
 def pieces(elements: Iterable[T], size: int) -> Iterator[tuple[T, ...]]:
-    """Split a long list into those of several requests, each with at most ``size`` elements."""
+    """Yield ``elements`` in tuples of at most ``size``, so that a long list can be sent in several requests."""
     rest = iter(elements)
     while piece := tuple(islice(rest, size)):
         yield piece

@@ -31,8 +31,8 @@ class Notice(msgspec.Struct, frozen=True, order=True):
 class PartitionStatus(msgspec.Struct, array_like=True, frozen=True):
     """How far a partition is copied.
 
-    ``epochs`` has the source's last leader epochs, each with its first offset. One is stored before its first batch is
-    appended, so the epoch at the end of the log is known after a crash.
+    ``epochs`` has the source's last leader epochs, each with its first offset. An epoch is stored before its first
+    batch is appended, so the epoch at the end of the log is known after a crash.
     """
 
     copied: int = 0
@@ -81,9 +81,9 @@ class PartitionCut(msgspec.Struct, array_like=True, frozen=True):
 class Cut(msgspec.Struct, frozen=True):
     """One point in the source's history that is copied completely.
 
-    A partition that was stopped or unavailable has None. A topic that is missing did not exist yet. With ``is_exact``,
-    each transaction is in the cut as a whole or not at all. ``rewound`` has the groups whose offsets replace even
-    higher ones here, because one of them is new or has fallen since the groups were last written.
+    In ``topics``, a stopped or unavailable partition is None, and a missing topic did not exist yet. With ``is_exact``,
+    each transaction is in the cut as a whole or not at all. ``rewound`` has the groups whose offsets overwrite even
+    higher ones in this cluster, because an offset is new or has fallen since they were last written.
     """
 
     time_ms: int
@@ -94,7 +94,7 @@ class Cut(msgspec.Struct, frozen=True):
     rewound: tuple[str, ...] = ()
 
     def without(self, is_dropped: Callable[[str, int], bool]) -> "Cut":
-        """Return the cut without the progress of groups in some partitions."""
+        """Return the cut without group progress in the partitions for which ``is_dropped(topic, partition)`` holds."""
         groups, queues = (
             {group: [e for e in progress if not is_dropped(e.topic, e.partition)] for group, progress in each.items()}
             for each in (self.groups, self.queues)
@@ -114,7 +114,7 @@ class Check(msgspec.Struct, frozen=True):
 
 
 class Promotion(msgspec.Struct, frozen=True):
-    """A promotion in progress, during which no Cut is stored. ``stamp``, its time, is in the names of new topics."""
+    """A promotion in progress, during which no Cut is stored. Its time ``stamp`` names the topics of saved records."""
 
     topics: tuple[str, ...]
     is_forced: bool
@@ -188,7 +188,7 @@ class MirrorState(msgspec.Struct, frozen=True):
 
 
 class LoggedState(NamedTuple):
-    """A state, and the end of the log after its record."""
+    """A mirror's state, and the offset after the record that stores it in the mirror's state topic."""
 
     state: MirrorState
     end: int

@@ -1,7 +1,7 @@
 """Requests that write a mirrored topic, and the origin that a mirrored or restored topic remembers.
 
 A topic is mirrored while its config ``mirror.writer`` is not empty. It then takes records only from requests that name
-this writer. The writer is the mirror's name. Whoever truncates the topic fences the others with the writer NAME/ID.
+this writer. The writer is the mirror's name. A process that truncates the topic sets it to NAME/ID, to fence others.
 
 All requests need feature level 5. All but DescribeOriginsRequest need the permission that backups need.
 """
@@ -52,8 +52,8 @@ class TopicOrigin(msgspec.Struct, frozen=True, array_like=True):
     promotion. A partition without an entry has the fork offset 0. While a topic is mirrored, these offsets lag behind
     the mirror's last cut.
 
-    ``ends`` has the ends of the partitions at the promotion, if one of them is above its fork offset. In between, the
-    copy lacks the transactions that were open at the cut. ``epochs`` has the origin's leader epochs at these ends.
+    ``ends`` has the ends of the partitions at the promotion, if one of them is above its fork offset. From fork to end,
+    the copy lacks the transactions open at the cut. ``epochs`` has the origin's leader epochs at these ends.
 
     ``replaced`` is about the topic itself. It has the first and the end offset of the records that each partition lost
     when the topic last became a copy, as in a failback. The topic keeps its id then, and uses these offsets again.
@@ -87,7 +87,7 @@ class OriginChange(Message):
 
 
 class AlterOriginsRequest(Message, tag="alter_origins"):
-    """Apply these changes with one command of the quorum. The sender keeps them below its limit of 1 MiB.
+    """Apply these changes with one command of the quorum. The sender must keep them below a command's limit of 1 MiB.
 
     A change that is in effect already succeeds, so the request can be repeated.
     """
@@ -103,9 +103,9 @@ class OriginsAltered(Message, tag="origins_altered"):
 
 
 class DescribeOriginsRequest(Message, tag="describe_origins"):
-    """Request the origins of topics from the newest metadata. It needs the permission to describe them.
+    """Request the origins of topics from the newest metadata. The caller must be allowed to describe the topics.
 
-    If the cluster checks permissions, an id that the node does not know refuses the request with UNKNOWN_TOPIC_ID.
+    If the cluster checks permissions, a request with an id that the node does not know gets UNKNOWN_TOPIC_ID.
     """
 
     topic_ids: Annotated[tuple[TopicId, ...], Many]
@@ -123,8 +123,8 @@ class OriginsDescribed(Message, tag="origins_described"):
 class MirroredAppend(Message):
     """Append ``size`` bytes of batches without producer ids. Unless ``offset`` is None, the log must end there.
 
-    The batches keep their offsets and timestamps, and have no gaps. An empty log that ends at 0 begins with its first
-    batch, or without one at ``start``. The log start offset rises to ``start``, as far as that is committed.
+    The batches keep their offsets and timestamps, and have no gaps. A log that ends at 0 begins at the first batch, or
+    at ``start`` if none is sent. The log start offset rises to ``start``, as far as that is committed.
     """
 
     topic_id: TopicId
@@ -146,7 +146,7 @@ class MirrorAppendRequest(Message, tag="mirror_append"):
 
 
 class MirroredLog(Message):
-    """The result for one log. Without an error, all of it is committed.
+    """The result for one log of a MirrorAppendRequest. Without an error, the whole log is committed.
 
     POLICY_VIOLATION: the topic has another writer, as far as this node knows. OFFSET_OUT_OF_RANGE: the log ends
     elsewhere. ``open_from`` is the first offset of a transaction without a marker, which only a log that took records
@@ -170,8 +170,8 @@ class Truncation(Message):
     """Remove the records from ``offset`` on, which is the start of a batch, and not above the high watermark.
 
     With ``is_reset``, all records are removed and ``offset`` is ignored. The log is then as new, and ends at 0. A
-    compacted log needs this if records that it removes may have replaced older ones: those below its fork offset, and
-    those from before it was mirrored.
+    compacted log needs a reset to remove records below its fork offset or from before it was mirrored, because
+    compaction may have dropped the older records of their keys.
     """
 
     topic_id: TopicId
@@ -224,7 +224,7 @@ class ReadQueuesRequest(Message, tag="read_queues"):
 
 
 class QueuesRead(Message, tag="queues_read"):
-    """Share group progress in ``shards``, the loaded partitions of the state topic. Equal progress has equal bytes."""
+    """The progress in ``shards``, the loaded partitions of ``__share_group_state``. Equal progress has equal bytes."""
 
     shards: tuple[int, ...]
     progress: tuple[QueueProgress, ...]

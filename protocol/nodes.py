@@ -19,7 +19,7 @@ class DescribeNodeRequest(Message, tag="describe_node"):
 class KafkaMetricsRequest(Message, tag="kafka_metrics"):
     """Request the metrics of the receiving node, under the names that dashboards for Kafka use.
 
-    With ``sums``, it sums offsets, sizes and lags by topic, and leaves out what is not about topics.
+    With ``sums``, the node sums offsets, sizes and lags by topic, and leaves out metrics that are not about topics.
     """
 
     sums: bool = False
@@ -39,7 +39,7 @@ class HistoryRequest(Message, tag="history"):
 
 
 class HistoryResponse(Message, tag="history"):
-    """Response to HistoryRequest. ``series`` has the values by name, the newest last; None: not known."""
+    """Response to HistoryRequest. ``series`` has each metric's samples, oldest first; an unknown sample is None."""
 
     step_s: float
     series: dict[str, list[float | None]]
@@ -73,7 +73,7 @@ class TlsDescription(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Unsettled(msgspec.Struct, array_like=True, frozen=True):
-    """Why a node has not caught up yet, so that no other node may be stopped, and what the operator can do."""
+    """Why a node has not caught up yet, and what the operator can do. Until it has, no other node may be stopped."""
 
     reason: str
     remedy: str
@@ -169,7 +169,7 @@ class ConnectedClient(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ReportedMetric(msgspec.Struct, array_like=True, frozen=True):
-    """A number that a client has reported about itself, with the attributes that belong to its name."""
+    """One value of a metric that a client has pushed. ``attributes`` are the metric's labels, as key-value pairs."""
 
     name: str
     attributes: tuple[tuple[str, str], ...]
@@ -189,7 +189,7 @@ class ReportingClient(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ClientMetricsRequest(Message, tag="client_metrics"):
-    """List the clients that push metrics to the receiving node, with the values only of the client ``instance``."""
+    """List the clients that push metrics to the receiving node. Only the client ``instance`` is listed with values."""
 
     instance: Name = ""
 

@@ -24,13 +24,13 @@ _ONE_BYTE = tuple(bytes((value,)) for value in range(0x80))
 
 
 class WithErrors(bytes):
-    """The last part of a response that contains errors. The connection counts them when it sends the response."""
+    """The last bytes of a response, with the response's error codes, which the connection counts when it sends them."""
 
     errors: Sequence[int]
 
 
 def with_errors(body: bytes, errors: Sequence[int]) -> bytes:
-    """Return the last part of a response, marked with the error codes of the whole response. 0 is not among them."""
+    """Return ``body``, the last bytes of a response, marked with all nonzero error codes of that response, if any."""
     if not errors:
         return body
     marked = WithErrors(body)

@@ -50,7 +50,7 @@ class RemoteExtent(msgspec.Struct, array_like=True, frozen=True):
 
 
 class RemoteFailure(msgspec.Struct, array_like=True, frozen=True):
-    """The last error of an ``activity`` that fails at present: a key of FAILING. ``code`` is the store's, or empty."""
+    """The last error of a failing ``activity`` (a key of FAILING). ``code`` is the store's error code, or empty."""
 
     activity: str
     code: str
@@ -60,7 +60,7 @@ class RemoteFailure(msgspec.Struct, array_like=True, frozen=True):
 class RemoteStoreDescription(msgspec.Struct, array_like=True, frozen=True):
     """A node's view of the remote store. The store ``is_in_use`` once all nodes have read the same ``store_id``.
 
-    ``last_error`` stays when the store is available again. ``damaged_reads`` counts since the node's start.
+    ``last_error`` stays when the store is available again. ``damaged_reads`` is a total since the node's start.
     """
 
     store_id: str

@@ -128,7 +128,7 @@ class DescribeLogDirsResponse(Message, tag="describe_log_dirs"):
 
 
 class ReplicaDirectory(Message):
-    """The log directory in which a replica is to be. None cancels its move, and so does its present directory."""
+    """The log directory to move a replica to. None, or the replica's present directory, cancels a move in progress."""
 
     topic: Name
     partition: Int32

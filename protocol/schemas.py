@@ -11,7 +11,7 @@ OWNERS = "owners"
 
 
 class SchemaOwner(msgspec.Struct, frozen=True, order=True):
-    """A subject that has a given schema, or with ``refers`` a subject that references it, perhaps indirectly.
+    """A subject that has a given schema, or with ``refers`` a subject that references that schema, even indirectly.
 
     ``is_referenced`` is whether other schemas refer to that version of this subject.
     """
@@ -24,8 +24,8 @@ class SchemaOwner(msgspec.Struct, frozen=True, order=True):
 class SchemasRequest(Message, tag="schemas"):
     """A request to the registry. ``path`` has the decoded parts of the HTTP path: ("subjects", "orders-value").
 
-    ``properties`` are the pairs of ``key`` and ``value`` in the query, which can be repeated there.
-    A node that does not lead the registry passes the request on. With ``passed_on``, it refuses instead.
+    ``properties`` has the pairs of the URL's query parameters ``key`` and ``value``, which may be repeated. A node that
+    does not lead the registry passes the request on. It refuses one that is ``passed_on`` already.
     """
 
     method: str
@@ -80,5 +80,5 @@ def prefix_of(schema_id: int) -> bytes:
 
 
 def id_in(data: bytes) -> int | None:
-    """Return the schema's id, or None if the bytes do not begin with one."""
+    """Return the schema id in the five-byte prefix of a key or value, or None if ``data`` has no such prefix."""
     return int.from_bytes(data[1:PREFIX_SIZE], "big") if len(data) >= PREFIX_SIZE and data[0] == MAGIC else None

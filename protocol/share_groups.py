@@ -76,7 +76,7 @@ class DescribedShareMember(Message):
 class DescribedShareGroup(Message):
     """The state of one group: Empty or Stable.
 
-    ``topics`` are those in which the group has progress, also without members.
+    ``topics`` are those in which the group has progress, even if no member subscribes to them.
     """
 
     group_id: str

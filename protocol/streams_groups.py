@@ -35,7 +35,7 @@ class StreamsTopic(Message):
 
 
 class CopartitionGroup(Message):
-    """Topics that need the same number of partitions, as positions in the subtopology's two lists of sources."""
+    """Topics that need equal partition counts, as indexes into the Subtopology's fields of the same names."""
 
     source_topics: Annotated[tuple[Int32, ...], OfCluster] = ()
     repartition_source_topics: Annotated[tuple[Int32, ...], OfCluster] = ()

@@ -28,7 +28,7 @@ class MemberSubscription:
     """A member's subscription when it joins.
 
     ``owned`` are the partitions that it had in ``generation``, which is None for a new member. ``user_data`` is what
-    its assignor passes to that of the group's leader.
+    the member's assignor passes to the assignor of the group's leader.
     """
 
     topics: tuple[str, ...]

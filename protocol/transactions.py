@@ -109,7 +109,7 @@ class ListHangingRequest(Message, tag="list_hanging"):
 
 
 class HangingTransaction(Message):
-    """A hanging transaction. ``first_offset`` is that of its first record in the partition."""
+    """A transaction that is open in a partition, from ``first_offset`` on, but that no coordinator knows."""
 
     topic: str
     partition: int
@@ -127,8 +127,8 @@ class ListHangingResponse(Message, tag="list_hanging"):
 class AbortHangingRequest(Message, tag="abort_hanging"):
     """Abort a producer's hanging transaction in one partition. Only the partition's leader does so.
 
-    The request is refused if the epochs differ from those that the partition knows. ``validate_only`` returns the same
-    response without aborting anything.
+    The request is refused if a given producer or coordinator epoch differs from the partition's. ``validate_only``
+    returns the same response without aborting anything.
     """
 
     topic: Name

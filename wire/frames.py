@@ -48,7 +48,7 @@ class MaskingKeys:
 
 
 def mask_in_python(key: bytes, data: bytearray) -> None:
-    """XOR ``data`` in place with the repeated ``key``. This treats both as one long number."""
+    """XOR ``data`` in place with the repeated ``key``. For speed, both are converted to one large integer each."""
     size = len(data)
     pad = key * (size // KEY_BYTES + 1)
     data[:] = (int.from_bytes(data, "little") ^ int.from_bytes(pad[:size], "little")).to_bytes(size, "little")
@@ -132,7 +132,7 @@ class MessageMemory(Protocol):
         """The budget of which the reservation is a part."""
 
     def reserve(self, size: int) -> bool:
-        """Reserve ``size`` bytes in place of any earlier ones. Returns False if the connection must wait for them."""
+        """Replace the reservation by one of ``size`` bytes. Returns False if the connection must wait for memory."""
 
     def release(self) -> None:
         """Give up the reservation, or the wait for it."""
@@ -202,7 +202,7 @@ class FrameError(ValueError):
 
 
 def frame_header(opcode: int, size: int, *, masked: bool = False) -> bytes:
-    """Return the header of a message in one frame. The masking key, if any, and the payload follow it."""
+    """Return the frame header of an unfragmented message. The masking key, if any, and the payload follow it."""
     mask = _MASKED if masked else 0
     if size <= CONTROL_BYTES_MAX:
         return _SHORT.pack(_FIN | opcode, mask | size)

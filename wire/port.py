@@ -62,7 +62,7 @@ class PortLimits:
     """The bytes that a connection gets before it is closed for lack of file descriptors."""
 
     def is_short_of_files(self, descriptor: int) -> bool:
-        """Return whether file descriptors are so scarce that a client's connection with this one must be closed."""
+        """Return whether descriptors are so scarce that the client connection with ``descriptor`` must be closed."""
         return False
 
     def may_be_of_node(self, descriptor: int) -> bool:
@@ -70,7 +70,7 @@ class PortLimits:
         return False
 
     def is_of_node(self, transport: asyncio.BaseTransport) -> bool:
-        """Return whether another node has proved that this connection is its own."""
+        """Return whether the peer of this connection has proved that it is a node of the cluster."""
         return False
 
     def refused(self) -> None:
@@ -109,14 +109,14 @@ class _CountedSocket(socket.socket):
 
 
 class Port:
-    """One port. ``protocol`` makes the protocol object of a connection.
+    """A listening port for plain text and TLS. ``protocol`` makes the protocol object of a connection.
 
     A client must send its first message within ``first_s``. At most ``waiting_max`` connections may wait for that;
     beyond it, the oldest are closed. ``on_failed`` is called with the client's address and the reason if a TLS
     handshake fails.
 
-    A port at 0.0.0.0 also listens on IPv6 as soon as ``name`` has such an address. A pod's name may resolve only after
-    its start. To listen on IPv6 always would expose machines whose firewall has only rules for IPv4.
+    A port at 0.0.0.0 also listens on IPv6 as soon as the host ``name`` has an IPv6 address. A pod's name may resolve
+    only after its start. To listen on IPv6 always would expose machines whose firewall has only rules for IPv4.
     """
 
     def __init__(
@@ -243,7 +243,7 @@ class Port:
         loop.call_later(seconds, self._accept_again, listening)
 
     def _close_unproved(self) -> bool:
-        """Free a slot for another unproved connection. Returns False if all may still be those of nodes."""
+        """Make room for one more connection that has yet to prove it is a node's. Returns False if that fails."""
         for sock, each in list(self._unproved.items()):
             if each.transport is not None and self._limits.is_of_node(each.transport):
                 del self._unproved[sock]

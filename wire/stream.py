@@ -61,7 +61,7 @@ class Keepalive:
         self._timer.cancel()
 
     def pong_received(self) -> None:
-        """Note a pong. The timer need not wake the process any more to check for it."""
+        """Note that a pong has arrived, and set the timer for the next ping instead of the pong's timeout."""
         if self._pinged_at_s is not None:
             self.stop()
             self._timer = self._loop.call_later(self._interval_s, self._check)
@@ -210,7 +210,7 @@ class WebSocketStream(ExtensionBase, asyncio.BufferedProtocol):
             await self.drain()
 
     async def drain(self) -> None:
-        """Wait until the peer has received most of what was sent. Raises StreamEnded."""
+        """Wait until the transport's write buffer has room again. Raises StreamEnded."""
         await self._writable.wait()
         if self._ended.is_set():
             raise StreamEnded(self.reason)

@@ -127,7 +127,7 @@ async def linger(sock: ssl.SSLSocket, timeout_s: float) -> None:
 
 
 async def _when_ready(sock: ssl.SSLSocket, call: Callable[[], T], turns: asyncio.Semaphore | None = None) -> T:
-    """Repeat a call until it does not block."""
+    """Repeat a non-blocking ``call`` whenever the socket is ready, until it succeeds, and return its result."""
     loop, descriptor = asyncio.get_running_loop(), sock.fileno()
     while True:
         if turns is not None:

@@ -7,14 +7,14 @@ from ottla.common.system import tcp_bytes
 
 
 class SocketTraffic(NamedTuple):
-    """The bytes that this side has received, and those that the other one has confirmed to have received."""
+    """The byte counts of a TCP connection: ``received`` by this side, and ``sent`` and acknowledged by the peer."""
 
     received: int
     sent: int
 
 
 def traffic_of(transport: asyncio.BaseTransport) -> SocketTraffic | None:
-    """Return the traffic since the connection was opened. None: it is closed, or the system does not count."""
+    """Return the bytes transferred since the connection opened, or None if it is closed or the OS has no counters."""
     connection = transport.get_extra_info("socket")
     if connection is None or transport.is_closing():
         return None
@@ -23,6 +23,6 @@ def traffic_of(transport: asyncio.BaseTransport) -> SocketTraffic | None:
 
 
 def sent_bytes(transport: asyncio.BaseTransport | None) -> int:
-    """Return how many bytes the other side has confirmed, or 0 if this is not known."""
+    """Return how many bytes the peer has acknowledged in TCP, or 0 if this is not known."""
     traffic = None if transport is None else traffic_of(transport)
     return 0 if traffic is None else traffic.sent

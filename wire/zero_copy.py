@@ -136,7 +136,7 @@ class PartWriter:
         return False
 
     def _await_writable(self, left: list[MessagePart]) -> bool:
-        """Make ``left`` the backlog. Returns False if the socket is writable after all. Raises OSError."""
+        """Keep the unsent parts ``left`` as the backlog. Returns False if sending can go on now. Raises OSError."""
         transport = self._transport
         if self._limits is None:
             self._limits = transport.get_write_buffer_limits()

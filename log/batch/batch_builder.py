@@ -29,7 +29,7 @@ def _varint(number: int) -> bytes:
 def _encode_records(
     values: list[bytes | None], keys: list[bytes | None], headers: dict[int, bytes], times: list[int]
 ) -> list[bytes | bytearray]:
-    """Return the encoded records in pieces. The lists are BatchBuilder's, filled with a key and a time per record.
+    """Return the encoded records as byte strings to join. All lists have an entry per record; ``headers`` is by index.
 
     Varints are looked up inline, because calls cost the interpreter most.
     """

@@ -55,7 +55,7 @@ class DecodedColumns:
         self.headers: list[tuple[Header, ...]] = []
 
     def part(self, start: int, end: int | None = None) -> "DecodedColumns":
-        """Return the records from index ``start`` to before ``end``, or to the last one."""
+        """Return the records from index ``start`` to before ``end``. If ``end`` is None, return all the rest."""
         found = DecodedColumns()
         for name in self.__slots__:
             setattr(found, name, getattr(self, name)[start:end])
@@ -75,10 +75,10 @@ class DecodedColumns:
         )
 
     def rows(self, kind: type[RowT], *before: object, offsets: Iterator[int] | None = None) -> Iterator[RowT]:
-        """Return named tuples of type ``kind``: the values ``before``, which all share, then the record's fields.
+        """Return a named tuple ``kind`` for each record: ``before``, then offset, timestamp, key, value and headers.
 
-        They are created lazily, without a Python call for each. ``offsets`` may be an iterator over the offsets with
-        which the caller sees how far the iteration is.
+        They are created lazily, without a Python call for each. The caller may pass its own iterator over the records'
+        ``offsets``, and see from it how many rows were consumed.
         """
         fields = (offsets or self.offsets, self.timestamps, self.keys, self.values, self.headers)
         rows = zip(*map(repeat, before), *fields)  # noqa: B905
@@ -89,7 +89,7 @@ class DecodedColumns:
 
 
 def encode_run(values: Values, keys: Values, times: Sequence[int]) -> list[bytes | bytearray] | None:
-    """Encode records without headers as one run. ``keys`` may be one None for all.
+    """Encode records without headers as one run. ``keys`` may be a single None if no record has a key.
 
     Returns None for keys or values of different lengths, over TABLE_SIZE records, or a timestamp delta outside 0-63.
     """
@@ -239,7 +239,8 @@ def decode_run(
 ) -> tuple[int, int, int]:
     """Decode the run of records with the same layout that begins at ``position``, and add them to ``columns``.
 
-    Returns the position after them, their number (0, or at least RUN_MIN), and the last offset delta.
+    ``left`` records remain in the batch, and ``previous`` is the offset delta before ``position``. Returns the position
+    after the run, its record count (0, or at least RUN_MIN), and its last offset delta.
     """
     first = previous + 1
     limit = ONE_BYTE_OFFSETS if first < ONE_BYTE_OFFSETS else len(VARINTS)

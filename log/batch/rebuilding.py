@@ -295,7 +295,7 @@ PIECE_BATCHES, PIECE_BYTES = 2_000, 4 << 20
 
 
 def restored(batch: RecordBatch, *, is_committed: bool) -> Buffer:
-    """Return the batch without its producer, and without its records if their transaction was not committed."""
+    """Return the batch without its producer id. Control batches, and batches not ``is_committed``, lose all records."""
     data = batch.buffer if is_committed and not batch.is_control else rebuilt(batch, b"", ())
     if batch.producer_id is None and not batch.is_control:
         return data

@@ -175,7 +175,7 @@ def _nullable_bytes(data: bytes, position: int) -> tuple[bytes | None, int]:
 def _read_headers(data: bytes, position: int, headers: list[Header], first: list[_KnownHeader]) -> int:
     """Append one record's headers to ``headers``, and return the position after them.
 
-    ``first`` has the first header that was seen at each index. Later records mostly repeat it, or at least its name.
+    ``first`` caches the batch's first header at each index, since later records mostly repeat that header or its name.
     """
     count, position = _int32(data, position)
     if not 0 <= count <= len(data) - position:  # a header takes at least two bytes, so the loop stays within the data

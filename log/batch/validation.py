@@ -245,7 +245,7 @@ def _zigzag(data: bytes, position: int) -> tuple[int, int]:
 
 
 def _skip_bytes(data: bytes, position: int) -> int:
-    """Return the position after a length and that many bytes. Null is one byte: compaction recognises no other form."""
+    """Return the position after a length-prefixed field. A null must be one byte, the only form compaction knows."""
     if data[position] == 1:
         return position + 1
     size, position = _zigzag(data, position)

@@ -72,10 +72,7 @@ class SegmentRewriter:
     _unwritten: list[Buffer] = field(default_factory=list)
 
     def run(self) -> Iterator[None]:
-        """Write the new segment and yield after each piece.
-
-        After an error (CorruptBatch, OSError) its files are deleted.
-        """
+        """Write the new segment, yielding after each megabyte. An error (CorruptBatch, OSError) deletes its files."""
         try:
             if len(self.sources) > 1:
                 self._target = self._make_target()
@@ -140,7 +137,7 @@ class SegmentRewriter:
 
 
 def batches_of(file: File, source: CleanableSegment) -> Iterator[RecordBatch | None]:
-    """Yield the batches of a segment, each with its CRC checked, and None after each piece. Raises CorruptBatch."""
+    """Yield a segment's batches with their CRCs checked, and None after about each megabyte. Raises CorruptBatch."""
     position = 0
     while position < source.size_bytes:
         window = file.read(position, min(PIECE_BYTES, source.size_bytes - position))

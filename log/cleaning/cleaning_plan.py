@@ -148,8 +148,8 @@ def offloaded_count(
 ) -> int:
     """Return how many segments of a tiered log to delete, from the first on.
 
-    Segments below the log start offset go, and those below ``uploaded_end`` if they exceed local retention or the disk
-    is full. ``age_ms`` returns the time since a segment's last append, as records may have any timestamp.
+    Segments below the log start offset are deleted. So are closed ones below ``uploaded_end``, if they exceed local
+    retention or the disk is full. ``age_ms(index)`` returns the time since that segment's last append.
     """
     after_bytes = sum(segment.size_bytes for segment in segments)
     for number, segment in enumerate(segments):

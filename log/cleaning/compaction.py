@@ -40,8 +40,8 @@ marker copies the partition again.
 class CleanedTransactions:
     """Tracks the transactions during one pass of compaction, which reads a log from its first segment on.
 
-    All of them have ended. ``aborted`` is in the order of the log. ``epochs`` has the epoch of each producer of which
-    only markers are known: its last marker stays, because it fences late batches.
+    All these transactions have ended. ``aborted`` is in the order of the log. ``epochs`` has the epoch of each producer
+    of which only markers are known: its last marker stays, because it fences late batches.
     """
 
     def __init__(
@@ -112,7 +112,7 @@ class CompactionRules:
 
 
 def note_keys(batch: RecordBatch, keys: KeyMap, transactions: CleanedTransactions) -> bool:
-    """Add a batch's keys from offset ``keys.end`` on. Returns False if the map is full. Raises CorruptBatch."""
+    """Add a batch's keys from ``keys.end`` on to the map ``keys``. Returns False if it is full. Raises CorruptBatch."""
     if not batch.is_control and not transactions.is_aborted(batch):
         base, start, put = batch.base_offset, keys.end, keys.put
         for _, _, delta, _, key, _ in each_span(batch.decompressed(), 0, batch.record_count):

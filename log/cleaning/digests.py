@@ -42,7 +42,7 @@ class Digest(Protocol):
         """End a pass over the batches. Returns True if the digest needs another pass over the same batches."""
 
     def result(self) -> tuple[bytes, ...]:
-        """Return the digests."""
+        """Return one hash for each range of offsets (``BatchDigest``), or a single hash (``KeyDigest``)."""
 
 
 def range_width(start: int, end: int) -> int:
@@ -132,10 +132,10 @@ def _hash(data: bytes) -> int:
 def add_segment(
     storage: Storage, source: CleanableSegment, aborted: Iterable[AbortedTransaction], digest: Digest
 ) -> Iterator[None]:
-    """Add a segment's batches, and yield after each megabyte. Raises CorruptBatch and OSError.
+    """Add a segment's batches to ``digest``, and yield after each megabyte. Raises CorruptBatch and OSError.
 
-    ``aborted`` has the aborted transactions with records in it, by first offset. Those whose markers are not below the
-    digest's end do not count, because another replica may not have these yet.
+    ``aborted`` has the aborted transactions with records in the segment, by first offset. Only those with a marker
+    below ``digest.end`` count, because another replica may not have later markers yet.
     """
     by_producer: defaultdict[ProducerId | None, list[tuple[Offset, Offset]]] = defaultdict(list)
     for each in aborted:

@@ -27,7 +27,7 @@ _HALVES = struct.Struct("=QQ")
 
 
 class KeyMap:
-    """Offsets of at most ``keys_max`` keys. The map has every record from ``start`` up to ``end``.
+    """Maps up to ``keys_max`` keys to their newest offsets. It covers all records from ``start`` to before ``end``.
 
     ``records_max`` is a bound of the number of these records, so that a small log needs only a small table.
     """
@@ -71,7 +71,7 @@ class KeyMap:
         return True
 
     def is_newest(self, key: bytes, offset: int) -> bool:
-        """Return whether the map has no record of ``key`` above the one that the log has at ``offset``."""
+        """Return whether the record at ``offset`` is the newest of ``key``, as far as the map knows."""
         if offset >= self._newest_from:
             return True
         newest = self._offsets[self._find(key)[0]]

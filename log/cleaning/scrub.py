@@ -33,7 +33,7 @@ def scrub(
     """Read ``sources`` to their ends and yield after each megabyte.
 
     Raises CorruptBatch if a batch is not what was written, and OSError. ``epochs`` are the leader epochs of the log.
-    ``gaps`` is true if compaction may have left gaps between offsets. ``on_batch`` may check more.
+    ``gaps`` is true if compaction may have left gaps between offsets. ``on_batch`` is called with each batch.
     """
     cleaned_to = _EVERYWHERE if gaps else _NOWHERE
     for source in sources:

@@ -134,7 +134,7 @@ class LogDirectories:
     """The partition logs of several directories, with the interface of a LogManager.
 
     ``broken`` has the directories that could not be opened, with the reason. ``lost`` has directories that the node
-    once had and now misses. ``unused`` has the files that moves of an earlier run have left, which may be deleted.
+    once had and that are gone. ``unused`` has the files that moves of an earlier run have left, which may be deleted.
     ``returned`` has the directories that the last run regarded as lost, such as those of a disk that was not mounted.
     """
 
@@ -267,7 +267,7 @@ class LogDirectories:
 
     @property
     def failed(self) -> LogError | None:
-        """The error that stopped the first directory if none accepts appends, otherwise None."""
+        """The first directory's error if all directories have failed, otherwise None."""
         return None if self.healthy else self.managers[0].failed
 
     @property
@@ -338,7 +338,7 @@ class LogDirectories:
         return home
 
     def _for_new_partitions(self) -> list[LogManager]:
-        """Return the healthy directories. If some are on probation, return the others with space, if any."""
+        """Return the healthy directories. If some are on probation, prefer those that are not and have space."""
         healthy = self.healthy
         proven = [manager for manager in healthy if not self.on_probation(manager)]
         if len(proven) == len(healthy):
@@ -378,7 +378,7 @@ class LogDirectories:
         return Offset(0) if home is None else home.high_watermark(topic_partition)
 
     def rename_strays(self, current: Mapping[TopicPartition, TopicId]) -> list[Path]:
-        """Rename the partition directories that are not in ``current`` with their topic id. Returns the new paths.
+        """Rename as strays the partition directories whose name or topic id is not in ``current``. Returns new paths.
 
         If two log directories have the same partition, the copy that is not in use is renamed too.
         """
@@ -402,7 +402,7 @@ class LogDirectories:
         return outcomes
 
     def strays(self) -> list[Stray]:
-        """Return the directories of replicas that were removed, and whose topic is known."""
+        """Return the directories of removed replicas that await deletion and have a topic id in their names."""
         return [stray for manager in self.healthy for stray in manager.strays()]
 
     def delete_stray(self, stray: Stray) -> None:
@@ -459,7 +459,7 @@ class LogDirectories:
             manager.close()
 
     def usable_bytes(self) -> int:
-        """Return the bytes that fit into the fullest directory before its reserve is touched."""
+        """Return the free bytes above the reserve in the fullest healthy directory, or 0 if none is healthy."""
         return min((manager.usable_bytes() for manager in self.healthy), default=0)
 
     def _each(self, work: Callable[[LogManager], None]) -> None:

@@ -90,7 +90,7 @@ class DirectoryCheckpoints:
     def losses_reported(self) -> None:
         """Drop the recovery points of lost logs, after the quorum has learned of their loss.
 
-        Damaged files are replaced only now, so that the next start still sees the damage if this one never registers.
+        Damaged files are replaced only now, so that the next start still sees the damage if this run never registers.
         """
         with self._starts_lock:
             if not self.has_log_starts:

@@ -112,8 +112,8 @@ class _Copy(NamedTuple):
 class InterruptedMoves:
     """Resolves the directories that interrupted moves have left behind.
 
-    After ``resolve``, ``unused`` has those that may be deleted. ``doubtful`` has the copies that replace lost logs.
-    They keep their notes until the loss is reported, so that each start until then reports it.
+    After ``resolve``, ``unused`` has the directories that may be deleted. ``doubtful`` has the copies that replace lost
+    logs. They keep their notes until the loss is reported, so that each start until then reports it.
     """
 
     def __init__(self, storage: Storage, managers: Sequence[LogManager], *, any_broken: bool, any_lost: bool) -> None:

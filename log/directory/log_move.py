@@ -135,7 +135,7 @@ class LogMove:
                 raise StorageFailed(f"{directory.path} has failed: {directory.failed}")
 
     async def _follow(self, files: FileList, *, durable: bool, pauses: bool = False) -> bool:
-        """Make the copy equal to ``files``. Returns False if the log has deleted or cut one of them meanwhile."""
+        """Make the copy equal to ``files``. Returns False if the log has deleted or truncated one meanwhile."""
         pieces, piece_bytes = self.copy.follow(files, durable=durable), min(PIECE_BYTES, self.copy.missing_bytes(files))
 
         def next_piece() -> object:

@@ -144,7 +144,7 @@ class Flusher:
             raise StorageFailed(f"{self._shared.path}: {self._shared.failed}")
 
     def _try_to_checkpoint(self) -> None:
-        """Write the recovery points and ignore errors: an old one costs time at the next start, but no records."""
+        """Checkpoint the recovery points and ignore errors: an outdated checkpoint only prolongs the next recovery."""
         with suppress(OSError):
             self._checkpoint()
 
@@ -411,7 +411,7 @@ class LogManager:
         return outcomes
 
     def strays(self) -> list[Stray]:
-        """Return the directories of replicas that were removed, and whose topic is known."""
+        """Return the directories of removed replicas that await deletion and have a topic id in their names."""
         return list(self._strays.values())
 
     @failpoint("log.delete_stray")
@@ -498,7 +498,7 @@ class LogManager:
         self._note_loss(Quarantined(topic_partition, topic_id, self.path / str(topic_partition), reason))
 
     def damage_reported(self) -> None:
-        """Note that the quorum knows of the ``quarantined`` logs, so the empty ones are safe to use. Blocks."""
+        """Note that the quorum knows of the ``quarantined`` logs, so their empty replacements are safe. Blocks."""
         self._checkpoints.losses_reported()
 
     @property

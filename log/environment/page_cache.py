@@ -45,7 +45,7 @@ class ReadPending(Exception):
         self._callbacks = callbacks
 
     def call_when_ready(self, callback: Callable[[], None]) -> None:
-        """Add a callback, before the next await. Equal callbacks for one load are called once."""
+        """Have ``callback`` called when the load ends. Call this before any await. Equal callbacks run only once."""
         self._callbacks[callback] = None
 
 
@@ -95,7 +95,7 @@ class _Failure(NamedTuple):
 
 
 class PageLoader:
-    """Loads parts of files for the readers of one node. Without ``run_blocking``, its attempts block instead."""
+    """Loads file ranges into the page cache for a node's readers. Without ``run_blocking``, reads simply block."""
 
     def __init__(self, run_blocking: RunBlocking | None = None, now_s: Callable[[], float] = lambda: 0.0) -> None:
         self.now_s = now_s
@@ -138,7 +138,7 @@ class PageLoader:
     def on_miss(self, file: LoadableFile, position: int, size: int) -> None:
         """Raise ReadPending for bytes that are not cached, or the OSError of their load.
 
-        If this returns, they are assumed to be cached.
+        If this returns, the bytes are assumed to be cached.
         """
         key, end, now_s = file.identity(), min(position + size, file.size()), self.now_s()
         while self._failures and self._failures[0][0] <= now_s:
@@ -179,7 +179,7 @@ class PageLoader:
         return missing
 
     def _start(self, file: LoadableFile, missing: list[_Chunk], needed: tuple[int, int] | None) -> _Callbacks:
-        """Load from the first to the last of these chunks. A reader waits for the positions in ``needed``."""
+        """Start a load that spans ``missing``, and return its callbacks. A reader awaits the byte range ``needed``."""
         assert self._run_blocking is not None
         start, end = missing[0][1] * CHUNK_BYTES, min((missing[-1][1] + 1) * CHUNK_BYTES, file.size())
         chunks = [chunk for chunk in missing if chunk not in self._loading]
@@ -217,7 +217,7 @@ class PageLoader:
             del self._assumed[next(iter(self._assumed))]
 
     def _admit_overflow(self) -> None:
-        """Wake one queued reader for each load that may start. Some may have left, so the last load wakes all."""
+        """Wake one queued reader per free load slot, or all if no load runs: some readers may have given up."""
         count = min(LOADS_MAX - self.loads, len(self._overflow)) if self.loads else len(self._overflow)
         for _ in range(count):
             for callback in self._overflow.popleft():
@@ -225,7 +225,7 @@ class PageLoader:
 
 
 def _load(load: Callable[[int, int], bool], start: int, end: int, needed: tuple[int, int] | None) -> bool:
-    """Load whole chunks, or only ``needed`` if they have a bad sector. Returns whether the bytes are cached."""
+    """Load ``start`` to ``end``, or after an OSError only the range ``needed``. Returns whether that is cached."""
     try:
         return load(start, end - start)
     except OSError:

@@ -29,7 +29,7 @@ class DirectoryLocked(OSError):
 
 
 class DiskSpace(NamedTuple):
-    """A file system. Directories with the same ``device`` share it."""
+    """The size and the free space of a file system. Directories with the same ``device`` share that space."""
 
     device: int
     total_bytes: int
@@ -171,7 +171,7 @@ class Storage(Protocol):
 
 
 class SystemStorage:
-    """Files of the operating system. ``admit`` decides ``admit_segments``; by default there is no limit."""
+    """The Storage on the operating system's files. ``admit`` implements ``admit_segments``; the default admits all."""
 
     def __init__(self, admit: Callable[[Path, int, bool], None] = lambda directory, count, is_new_log: None) -> None:
         self._admit = admit

@@ -92,7 +92,7 @@ class SystemFile:
         return data
 
     def piece(self, position: int, size: int) -> Content:
-        """Return a FileRegion. Once a region has failed, return bytes instead, so that the caller gets errors."""
+        """Return a FileRegion, or bytes if an earlier region has failed, so that read errors are raised here."""
         if (loader := ATTEMPT.loader) is not None:
             if not self.is_cached(position, size):
                 loader.on_miss(self, position, size)

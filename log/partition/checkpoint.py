@@ -162,7 +162,7 @@ def write_partition_metadata(storage: Storage, directory: Path, topic_id: TopicI
 
 
 def is_of_another_topic(found: TopicId | None, topic_id: TopicId) -> bool:
-    """Return whether a stored id is another topic's. Ids are random, so a single wrong character means damage."""
+    """Return whether ``found`` is another topic's id. An id that differs in only one character counts as damaged."""
     return found is not None and sum(map(ne, found, topic_id)) > 1
 
 

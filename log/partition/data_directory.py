@@ -90,7 +90,7 @@ class DataDirectory:
         self._unchecked_bytes -= size_bytes
 
     def admit_epoch_file(self) -> bool:
-        """Return whether a log may write its leader epochs now, on the event loop. If not, the flusher will."""
+        """Return whether a log may write its leader epochs now, on the event loop. If not, the flusher does it."""
         if (second := int(self._clock.monotonic())) != self._epoch_files_second:
             self._epoch_files, self._epoch_files_second = 0, second
         self._epoch_files += 1

@@ -25,7 +25,10 @@ FLUSH_MARKER_FILE = "flush.ack"
 
 
 class FlushMarker:
-    """The marker file of one partition. ``exists`` is true from when it is durable until its removal is durable."""
+    """A log's flush marker: a file that guarantees that every acknowledged record was synced first.
+
+    ``exists`` is true from when the file is durable until its removal is durable.
+    """
 
     def __init__(self, storage: Storage, directory: Path) -> None:
         self._storage = storage
@@ -201,7 +204,7 @@ class Durability:
         self._epochs.sync()
 
     def begin_synced_acks(self) -> None:
-        """Note that acknowledgements wait for syncs from here on."""
+        """Note that records from the current log end offset on are acknowledged only after a sync."""
         self._synced_acks_from = self._end
 
     def store_flush_policy(self, wanted: bool) -> None:

@@ -66,7 +66,7 @@ class EpochFile:
         self.is_saved = self.is_saved and self.cache.latest == latest
 
     def try_to_save(self, *, force: bool = False) -> None:
-        """Write the file if it is out of date. Errors are ignored; the next call tries again."""
+        """Write the file if it is out of date, or with ``force``. Errors are ignored; the next call tries again."""
         if self.is_saved and not force:
             return
         self.is_saved = False

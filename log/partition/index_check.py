@@ -13,7 +13,7 @@ from .producer_state import ProducerStateManager
 
 
 class IndexCheck:
-    """Checks one segment's indexes. Call ``note`` with each batch that it had when captured, and then ``finish``."""
+    """Checks a segment's indexes. Call ``note`` with each batch that existed at construction, then ``finish``."""
 
     def __init__(self, log: PartitionLog, segment: Segment) -> None:
         """Capture the indexes. Call this on the event loop. Raises CorruptLog and OSError."""

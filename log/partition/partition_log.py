@@ -93,7 +93,7 @@ class RemoteRecords(Protocol):
         """Return the aborted transactions with remote records in [start, end)."""
 
     def part_end(self, offset: Offset) -> Offset:
-        """Return the end offset of the remote part with ``offset``. One footer has all its aborted transactions."""
+        """Return the end offset of the remote part (one object in the store) that contains ``offset``."""
 
     def first_block_at_time(self, timestamp_ms: int, offset: Offset) -> Offset | None:
         """Return an offset from ``offset`` on, shortly before the first remote record of this time or later."""
@@ -242,12 +242,12 @@ class PartitionLog:
 
     @property
     def log_start_to_checkpoint(self) -> Offset:
-        """The log start offset for the checkpoint. It stays at ``missing_from``, so the next start sees the loss."""
+        """The log start offset to checkpoint. If first segments are lost, it is the old one, so a restart sees that."""
         return self.log_start_offset if self.missing_from is None else self.missing_from
 
     @property
     def local_start_offset(self) -> Offset:
-        """The first readable offset that the segments have."""
+        """The first readable offset in the local segments. In a tiered log, earlier records are in the remote store."""
         return max(self.log_start_offset, self._segments.start_offset)
 
     @property
@@ -390,9 +390,9 @@ class PartitionLog:
         return load
 
     def last_stable_offset(self, high_watermark: Offset) -> Offset:
-        """Return the offset below which every transaction has ended, durably, with this high watermark.
+        """Return the last stable offset: below it, every transaction has its marker below ``high_watermark``.
 
-        Readers of committed records stop there.
+        It is at most ``high_watermark``. ``read_committed`` consumers stop there.
         """
         unstable = self._producers.transactions.first_unstable(high_watermark)
         return high_watermark if unstable is None else min(high_watermark, max(unstable, self.log_start_offset))
@@ -504,7 +504,7 @@ class PartitionLog:
         return self._producers.open_transactions()
 
     def markers_of(self, producer_id: ProducerId) -> int:
-        """Return a number that rises with every transaction of the producer that ends here."""
+        """Return a counter of the producer's transaction markers in this log; 0 if it is unknown or expired."""
         return self._producers.markers_of(producer_id)
 
     def last_batches(self) -> dict[ProducerId, Offset]:
@@ -675,8 +675,8 @@ class PartitionLog:
     def truncate_to(self, offset: Offset) -> None:
         """Remove the batch that contains ``offset`` and everything after it. Raises StorageFailed.
 
-        If the segments start above ``offset``, everything is removed. A tiered log then begins at its log start offset,
-        since the state of the producers at ``offset`` is not known.
+        If the segments start above ``offset``, the log is emptied and restarts at ``offset``, or at its log start
+        offset if that is lower: a tiered log does not know the state of the producers at ``offset``.
         """
         if offset < self.local_start_offset:
             self.truncate_fully_and_start_at(min(offset, self.log_start_offset))
@@ -729,8 +729,8 @@ class PartitionLog:
     def restart_at(self, offset: Offset, epochs: Sequence[EpochStart], producers: list[SnapshotEntry]) -> None:
         """Empty the log and restart it at ``offset``, where the remote records end. Raises StorageFailed.
 
-        ``epochs`` and ``producers`` are the state there. They are durable before the first segment has this offset, so
-        a crash leaves either an empty log at offset 0 or the whole new one. This waits for several small syncs.
+        ``epochs`` and ``producers`` are the state at ``offset``. They are durable before the first segment has this
+        offset, so a crash leaves either an empty log at offset 0 or the whole new state. This waits for several syncs.
         """
         start = offset if self.remote is None else min(self.remote.pointer.start_offset, offset)
         if self.log_end_offset or self._epochs.entries:
@@ -802,7 +802,7 @@ class PartitionLog:
             self._epochs_changed()
 
     def durable_log_start(self) -> Offset:
-        """Return the offset below which no record comes back, not even after a crash."""
+        """Return the log start offset that survives a crash: the lower of the current and the checkpointed one."""
         start, written = self.log_start_offset, self.written_log_start
         return start if start < written else written
 
@@ -873,7 +873,7 @@ class PartitionLog:
 
     @failpoint("log.epoch")
     def _assign_epochs(self, starts: Iterable[tuple[LeaderEpoch | None, Offset]]) -> None:
-        """Write new epochs to their file before a batch of theirs is in the log. Copy, persist, publish.
+        """Write new leader epochs to the epoch file before their first batches are appended.
 
         If many logs do so at once, the flusher writes the file later. Recovery reads the epochs of unsynced batches
         from the batches, so the file is needed only before the sync.
@@ -958,7 +958,7 @@ class PartitionLog:
     def detach_first(self, count: int) -> list[Segment]:
         """Remove the first ``count`` segments and return them. The log start offset rises, unless the log is tiered.
 
-        The caller deletes their files. If these are all segments, a new one is started. Raises StorageFull and
+        The caller deletes their files. If no segment would be left, a new one is started first. Raises StorageFull and
         StorageFailed.
         """
         with self._shared.guarded():
@@ -991,7 +991,7 @@ class PartitionLog:
         return True
 
     def _awaits_upload(self, now_ms: int) -> bool:
-        """Return whether a tiered log has had no append for ``roll_ms``. Its timestamps may be in the future."""
+        """Return whether a tiered log has had no append for ``roll_ms``, by file time, not by record timestamps."""
         modified_ms = self._storage.modified_ms(self._segments.active.path) if self.config.uploads else None
         return modified_ms is not None and now_ms - modified_ms >= self.config.roll_ms
 

@@ -94,7 +94,7 @@ class OpenTransactions:
         return first
 
     def first_unstable(self, high_watermark: Offset) -> Offset | None:
-        """Return the first offset of all transactions that are not stable yet; None if there are none."""
+        """Return the first offset of the oldest transaction without a marker below ``high_watermark``, or None."""
         ended = self._ended
         if not ended and not self.open:
             return None
@@ -185,7 +185,7 @@ class _Producer:
         return Offset(_STORED.unpack_from(self._packed, len(self._packed) - _STORED.size)[3])
 
     def row(self, number: int) -> tuple[int, int, int, int, bytes]:
-        """Return the producer id ``number``, epoch, coordinator epoch, time last seen and packed batches."""
+        """Return a tuple of ``number`` (the producer id), epoch, coordinator epoch, time last seen, packed batches."""
         return number, self.epoch, self.coordinator_epoch, self.seen_ms, self._packed
 
     @property

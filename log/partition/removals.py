@@ -21,8 +21,8 @@ REMOVALS_FILE = "tombstones-removed"
 class Removals:
     """The removals of tombstones and markers from one log.
 
-    ``below`` never falls. ``count`` rises with each removal since the log was opened, also if ``below`` stays: a marker
-    can outlast later ones.
+    Compaction may have removed some below the offset ``below``, which never falls. ``count`` rises with each removal
+    since the log was opened, also if ``below`` stays: a marker can outlast later ones.
     """
 
     __slots__ = ("_lock", "_storage", "_stored", "below", "count")
@@ -48,7 +48,7 @@ class Removals:
             self.below = cleanable_end
 
     def raise_to(self, offset: Offset) -> None:
-        """Raise ``below`` in memory. Call ``store`` before the log loses or lacks anything below ``offset``."""
+        """Raise ``below`` in memory. Call ``store`` before tombstones or markers below ``offset`` can be missing."""
         self.below = max(self.below, offset)
 
     def is_stored(self, directory: Path) -> bool:

@@ -79,7 +79,7 @@ def is_deleting(storage: Storage, directory: Path, log_start_offset: Offset) -> 
     """Return whether a crash interrupted retention: a ``.deleted`` segment is not below ``log_start_offset``.
 
     The missing first segments are then no damage, even if the epoch file lacks the new start because the disk was full
-    or the release was older.
+    or an older release wrote it.
     """
     names = storage.listdir(directory)
     gone = (_BASE.match(name) for name in names if name.endswith(LOG_SUFFIX + DELETED))

@@ -47,9 +47,9 @@ def is_bucket_url(text: str) -> bool:
 
 
 def read_keys(file: Path | None, environment: Mapping[str, str], hint: str) -> dict[str, str]:
-    """Return the S3 credentials from ``file``, or without one from the environment, under obstore's names.
+    """Return the S3 credentials in ``file``, or in ``environment`` if it is None, under obstore's option names.
 
-    Raises BadAccess, with ``hint`` if there are none, and OSError.
+    Raises OSError and BadAccess. The BadAccess has ``hint`` if the key id or the secret key is missing.
     """
     if file is None:
         found, where = {name: environment.get(name, "") for name in KEYS}, "the environment"

@@ -119,7 +119,7 @@ def _client(
 
 
 def _without_environment(kind: str, credentials: Mapping[str, str]) -> dict[str, Any]:
-    """Return the settings that keep the library from adding the environment's credentials to these."""
+    """Return the settings that keep obstore from mixing the environment's credentials into ``credentials``."""
     if kind == "az" and "credential_type" not in credentials:
         return {"credential_type": next(login for name, login in AZURE_LOGINS.items() if credentials.get(name))}
     if kind != "s3" or credentials["access_key_id"] == os.environ.get(KEYS[0]):  # then its token belongs to these keys

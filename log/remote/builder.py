@@ -161,7 +161,7 @@ def end_epoch(epochs: Sequence[EpochStart]) -> LeaderEpoch | None:
 def _read_blocks(
     storage: Storage, batches: FileRange, size: int, on_batch: Callable[[RecordBatch, Offset], object]
 ) -> tuple[bytes, list[Block]]:
-    """Return ``size`` bytes of a range, or its first batch, with their blocks. ``on_batch`` checks each batch."""
+    """Read up to ``size`` bytes of ``batches``, at least one batch. Returns the bytes and their blocks."""
     with closing(storage.open(batches.path)) as file:
         data = file.read(batches.start, min(batches.end - batches.start, max(size, HEADER_SIZE)))
         if len(data) < (first := batch_size(data, 0) or 0) <= batches.end - batches.start:

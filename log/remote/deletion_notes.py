@@ -46,7 +46,7 @@ async def _read_note(store: RemoteStore, name: str) -> DeletionNote:
 
 
 async def read_notes(store: RemoteStore, folder: str = "", *, removes_orphans: bool = False) -> list[StoredNote]:
-    """Return the deletion notes of the topic or the cluster with this folder, by default all.
+    """Return the deletion notes of the topic or cluster whose folder is ``folder``, or all notes if it is "".
 
     ``removes_orphans`` also deletes ``.used-MS`` files whose note is gone: they were written during its removal.
     """
@@ -75,7 +75,7 @@ async def object_to(store: RemoteStore, stored: StoredNote, now_ms: int) -> None
 
 
 async def remove_note(store: RemoteStore, stored: StoredNote) -> None:
-    """Delete a note, then its ``.used-MS`` files. Otherwise a crash could leave it without these objections."""
+    """Delete a note before its ``.used-MS`` files, so that a crash never leaves a note in use looking unused."""
     await store.delete([stored.name])
     await store.delete(_objections(stored))
 

@@ -112,7 +112,6 @@ class DirectoryStore:
                     raise
 
     def _folders_of(self, path: Path) -> Sequence[Path]:
-        """Return the folder that contains ``path``, and all its parents up to the root."""
         return [self._root / each for each in path.relative_to(self._root).parents]
 
     def _list(self, folder: str, after: str, limit: int) -> Sequence[StoredObject]:

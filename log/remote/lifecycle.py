@@ -52,7 +52,7 @@ class Retention:
     def oldest_kept(
         self, first: Callable[[Offset, Callable[[RemotePart], bool]], RemotePart | None]
     ) -> RemotePart | None:
-        """Return the first part that is kept. ``first`` returns the first matching part that ends above an offset."""
+        """Return the oldest unexpired part. ``first(offset, test)`` finds the first match that ends above offset."""
         by_size = first(self._pointer.start_offset, self.is_kept_by_size)
         offset = None if by_size is None else max(self._pointer.start_offset, by_size.start_offset)
         return None if offset is None else first(offset, self.is_kept_by_age)
@@ -115,7 +115,7 @@ def continues_store(log: PartitionLog, pointer: RemotePointer) -> bool:
 
 
 def is_far_behind(log: PartitionLog, pointer: RemotePointer) -> bool:
-    """Return whether a follower's log ends before the newest part or within restored ones, so it must skip ahead."""
+    """Return whether a follower's log ends before the newest remote part or in restored parts, so must be rebuilt."""
     if pointer.newest is None or not pointer.has_records:
         return False
     return log.log_end_offset < max(pointer.newest.start_offset, pointer.restored_end)

@@ -19,7 +19,7 @@ OWNER_BYTES_MAX = 1_000
 
 
 class Owner(NamedTuple):
-    """The topic that owns a folder, named by its own folder, and the number of owner files in the owned folder."""
+    """A folder's owner: ``folder`` is the owning topic's folder, and ``files`` counts the owner files (takeovers)."""
 
     folder: str
     files: int
@@ -52,9 +52,9 @@ async def read_owner(store: RemoteStore, folder: str) -> Owner:
 
 
 async def take_over(store: RemoteStore, folder: str, *, source: str, target: str) -> Owner:
-    """Make the topic ``target`` the owner of ``folder`` if the topic ``source`` is, and return the owner afterwards.
+    """Pass the ownership of ``folder`` from the topic ``source`` to ``target``, and return the resulting owner.
 
-    Both topics are named by their folders.
+    Nothing changes if ``source`` is not the owner. Both topics are named by their folders.
     """
     owner = await read_owner(store, folder)
     if owner.folder != source:
@@ -67,7 +67,7 @@ async def take_over(store: RemoteStore, folder: str, *, source: str, target: str
 
 
 async def taken_folders(store: RemoteStore, folder: str) -> Sequence[str]:
-    """Return the folders that a topic may have taken over."""
+    """Return the folders that the topic with this ``folder`` has taken over, or has begun to take over."""
     return [each.name.removeprefix(folder + TAKEN) + "/" async for each in list_all(store, folder + TAKEN)]
 
 

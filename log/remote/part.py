@@ -145,7 +145,7 @@ def before_number(folder: str, number: int) -> str:
 def cut_blocks(data: bytes, start_offset: Offset, on_batch: Callable[[RecordBatch], object]) -> list[Block]:
     """Check the whole batches at the beginning of ``data``, and return their blocks. Raises CorruptBatch.
 
-    ``data`` may end within a batch. ``on_batch`` gets each one that is in a block.
+    ``data`` may end within a batch. ``on_batch`` is called with each whole batch.
     """
     blocks: list[Block] = []
     view = memoryview(data)
@@ -199,9 +199,9 @@ def next_index(previous: Footer, log_start_offset: Offset) -> tuple[RemotePart, 
 
 
 def substitute_footer(lost: RemotePart, previous: Footer | None, log_start_offset: Offset) -> Footer:
-    """Return a stand-in for a lost footer. It has the part and the index, but no blocks.
+    """Return a stand-in for a lost footer. It has the part's entry and the index, but no blocks.
 
-    ``lost`` may be the entry of a group. ``previous`` is None if the earlier parts have expired.
+    ``lost`` may be the entry of a group. ``previous`` is the footer before it, or None if that part has expired.
     """
     if previous is None:
         return Footer(lost, log_start_offset, (), (), b"", b"", ())
@@ -223,7 +223,7 @@ def matching_parts(
 ) -> Iterator[RemotePart]:
     """Yield the parts that end above ``offset`` and match, oldest first. Only the footers on the way are read.
 
-    A group must match if any of its parts does.
+    ``matches`` must accept the index entry of a group of parts if it accepts any part in that group.
     """
     return _descend(newest, footer_of, offset, matches) if newest.end_offset > offset else iter(())
 

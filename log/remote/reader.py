@@ -53,10 +53,10 @@ _END = attrgetter("end_offset")
 
 
 class RemoteAccess(NamedTuple):
-    """What the readers of one node share.
+    """The store access and the caches that all readers of remote records on a node share.
 
-    ``read`` takes a name, a position and a size, and ``list`` a folder and the name after which it begins. Both raise
-    RemoteUnavailable.
+    ``read`` takes an object's name, a position and a size. ``list`` takes a folder and the name after which the listing
+    begins. Both raise RemoteUnavailable.
     """
 
     read: Callable[[str, int, int], Awaitable[bytes]]
@@ -97,7 +97,7 @@ class RemoteLog:
         return _whole_batches(data, offset, max_bytes, upper_bound, block.end_offset)
 
     def aborted_transactions(self, start: Offset, end: Offset) -> list[AbortedTransaction]:
-        """Return the aborted transactions with remote records in [start, end). Each part's footer has its own."""
+        """Return the aborted transactions with remote records in [start, end), from the footers of those parts."""
         found: dict[AbortedTransaction, None] = {}
         for part in self.parts(start):
             found |= {
@@ -267,7 +267,7 @@ def _whole_batches(data: bytes, offset: Offset, max_bytes: int, upper_bound: Off
 
 
 def indexed_name(remote: RemoteLog, number: int) -> PartName | None:
-    """Return the name of the part with this number in the log's index, or None if not kept. Raises ReadPending."""
+    """Return the name of the log's part with this number, or None if the log has no such part. Raises ReadPending."""
     pointer = remote.pointer
     parts = remote.parts(pointer.start_offset, lambda part: part.number >= number)
     part = next(parts, None) if pointer.has_records else None

@@ -44,13 +44,13 @@ class RemoteStore(Protocol):
     """Objects that are written whole and never change. Each method raises StoreError, and may be cancelled."""
 
     async def read(self, name: str, position: int = 0, size: int | None = None) -> bytes:
-        """Return ``size`` bytes from ``position``, or with None all the rest. The result is shorter at the end."""
+        """Return ``size`` bytes of an object from ``position``, or fewer at its end. None reads all the rest."""
 
     async def create(self, name: str, parts: Sequence[Buffer]) -> None:
         """Write a new object durably, in one request. It is there completely, or not at all."""
 
     async def list(self, folder: str, after: str = "", limit: int = PAGE) -> Sequence[StoredObject]:
-        """Return up to ``limit`` objects in ``folder`` and its subfolders, sorted by name, from after ``after``."""
+        """Return the first ``limit`` objects in ``folder`` and its subfolders whose names sort after ``after``."""
 
     async def delete(self, names: Sequence[str]) -> None:
         """Delete objects. A missing one is no error."""

@@ -33,7 +33,7 @@ class Watchdog:
         self._probed_s = -float("inf")
 
     async def limit(self, response: Awaitable[T], size: int = 0) -> T:
-        """Return the response to a request that transfers up to ``size`` bytes. Raises StoreError."""
+        """Await ``response`` with a timeout that suits a transfer of ``size`` bytes. Raises StoreError on a timeout."""
         now_s = asyncio.get_running_loop().time
         started_s, is_large = now_s(), size >= MEASURED_BYTES_MIN
         try:

@@ -76,7 +76,7 @@ class KeyRun(NamedTuple):
 
 
 def digest_of(key: bytes) -> bytes:
-    """Return what stands for a key in the index. Finding two keys with the same digest takes 2^64 attempts."""
+    """Return a key's BLAKE2b digest, which the index stores in its place. Finding a collision takes 2^64 attempts."""
     return blake2b(key, digest_size=DIGEST_BYTES).digest()
 
 
@@ -134,7 +134,7 @@ def read_pieces(storage: Storage, run: KeyRun) -> Iterator[list[bytes]]:
 
 
 def merged_pieces(storage: Storage, runs: Sequence[KeyRun]) -> Iterator[list[bytes]]:
-    """Yield the entries of several runs in their order. Blocks. Raises DamagedRun and OSError."""
+    """Merge the entries of several runs, and yield them as sorted lists. Blocks. Raises DamagedRun and OSError."""
     readers = [read_pieces(storage, run) for run in runs]
     windows = [list[bytes]() for _ in runs]
     while True:
@@ -191,7 +191,7 @@ class RunSearch:
     def _position(self, digest: bytes, offset: int) -> int:
         """Return the number of entries that sort before (``digest``, ``offset``).
 
-        Digests are evenly distributed, so interpolation finds the block in about three reads. After as many, every
+        Digests are evenly distributed, so interpolation finds the block in about three reads. After three reads, every
         other step halves the range, because one key may have most of the entries.
         """
         wanted, value = ENTRY.pack(digest, offset, 0), int.from_bytes(digest[:8])

@@ -169,7 +169,7 @@ class Segment:
         return data if end == len(data) else data[:end]
 
     def read_zero_copy(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> Content:
-        """Return the same as ``read``, but as a FileRegion if that is large. The batches are not parsed."""
+        """Return the same as ``read``, but as a FileRegion if the result is large. The batches are not parsed."""
         start, size = self._extent(offset, max_bytes, upper_bound)
         if size >= PIECE_BYTES_MIN:
             return self._file.piece(start, size)
@@ -298,7 +298,7 @@ class Segment:
     def _whole_batches(self, data: bytes, start: int, offset: Offset, upper_bound: Offset) -> tuple[int, Offset]:
         """Return how many bytes of ``data`` are whole batches below ``upper_bound``, and the offset after them.
 
-        They end before a batch whose offsets do not rise from ``offset`` on, since no CRC covers a base offset.
+        It also stops at a batch that ends below ``offset`` or the previous batch's end: no CRC covers a base offset.
         """
         position, next_offset = 0, offset
         limit = len(data)
@@ -414,9 +414,9 @@ class Segment:
             self.try_to_flush_indexes()
 
     def note_batch(self, batch: RecordBatch, position: int) -> bool:
-        """Index the batch at ``position`` if the last entry is far enough back (Kafka's LogSegment.append).
+        """Index the batch at ``position`` if the last entry is over ``index_interval_bytes`` back, as Kafka does.
 
-        Returns whether it did.
+        Returns whether an index entry was added. The largest timestamp is updated in any case.
         """
         if not self._largest_is_known:
             self._largest_timestamp()
@@ -458,7 +458,7 @@ class Segment:
         return None
 
     def ends_soundly(self, cleaned_to: Offset) -> bool:
-        """Return whether the segment ends with a whole batch and its index files fit, checking only its tail.
+        """Return whether the segment ends with a whole batch and has usable index files, checking only its tail.
 
         It reads from the last index entry on, and sets ``next_offset`` and ``last_batch``. ``cleaned_to`` is explained
         at ``follows``.
@@ -682,7 +682,7 @@ class SegmentFacts(NamedTuple):
     """Offsets, size and age of a segment.
 
     ``largest_timestamp_ms`` is the time of the last write if no record has a timestamp. ``first_timestamp_ms`` is the
-    largest of the first batch. Both may be None.
+    largest timestamp of the first batch. Both may be None.
     """
 
     base_offset: Offset

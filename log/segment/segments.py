@@ -63,9 +63,9 @@ class SegmentList:
         return self.containing(offset).batch_start(offset)
 
     def roll_if_needed(self, size_bytes: int, last_offset: Offset, newest_ms: int, now_ms: int) -> bool:
-        """Start a new segment if the active one is too full or too old for these batches; return whether it did.
+        """Start a new segment if the active one is too full or too old for an append; return whether it did.
 
-        After an OSError nothing has changed.
+        The arguments are the append's size, last offset and largest timestamp. After an OSError nothing has changed.
         """
         active, rules = self.active, self.rules
         if active.size_bytes == 0:  # an empty segment accepts a batch of any size

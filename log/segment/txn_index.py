@@ -79,7 +79,7 @@ class TxnIndex:
 
     @property
     def may_have_entries(self) -> bool:
-        """Whether there is a file that was not read yet, or any entry. This never reads the file."""
+        """Whether the index has entries, or has a file that was not read yet. This never reads the file."""
         return self._entries is None or bool(self._entries)
 
     @property
@@ -89,7 +89,7 @@ class TxnIndex:
         return self._saved
 
     def is_valid(self) -> bool:
-        """Return whether the file of a sealed segment can be used. Without any file, there are no entries."""
+        """Return whether a sealed segment's index is absent, matches its CRC file, or has entries and no CRC file."""
         if not self.exists:
             return True
         try:

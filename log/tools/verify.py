@@ -176,7 +176,7 @@ class _Segment:
                 )
 
     def _entries(self, path: Path, layout: struct.Struct, column: int) -> deque[tuple[int, int]]:
-        """Return an index file's entries. One whose ``column`` does not rise is reported, and ends the list."""
+        """Return an index file's entries before the first whose ``column`` does not rise, which is reported."""
         found: deque[tuple[int, int]] = deque()
         try:
             data = self._storage.read_bytes(path)

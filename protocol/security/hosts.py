@@ -15,14 +15,14 @@ _MAPPED_BITS, _MAPPED_PREFIX = 96, 0xFFFF
 
 
 class Network(NamedTuple):
-    """The addresses of ``bits`` bits whose first ``length`` bits are ``prefix``."""
+    """An IP network: the addresses whose first ``length`` bits are ``prefix``. ``bits`` is 32 (IPv4) or 128 (IPv6)."""
 
     bits: int
     length: int
     prefix: int
 
     def widened(self, length: int) -> "Network":
-        """Return the network with a prefix of this length, which is not longer than the present one."""
+        """Return the enclosing network with a prefix of ``length`` bits, which must not exceed the present length."""
         return Network(self.bits, length, self.prefix >> (self.length - length))
 
 

@@ -20,6 +20,6 @@ def resource_text(resource_type: str, name: str) -> str:
 
 
 def refused_permission(text: str) -> tuple[str, str]:
-    """Return the operation and the resource in a message. Both are empty if it has none."""
+    """Return the operation and the resource in a message from ``refusal_text``, or two empty strings for other text."""
     found = _TEXT.search(text)
     return ("", "") if found is None else (found["operation"], found["resource"])

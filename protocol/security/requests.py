@@ -40,7 +40,7 @@ class ScramCredential(msgspec.Struct, array_like=True, frozen=True):
 class UserChange(Message):
     """A change to one user.
 
-    ``known`` is whether the user must exist already; None accepts both. Each credential replaces the one of its
+    The user must exist if ``known`` is True, and must not if it is False. Each credential replaces the one of its
     mechanism, and ``without`` names mechanisms whose credentials are removed. A user left with none is removed.
 
     A node cannot tell the length of a password from its credentials. It refuses a short one only if the sender declares
@@ -107,7 +107,7 @@ class ListUsersResponse(Message, tag="list_users"):
     """The users, sorted by name.
 
     ``salts`` has the SCRAM mechanisms, salts and iterations of the user ``salts_of``. They are no secret: SCRAM sends
-    them before a login. It is None if the cluster cannot keep an old password.
+    them before a login. ``salts`` is None without ``salts_of``, or if the cluster cannot keep old passwords.
     """
 
     mode: Mode
@@ -146,7 +146,7 @@ RESOURCE_NAME_MAX, PRINCIPAL_MAX = 1024, 512
 
 
 class AclEntry(msgspec.Struct, array_like=True, frozen=True, order=True):
-    """One entry: it allows or denies an operation to a principal at a host, on resources whose name fits."""
+    """An ACL entry: it allows or denies an operation to a principal at a host, on the resources that match ``name``."""
 
     resource_type: ResourceType
     name: Name  # the literal name "*" stands for all
@@ -239,7 +239,7 @@ def token_id_of(digest: bytes) -> str:
 class SetModeRequest(Message, tag="set_security_mode"):
     """Set whether the cluster checks logins and permissions. The response is ConfigsAltered.
 
-    In mode ``on``, clients on other machines need TLS, unless ``plain_text`` is allowed.
+    In mode ``on``, clients on other machines need TLS, unless ``plain_text`` is true.
     """
 
     mode: Mode
@@ -296,7 +296,7 @@ QuotaEntityField = Annotated[tuple[tuple[Name, Name], ...], msgspec.Meta(max_len
 
 
 class QuotaChange(Message):
-    """A change to the quotas of one entity, by Kafka's names. None removes a quota."""
+    """A change to one entity's quotas. ``limits`` has the values by Kafka's quota names; None removes a quota."""
 
     entity: QuotaEntityField
     limits: Annotated[dict[Name, float | None], msgspec.Meta(max_length=8)]
@@ -367,7 +367,7 @@ class Refusal(msgspec.Struct, array_like=True, frozen=True, order=True):
 
 
 class ListRefusalsRequest(Message, tag="list_refusals"):
-    """Request what a node would refuse in mode ``on``. With ``forget``, it clears its list before it responds."""
+    """List the requests that a node would have refused in security mode ``on``. ``forget`` clears its list first."""
 
     forget: bool = False
 
