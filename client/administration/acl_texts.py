@@ -160,7 +160,7 @@ def _named(resource_type: ResourceType, name: str) -> Pattern:
 
 
 def resource_text(entry: AclEntry) -> str:
-    """Return the resource of an entry as ``resource_of`` reads it."""
+    """Return an ACL entry's resource as text, such as ``topic:orders``. ``resource_of`` parses this form."""
     if entry.resource_type == "cluster":
         return "cluster"
     return f"{entry.resource_type}:{entry.name}{'*' if entry.pattern_type == 'prefixed' else ''}"

@@ -120,7 +120,7 @@ async def alter_group_configs(cluster: Cluster, group: str, changes: Mapping[str
 async def describe_configs(
     cluster: Cluster, *, topic: str | None = None, broker: BrokerId | None = None, group: str | None = None
 ) -> tuple[ConfigEntry, ...]:
-    """Return all effective configs of a topic, a broker, a group or the cluster, by name.
+    """Return all effective configs of a topic, a broker or a group, or those of the cluster if none is given.
 
     A broker's configs come from that broker, since only it knows its own settings.
     """

@@ -31,7 +31,7 @@ async def connect_access(cluster: Cluster, connector: str = "") -> ConnectAccess
 
 
 async def positions_through_node(cluster: Cluster, connector: str, *, waits: bool) -> dict[bytes, bytes]:
-    """Return the keys and values of a connector's positions in ``connect-offsets``. Raises OttlaError."""
+    """Have a node read the keys and values of a connector's positions in ``connect-offsets``. Raises OttlaError."""
     found: dict[bytes, bytes] = {}
     while True:
         page = await ask(cluster, ReadPositionsRequest(connector, waits, max(found, default=b"")), StoredPositions)

@@ -78,7 +78,7 @@ def _lag(committed: Offset | None, start: Offset | None, end: Offset | None) -> 
 
 
 def _assigned(assignment: bytes, sizes: Mapping[str, int]) -> tuple[TopicPartitionKey, ...] | None:
-    """Decode a classic member's assignment, or return None. Only partitions of the topics in ``sizes`` are kept."""
+    """Return the partitions in a classic assignment that exist by the counts in ``sizes``, or None if it is invalid."""
     try:
         assigned = decode_assignment(assignment)
     except ValueError:
@@ -110,7 +110,7 @@ class GroupAdmin:
         return GroupList(tuple(groups), problems)
 
     async def _list(self, broker: BrokerId) -> tuple[tuple[ListedGroup, ...], dict[BrokerId, str]]:
-        """Return a broker's groups, and by broker the reasons why some are missing."""
+        """Return the groups that ``broker`` coordinates, and the reasons why groups are missing, keyed by broker id."""
         attempt, deadline_s = 0, self._cluster.clock.monotonic() + LIST_TIMEOUT_S
         while True:
             try:

@@ -42,7 +42,7 @@ OffsetTarget = int | str | TargetTimestamp
 
 
 def check_to(to: object, now_ms: int) -> dict[TopicPartitionKey, OffsetTarget] | OffsetTarget:
-    """Parse the argument ``to``. Returns targets by partition, or one target for all. Raises ConfigError."""
+    """Parse ``to`` of ``set_offsets``. Returns targets by partition, or one target for all. Raises ConfigError."""
     if isinstance(to, Mapping):
         return {
             check_topic_partition(topic_partition): _check_offset(topic_partition, offset)

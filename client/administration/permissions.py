@@ -18,7 +18,7 @@ CHECKS_AT_ONCE = 100
 
 
 async def check_permission(cluster: Cluster, operation: Operation, resource: ResourceType, name: str = ALL) -> bool:
-    """Raise NotAuthorized if the client lacks a permission. Returns False if the node's release cannot check it."""
+    """Return True if the client has a permission, or False if the node is too old to check. Raises NotAuthorized."""
     response, _ = await cluster.ask_any(CheckPermissionRequest(operation, resource, name), timeout_s=TIMEOUT_S)
     if isinstance(response, PermissionGranted):
         return True

@@ -108,7 +108,7 @@ class QueueDescription(_QueueElements):
 
     @property
     def oldest_ms(self) -> int | None:
-        """The time of the first unfinished job, or None."""
+        """The timestamp of the oldest unfinished job in milliseconds since 1970, or None if none is known."""
         return min((each.oldest_ms for each in self.partitions if each.oldest_ms is not None), default=None)
 
 
@@ -314,7 +314,7 @@ def _ms(name: str, given: Duration) -> int:
 
 
 def queue_document(found: QueueDescription, now_ms: int) -> dict[str, Any]:
-    """Return a queue as a document. ``now_ms`` is milliseconds since 1970."""
+    """Return a queue's description as a JSON document. Ages count up to ``now_ms``, in milliseconds since 1970."""
     return {
         "topic": found.topic,
         "group": found.group,

@@ -92,7 +92,7 @@ async def move(
     placement: Literal["pin", "keep", "unpin"] = "pin",
     validate_only: bool = False,
 ) -> Changed:
-    """Start reassignments, cancel those whose target is None, or unpin. Raises TopicNotFound, RequestFailed."""
+    """Start reassignments (a target of None cancels one), or unpin partitions. Raises TopicNotFound, RequestFailed."""
     requested = [
         PartitionMove(topic, partition, None if to is None else tuple(map(BrokerId, to)))
         for (topic, partition), to in moves.items()
@@ -270,7 +270,7 @@ async def _send(
 
 
 async def set_level(cluster: Cluster, level: int, without: Collection[BrokerId]) -> dict[int, str]:
-    """Save the metadata on each node not in ``without``, then set the feature level. Returns the files by node."""
+    """Have each node not in ``without`` save its metadata, then set the feature level. Returns each node's file."""
     members = [broker for broker in cluster.brokers if broker not in without]
     copies = await asyncio.gather(*(_save(cluster, broker) for broker in members))
     await change(cluster, SetLevelRequest(level, tuple(without)), ConfigsAltered)

@@ -74,7 +74,7 @@ def vacate(
 ) -> list[Move]:
     """Return only the moves that remove all replicas from the broker ``leaving``, or from several.
 
-    They go to the broker ``by``, except those of partitions that it has already. Other brokers that are not in
+    A replica goes to ``by``, if given, unless that broker has its partition. Other brokers that are not in
     ``racks`` keep their replicas, but get no new ones. Raises DoesNotFit.
     """
     after = _Layout(partitions, racks, machines, by)
@@ -142,7 +142,7 @@ class _Layout:
         self._pinned_leads.update(self.replicas.pop(key)[0] for key in keys if key in self.replicas)
 
     def moves_from(self, before: Mapping[TopicPartitionKey, Replicas]) -> list[Move]:
-        """Return the differences to an earlier layout, sorted by partition."""
+        """Return the moves that lead from the layout ``before`` to this one, sorted by partition."""
         return [Move(key, before[key], after) for key, after in self.replicas.items() if after != before[key]]
 
     def extend(self, keys: Sequence[TopicPartitionKey], count: int) -> None:
@@ -195,7 +195,7 @@ class _Layout:
                 self.replicas[key] = (leader, *others)
 
     def _least_loaded(self, key: TopicPartitionKey, instead_of: BrokerId) -> BrokerId | None:
-        """Pick a replica's new broker, or None: the preferred one, else by unused rack, then by fewest replicas."""
+        """Pick a broker for ``instead_of``, or None: ``_preferred``, else by unused rack, then by fewest replicas."""
         replicas = self.replicas[key]
         rest = {self.racks.get(broker) for broker in replicas if broker != instead_of}
         free = [b for b in self.racks if b not in replicas and self._may_join(replicas, instead_of, b)]
@@ -229,7 +229,7 @@ class _Layout:
         return None
 
     def _may_replace(self, replicas: Replicas, source: BrokerId, target: BrokerId) -> bool:
-        """Return whether the replacement keeps the replicas spread over as many racks as before, and machines apart."""
+        """Return whether ``target`` can replace ``source`` without fewer racks, or two replicas on one machine."""
         if not self._may_join(replicas, source, target):
             return False
         rack = self.racks[target]

@@ -25,7 +25,7 @@ class RefusalList(NamedTuple):
 
 
 async def list_refusals(cluster: Cluster, *, forget: bool) -> RefusalList:
-    """Collect the refusals of all live nodes. Raises ConnectFailed."""
+    """Collect the requests that security mode ``on`` would refuse from all live nodes. Raises ConnectFailed."""
     responses = await on_live_brokers(cluster, lambda broker: _list(cluster, broker, forget))
     merged: dict[tuple[str, ...], Refusal] = {}
     unanswered: dict[BrokerId, str] = {}

@@ -28,7 +28,7 @@ async def ask(cluster: Cluster, request: Request, kind: type[T], timeout_s: floa
 async def change(
     cluster: Cluster, request: Request, kind: type[T], timeout_s: float = TIMEOUT_S, attempt_s: float = CHANGE_TIMEOUT_S
 ) -> T:
-    """Change the metadata, and return the response. This client's later requests see the change. Raises OttlaError."""
+    """Send a metadata change, and return the response. This client's later requests see it. Raises OttlaError."""
     response = expected(kind, (await cluster.ask_any(request, timeout_s=timeout_s, attempt_s=attempt_s)).response)
     cluster.saw_index(response.metadata_index)  # type: ignore[attr-defined]  # every response to a change has it
     return response

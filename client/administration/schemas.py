@@ -62,7 +62,7 @@ async def ask_registry(
     body: object = None,
     validate_only: bool = False,
 ) -> Any:
-    """Send a request such as ``ask_registry(cluster, "GET", "subjects")``, and return the document.
+    """Send a registry request such as ``ask_registry(cluster, "GET", "subjects")``. Returns the decoded JSON response.
 
     With ``validate_only`` the registry stores nothing. Raises SchemaRefused or another OttlaError.
     """

@@ -215,7 +215,7 @@ class SecurityAdmin:
         await change(self._cluster, RemoveUserRequest(_user(name), new_id(self._cluster.rng)), ConfigsAltered)
 
     async def list_users(self) -> tuple[UserDescription, ...]:
-        """List all users by name. Raises RequestFailed."""
+        """List all users, sorted by name. Raises RequestFailed."""
         return (await ask(self._cluster, ListUsersRequest(), ListUsersResponse)).users
 
     async def _alter_user(self, wanted: UserChange) -> None:
@@ -269,7 +269,7 @@ class SecurityAdmin:
         return urlsafe_b64encode(raw).decode().rstrip("=")
 
     async def list_tokens(self) -> tuple[TokenDescription, ...]:
-        """List all tokens by user. Raises RequestFailed."""
+        """List all tokens, sorted by user. Raises RequestFailed."""
         return (await ask(self._cluster, ListTokensRequest(), ListTokensResponse)).tokens
 
     async def remove_token(self, token_id: str) -> None:

@@ -39,7 +39,7 @@ class UnauthorizedClient(NamedTuple):
 
 
 def by_client(refusals: Iterable[Refusal]) -> dict[UnauthorizedClient, list[Refusal]]:
-    """Return the missing permissions by client. The commands that secure the cluster are left out."""
+    """Group refusals by client. Those of an anonymous ``ottla secure`` are left out, so that it cannot block itself."""
     found: defaultdict[UnauthorizedClient, list[Refusal]] = defaultdict(list)
     for each in refusals:
         if each.principal == ANONYMOUS and each.program.endswith(_SECURING):
@@ -49,7 +49,7 @@ def by_client(refusals: Iterable[Refusal]) -> dict[UnauthorizedClient, list[Refu
 
 
 def refused_row(client: UnauthorizedClient, lacks: Sequence[Refusal]) -> dict[str, Any]:
-    """Return a client that would be refused as JSON. The command line and HTTP share this."""
+    """Return a JSON document for a client that would be refused: who it is, what it lacks, and the remedy."""
     last = datetime.fromtimestamp(max(each.last_ms for each in lacks) / 1000, UTC)
     return {
         "user": client.principal.removeprefix("User:"),
@@ -72,7 +72,7 @@ def _is_acl(refusal: Refusal) -> bool:
 
 
 def remedy(client: UnauthorizedClient, refusals: Sequence[Refusal]) -> str:
-    """Return the commands that let a client in, separated by semicolons."""
+    """Return the commands that add a user for a client, if needed, and grant what it lacks, joined by semicolons."""
     commands = []
     who = client.principal.removeprefix("User:")
     if client.principal == ANONYMOUS:
@@ -157,7 +157,7 @@ def check_no_plaintext_clients(nodes: Iterable[DescribeNodeResponse | None]) -> 
 
 
 def plain_clients(nodes: Iterable[DescribeNodeResponse | None]) -> list[str]:
-    """Return the connected clients on other machines that do not use TLS. None is a node that did not respond."""
+    """Describe the remote clients that are connected without TLS. ``nodes`` has None for nodes that did not respond."""
     reported = [node.tls for node in nodes if node is not None and node.tls is not None]
     found = {each for tls in reported for each in tls.plain_clients if not each.client_id.endswith(_SECURING)}
     return [f"{each.principal.removeprefix('User:')} at {each.host} ({_program(each)})" for each in sorted(found)]

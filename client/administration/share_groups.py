@@ -128,7 +128,7 @@ async def remove_progress(
     *,
     validate_only: bool,
 ) -> None:
-    """Remove the progress of a share group without members. Raises ConfigError, RequestFailed."""
+    """Delete the offsets of a share group without members, for whole topics only. Raises ConfigError, RequestFailed."""
     topics = {topic for topic, _ in topic_partitions}
     if any(key[0] in topics and key not in topic_partitions for key in progress):
         raise ConfigError(

@@ -27,7 +27,7 @@ from .requests import TIMEOUT_S, ask_broker, on_live_brokers, refusal, topic_id_
 
 
 class TransactionList(NamedTuple):
-    """All transactional ids, by name. If a broker did not respond, it is in ``unanswered`` and its ids are missing."""
+    """All transactional ids, sorted. A broker that did not respond is in ``unanswered``, and its ids are missing."""
 
     transactions: tuple[ListedTransaction, ...]
     unanswered: dict[BrokerId, str]
@@ -42,7 +42,7 @@ async def list_transactions(cluster: Cluster) -> TransactionList:
 
 
 async def _list(cluster: Cluster, broker: BrokerId) -> tuple[tuple[ListedTransaction, ...], dict[BrokerId, str]]:
-    """Return a broker's transactions, and by broker the reasons why some are missing."""
+    """Return the transactions that ``broker`` coordinates, and the reasons why any are missing, keyed by broker id."""
     try:
         response = await ask_broker(cluster, broker, ListTransactionsRequest(), TIMEOUT_S)
     except OttlaError as error:
@@ -126,7 +126,7 @@ async def abort_hanging(
 
 
 def transaction_row(listed: ListedTransaction, now_ms: int) -> dict[str, Any]:
-    """Return a transactional id with its present or last transaction. ``partitions`` is their number."""
+    """Return a JSON document of a transactional id's current or last transaction, with a count as ``partitions``."""
     is_open = listed.state in OPEN_STATES and listed.started_ms is not None
     return {
         "id": listed.transactional_id,
@@ -140,7 +140,7 @@ def transaction_row(listed: ListedTransaction, now_ms: int) -> dict[str, Any]:
 
 
 def transaction_document(listed: ListedTransaction, now_ms: int) -> dict[str, Any]:
-    """Return the same as ``transaction_row``, but with the partitions themselves."""
+    """Return the document of ``transaction_row``, but with a list of the partitions in place of their count."""
     partitions = [{"topic": topic, "partition": partition} for topic, partition in listed.partitions]
     return {**transaction_row(listed, now_ms), "partitions": partitions}
 

@@ -32,7 +32,7 @@ from .wrapper import BlockingWrapper
 
 
 class _BaseConsumer(BlockingWrapper, Generic[K, V]):
-    """The ways to read that both consumers share."""
+    """The base of ``Consumer`` and ``GroupConsumer``, with the methods that read records."""
 
     def __init__(
         self,

@@ -66,7 +66,7 @@ class Handover:
         self.next_check = 0  # the value of ``sent`` from which a caller must call ``check_backlog``
 
     def put(self, item: tuple[Any, ...], record_count: int) -> None:
-        """Queue one entry of ``HandedOver`` for the event loop. Raises OttlaError if the client is closed."""
+        """Queue an item with ``record_count`` records for the event loop. Raises OttlaError if the client is closed."""
         self._records.append(item)
         self.sent += record_count
         if self._take not in self._due:
@@ -75,7 +75,7 @@ class Handover:
                 self._owner._before_exit()
 
     def note_large(self, size_bytes: int) -> None:
-        """Count the bytes of large values, so that they bring the next ``check_backlog`` forward."""
+        """Count the bytes of large values. After CHECK_INTERVAL_BYTES, the next send calls ``check_backlog``."""
         self._untaken_bytes += size_bytes
         self._unchecked_bytes += size_bytes
         if self._unchecked_bytes >= CHECK_INTERVAL_BYTES:
@@ -166,7 +166,7 @@ class Handover:
         self.next_check = min(self.sent + CHECK_INTERVAL, self.resolved + UNRESOLVED_MAX)
 
     def _wait_for_space(self) -> bool:
-        """Return True once there is space, or False if the caller must not wait for it."""
+        """Wait for buffer space and return True. Returns False after STALLED_S with no ack, or in the event loop."""
         while True:
             is_full, acknowledged = self._inner._backlog()
             now_s, unresolved = _monotonic(), self.sent - self.resolved

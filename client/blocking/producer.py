@@ -184,7 +184,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         return sending.rows_sent
 
     def _refused(self, topic: str, count: int, error: Exception) -> "Future[Any]":
-        """Report records that cannot be encoded, and return their future."""
+        """Report records that cannot be encoded, and return a future that has failed with ``error``."""
         self._background.call_soon(partial(self._inner._refuse, topic, count, error))
         future: Future[Any] = Future()
         future.set_exception(error)
@@ -205,13 +205,13 @@ class Producer(BlockingSender[K, V]):
         inner.at_end.atexit = False  # it warns only after ``_before_exit`` has flushed
 
     def _before_exit(self) -> None:
-        """Flush for a limited time. A producer at module level has no block whose end would do that."""
+        """Flush with a timeout at exit, for a producer that no ``with`` block closes, such as one at module level."""
         self._handover.flush_at_exit()
 
     def send_all(
         self, topic: str, values: Iterable[V | None], key: K, *, after: After, headers: HeadersLike = None
     ) -> list[RecordMetadata]:
-        """Send several records of one key atomically, if ``after`` holds. Raises as the asyncio version does."""
+        """Send records of one key, all or none, under the condition ``after``. Raises as the asyncio version does."""
         inner: _producer.Producer[K, V] = self._inner
         records = inner._encoded_all(topic, values, key, headers)  # in this thread
         return self._background.run(lambda: inner._send_if(records, after))

@@ -18,7 +18,7 @@ USE_ASYNCIO = "Write the handler with def, or use ottla.client."
 def run(
     runner: ConsumerRunner, background: LoopThread, decode: Decode | None, handler: Callable[[Record], object]
 ) -> None:
-    """Run one worker in the calling thread, or several in threads of their own. Ctrl-C does not wait for those."""
+    """Run one worker in the calling thread, or several in threads of their own, which Ctrl-C does not wait for."""
     work = partial(_work, runner, background, decode)
     try:
         background.run(runner.begin)

@@ -118,7 +118,7 @@ class LoopThread:
         self._started().call_soon_threadsafe(function)
 
     def call_once(self, function: Callable[[], None]) -> None:
-        """Schedule a function in the loop, before all later coroutines. The caller checks that it is not in ``due``."""
+        """Schedule a function in the loop, before all later coroutines. Call this only if it is not in ``due`` yet."""
         try:
             self.due[function] = None
             self._started().call_soon_threadsafe(self._call_due)
@@ -280,14 +280,14 @@ has_exited: list[bool] = []
 
 @atexit.register
 def _after_exit_handlers() -> None:
-    """Flush what the program's own exit handlers have sent. Those that were registered after this one run before it."""
+    """Flush the records that the program's exit handlers have sent. Handlers registered later have run by now."""
     _before_exit()
     has_exited.append(True)
     log.addFilter(_to_stderr)
 
 
 def _to_stderr(record: logging.LogRecord) -> bool:
-    """Bypass the program's log handlers. ``logging.shutdown`` holds the lock of one while it waits for its records."""
+    """Log to stderr and bypass the program's log handlers, since ``logging.shutdown`` may hold a handler's lock."""
     if logging.lastResort is not None and record.levelno >= logging.lastResort.level:
         logging.lastResort.emit(record)
     return False

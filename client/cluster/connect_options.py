@@ -59,7 +59,7 @@ DEFAULT_SERVERS = "$OTTLA_SERVERS"
 
 
 def default_servers() -> str:
-    """Return the servers of a program that names none."""
+    """Return the default bootstrap servers: those in OTTLA_SERVERS, or else the default port on 127.0.0.1."""
     return os.environ.get("OTTLA_SERVERS") or f"127.0.0.1:{DEFAULT_PORT}"
 
 

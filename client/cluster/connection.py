@@ -51,7 +51,7 @@ NAME_MAX = 100
 def program(arguments: list[str]) -> str:
     """Return the SDK's version, and the name of the program's file if it has one: ``0.1.0 billing.py``.
 
-    The `ottla` command adds its first word: ``0.1.0 ottla consume``.
+    For the `ottla` command, the first argument is added: ``0.1.0 ottla consume``.
     """
     name = PurePath(arguments[0]).name if arguments else ""
     if name == "ottla":
@@ -501,7 +501,7 @@ class ConnectionPool:
         return {"Authorization": f"Bearer {await self._login.token(self._session, address, self._rng)}"}
 
     async def move(self, old: Address, new: Address) -> None:
-        """Open the ``main`` connection to another node, and then close the one to ``old`` if no request waits there."""
+        """Open the ``main`` connection to ``new``, and then close the one to ``old`` if it has no request in flight."""
         with suppress(ConnectionLost):
             await self.connect(new, "main")
             connection = self._connections.get((old, "main"))

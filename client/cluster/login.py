@@ -86,7 +86,7 @@ def _checked(token: object) -> str:
 
 
 def _token_in_file(environment: Mapping[str, str]) -> TokenFunction | None:
-    """Return the function that reads the token again, since other programs may replace the file. Raises ConfigError."""
+    """Return a function that rereads OTTLA_TOKEN_FILE, which may be replaced, or None if unset. Raises ConfigError."""
     variables = dict(environment)
     if (token := _read(variables, "OTTLA_TOKEN_FILE")) is None:
         return None
@@ -95,7 +95,7 @@ def _token_in_file(environment: Mapping[str, str]) -> TokenFunction | None:
 
 
 def _password_in_file(environment: Mapping[str, str]) -> Callable[[], str | None] | None:
-    """Return the function that reads the password again, or None for a pipe, which cannot be read twice."""
+    """Return a function that rereads OTTLA_PASSWORD_FILE, or None unless that is a regular file (and not a pipe)."""
     name = environment.get("OTTLA_PASSWORD_FILE", "")
     if not os.path.isfile(name):
         return None
@@ -104,7 +104,7 @@ def _password_in_file(environment: Mapping[str, str]) -> Callable[[], str | None
 
 
 def _read(environment: Mapping[str, str], variable: str) -> str | None:
-    """Return the only line of the file that a variable names."""
+    """Return the only line of the file named by an environment variable, or None if unset. Raises ConfigError."""
     name = environment.get(variable)
     if not name:
         return None
@@ -130,7 +130,7 @@ class Login:
     """Logs one client in. The token of a password login is reused for RENEWED_S, or until a node refuses it."""
 
     def __init__(self, credentials: Credentials, scheme: str = "http") -> None:
-        """``scheme`` is "https" if the session that ``token`` gets uses TLS."""
+        """``scheme`` is "https" if the HTTP session that is passed to ``token`` uses TLS."""
         self._credentials = credentials
         self._scheme = scheme
         self._token = credentials.token
@@ -166,7 +166,7 @@ class Login:
         return await _log_in(node, rng, known)
 
     def forget(self, token: str) -> bool:
-        """Note that a node refused this token. Returns whether another login may help."""
+        """Note that a node refused this token. Returns True if the client has a password to get a new token with."""
         if self._credentials.token or self._credentials.new_token is not None:
             return False
         if self._token == token:
@@ -282,7 +282,7 @@ class SavedLogin(msgspec.Struct, frozen=True):
 
 
 def logins_file(environment: Mapping[str, str] = os.environ) -> Path:
-    """Return the file with the logins."""
+    """Return the path of the file in which ``ottla login`` saves its logins."""
     if named := environment.get(VARIABLE):
         return Path(named)
     return Path(environment.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "ottla" / "logins.json"
@@ -303,7 +303,7 @@ def read_logins(path: Path) -> tuple[SavedLogin, ...]:
 
 
 def saved_login(servers: Iterable[Address]) -> SavedLogin | None:
-    """Return the login for one of these servers. Raises ConfigError."""
+    """Return the first saved login that covers any of these servers, or None. Raises ConfigError."""
     path = logins_file()
     if not path.exists():
         return None

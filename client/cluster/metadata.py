@@ -606,7 +606,7 @@ class Cluster:
         self._streams.drop(connection)
 
     def note_commit(self, ends: dict[TopicIdPartition, int]) -> None:
-        """Let later lookups of offsets wait until a transaction with these end offsets is readable."""
+        """Note a committed transaction's end offsets, so that ``read_committed`` offset lookups wait for them."""
         for target, end in ends.items() if self.reads_own_commits else ():
             self.unstable_commits[target] = max(end, self.unstable_commits.get(target, 0))
 
@@ -693,7 +693,7 @@ async def response_from_leader(
     overdue_s: float,
     timeout_s: float,
 ) -> T:
-    """Return the result of a request. After ``overdue_s``, check whether the broker still leads ``targets``.
+    """Await ``response`` and return it. After ``overdue_s``, check whether the broker still leads ``targets``.
 
     Raises ConnectionLost after ``timeout_s``, or as soon as the silent broker leads none of them any more. The
     connection is then closed, so that all other requests on it fail at once, too.

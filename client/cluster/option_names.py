@@ -105,7 +105,7 @@ def only_known_arguments(function: Callable[P, T]) -> Callable[P, T]:
 
 
 def _hint_for(name: str, names: list[str]) -> str:
-    """Return what to do in place of giving an unknown option. ``names`` are those that would be accepted."""
+    """Return the hint for the error about the unknown option ``name``. ``names`` are the valid options."""
     import difflib
 
     foreign = name.replace(".", "_")

@@ -39,7 +39,7 @@ class TaskSupervisor:
             task.add_done_callback(lambda _: self._named.pop(name, None))
 
     def start(self, name: str, work: TaskCoroutine, *, wakes: bool = True) -> "asyncio.Task[None]":
-        """Start ``work`` as a task, even if one has this name. Unless it ``wakes``, only a failure calls ``wake``."""
+        """Start ``work`` as a task, even if one has this name. With ``wakes=False``, only failure calls ``wake``."""
         task = asyncio.create_task(work, name=f"ottla-{name}")
         self._tasks.add(task)
         task.add_done_callback(self._ended if wakes else self._failed)
@@ -59,7 +59,7 @@ class TaskSupervisor:
         return True
 
     async def close(self) -> None:
-        """Cancel all tasks and wait until they have ended, also those that others start at their end."""
+        """Cancel all tasks and wait until they have ended, including tasks that are started meanwhile."""
         while tasks := list(self._tasks):
             await cancel_and_wait(*tasks)
             if not self._tasks.isdisjoint(tasks):  # newer Pythons do not suspend in gather if all tasks are done
@@ -73,7 +73,7 @@ CLEANUP_S = 10.0
 
 
 async def despite_cancellation(cleanup: Coroutine[Any, Any, T], grace_s: float = CLEANUP_S) -> T:
-    """Await a cleanup, and let it complete however often the caller is cancelled. The cancellation is raised then.
+    """Await a cleanup to its end, however often the caller is cancelled. The cancellation is raised afterwards.
 
     anyio, and so Starlette, cancels a task again at each ``await``, so the cleanup runs in a task of its own. That task
     is cancelled ``grace_s`` after the first cancellation that arrives here.
@@ -110,12 +110,12 @@ class CallbackFailed(OttlaError):
 
 
 def failed(what: str, error: Exception) -> CallbackFailed:
-    """Build the CallbackFailed to raise from ``error``."""
+    """Build the CallbackFailed which says that the callback named ``what`` has raised ``error``."""
     return CallbackFailed(f"{what} raised {type(error).__name__}: {error}".rstrip(".") + ".")
 
 
 def awaited(what: str, function: Callable[P, Any]) -> Callable[P, Awaitable[Any]]:
-    """Wrap a function or coroutine function as an async one that raises CallbackFailed."""
+    """Wrap a function or coroutine function as an async one whose exceptions become CallbackFailed."""
 
     async def call(*args: P.args, **kwargs: P.kwargs) -> Any:
         try:
@@ -128,7 +128,7 @@ def awaited(what: str, function: Callable[P, Any]) -> Callable[P, Awaitable[Any]
 
 
 def named(what: str, function: Callable[P, T]) -> Callable[P, T]:
-    """Wrap a function so that it raises CallbackFailed. An OttlaError passes through, since the user raised it."""
+    """Wrap a function so that its exceptions become CallbackFailed, except an OttlaError, which passes unchanged."""
 
     @functools.wraps(function)
     def call(*args: P.args, **kwargs: P.kwargs) -> T:

@@ -114,7 +114,7 @@ class HttpAuthenticator:
     async def request(
         self, method: str, path: str, headers: Mapping[str, str], **options: Any
     ) -> tuple[int, dict[str, Any]]:
-        """Send an HTTP request to some node, and return status and document. Raises ConnectFailed."""
+        """Send an HTTP request to any node, and return the response's status and JSON body. Raises ConnectFailed."""
         problems: list[tuple[str, str]] = []
         async with aiohttp.ClientSession(timeout=RESPONSE) as session:
             for broker in list(self._cluster.brokers.values()):

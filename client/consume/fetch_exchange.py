@@ -52,7 +52,7 @@ class FetchBuffer:
         self.changed.set()
 
     def put_back(self, item: FetchedBatch) -> None:
-        """Let a batch be the next item again."""
+        """Put a batch back at the front of the queue."""
         self._items.appendleft(item)
         self._count(item, 1)
 
@@ -84,7 +84,7 @@ class FetchBuffer:
         )
 
     def end_deferral(self, key: TopicPartition) -> None:
-        """Undo ``defer``. The items come first, since they have arrived before all others."""
+        """Undo ``defer``. The partition's deferred items go to the front of the queue, since they arrived first."""
         self._restore(self._deferred.pop(key))
         self.changed.set()
 
@@ -180,7 +180,7 @@ Position = tuple[int, Offset | None, LeaderEpoch | None, LeaderEpoch | None]
 class FetchSessionHandler:
     """This consumer's fetch session at one broker (KIP-227), as Kafka's class of the same name.
 
-    It belongs to one connection, and serves one request at a time. ``positions`` is what the broker knows.
+    It belongs to one connection, and serves one request at a time. ``positions`` has the broker's fetch positions.
     """
 
     def __init__(self) -> None:
@@ -190,7 +190,7 @@ class FetchSessionHandler:
         self.is_busy = False
 
     def advance(self, response: FetchResponse, positions: dict[PartitionState, Position], epoch: int) -> None:
-        """Note the response to a request of this session epoch."""
+        """Take the session id from a response. With a session, advance past ``epoch`` and keep the sent positions."""
         self.id = response.session_id
         if self.id:
             self.epoch, self.positions = next_epoch(epoch), positions

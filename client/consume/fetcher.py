@@ -206,7 +206,7 @@ class Fetcher:
     def _reported(self, partition: PartitionState, error: OttlaError) -> OttlaError:
         """Return a partition's error with a hint, and mark the partitions that the next read should retry.
 
-        After a refused permission these are all of its topic, and after a refused login all partitions.
+        After a refused permission it marks all partitions of the topic, and after a refused login those of all topics.
         """
         if isinstance(error, _ACCESS_ERRORS):
             self._denied = [
@@ -217,7 +217,7 @@ class Fetcher:
         return advise_grants(error, self.needs or to_consume([partition.topic]))
 
     def _retry_denied(self) -> None:
-        """Fetch the partitions again after a backoff, because access may have been granted meanwhile."""
+        """Fetch the partitions that failed for lack of access again after a backoff. It may be granted by now."""
         denied, self._denied = self._denied, []
         for partition in denied:
             if isinstance(partition.failure, _ACCESS_ERRORS):

@@ -35,14 +35,14 @@ class ReadEpochs:
         self._end = 0
 
     def begin(self, offset: Offset | None, epoch: LeaderEpoch | None) -> None:
-        """Start again with only the epoch of the record before ``offset``. None means that it is not known."""
+        """Forget all epochs, and note ``epoch`` as that of the record before ``offset``. None means unknown."""
         self._runs.clear()
         self._end = 0 if offset is None else offset
         if offset is not None and epoch is not None:
             self._runs.append((offset - 1, epoch))
 
     def add(self, start: Offset, end: Offset, epoch: LeaderEpoch | None) -> None:
-        """Add a batch that was read after all others."""
+        """Note the leader epoch of the batch just read, which has the offsets from ``start`` to before ``end``."""
         if epoch is None:
             self.begin(end, None)
             return
@@ -315,7 +315,7 @@ class PartitionState:
         self.start, self._has_read = start, False
 
     def forget_epochs(self) -> None:
-        """Omit the last fetched epoch from the next request."""
+        """Forget all leader epochs that were read, so that the next Fetch request has no last fetched epoch."""
         self.trail.begin(self.fetch_offset, None)
         self.last_epoch = None
 
@@ -333,7 +333,7 @@ class PartitionState:
         self.replica, self.replica_banned_until_s = None, banned_until_s
 
     def rewind(self) -> None:
-        """Return to the position and ignore everything fetched after it."""
+        """End the current batch, and fetch again from ``position``. Batches that are already buffered are ignored."""
         self.end_batch()
         self.fetch_again(self.position)
 

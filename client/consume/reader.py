@@ -236,7 +236,7 @@ class RecordReader:
         return found
 
     async def more_columns(self, max_records: int, max_wait: float) -> AsyncGenerator[RecordColumns[Any, Any], None]:
-        """Iterate over further columns, until they have ``max_records`` or ``max_wait`` seconds have passed."""
+        """Yield the columns of further batches, up to ``max_records`` in total or for ``max_wait`` seconds."""
         deadline_s = self._clock.monotonic() + max_wait
         while max_records > 0:
             try:
@@ -302,7 +302,7 @@ class RecordReader:
         return True
 
     def free_batch(self) -> None:
-        """Forget the batch whose records have all been returned, if memory is limited."""
+        """Drop the current batch if all its records were returned and the fetcher has a ``BatchMemory`` limit."""
         if self._fetcher.memory is not None and self._opened is not None and self._opened.peek() is None:
             self.close()
 

@@ -46,7 +46,7 @@ class RunningConsumer(Protocol):
 
 
 class ConsumerRunner:
-    """Hands deliveries to the workers between ``begin`` and ``end``. ``error`` is the first error of any of them."""
+    """Hands deliveries to the workers between ``begin`` and ``end``. ``error`` is the first error of any worker."""
 
     def __init__(self, consumer: RunningConsumer, concurrency: int) -> None:
         check_whole("concurrency", concurrency)
@@ -77,7 +77,7 @@ class ConsumerRunner:
         self._until_end.close()
 
     def fail(self, record: Record | None, error: BaseException) -> None:
-        """Note the error of a record's handler, or that of reading. Any thread may call this."""
+        """Log a handler's error, or a read's if ``record`` is None, and keep the first. Any thread may call this."""
         if self.error is None or record is not None:  # an error of reading comes to each worker
             self.consumer._log_failure(record, error)
         if self.error is None:

@@ -32,7 +32,7 @@ class Time(NamedTuple):
     is_relative: bool
 
     def timestamp_ms(self, now_ms: int) -> int:
-        """Return the milliseconds since 1970."""
+        """Return this time in milliseconds since 1970. A relative time counts back from ``now_ms``."""
         return max(0, now_ms - self.ms if self.is_relative else self.ms)
 
 

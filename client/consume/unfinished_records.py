@@ -71,7 +71,7 @@ class Delivery:
     def each(self, decode: Decode | None, on_progress: Callable[[], object]) -> Iterator[Record]:
         """Deliver the records one by one. Each is finished when the next is requested.
 
-        A record that ``decode`` refuses stays pending. ``on_progress`` is called if a revocation may be waiting.
+        If ``decode`` raises, the record stays pending. ``on_progress`` is called if a revocation may be waiting.
         """
         withdrawn = self.withdrawn
         for index, stored in enumerate(self.records):
@@ -100,11 +100,11 @@ class Delivery:
         return [self.records[index] for index in range(len(self.records))[begin:end] if self.has(index)]
 
     def count(self, pending: list[Record]) -> int:
-        """Return how many records these entries represent. An entry of a ColumnDelivery stands for several."""
+        """Return how many records ``pending`` stands for. In a ColumnDelivery, one entry stands for several."""
         return len(pending)
 
     def withdraw(self, keys: Collection[Key]) -> tuple[list[Record], int]:
-        """Take out the pending records of these partitions. Returns them, and their ``count``."""
+        """Withdraw the pending records of these partitions. Returns their entries, and the number of records."""
         present = {key for record in self.records if (key := record[:2]) in keys and key not in self.withdrawn}
         if self.is_collecting:
             taken = [record for record in self.records if record[:2] in present]
@@ -117,7 +117,7 @@ class Delivery:
 
 
 class ColumnDelivery(Delivery):
-    """Records as columns. ``records`` has the first record of each partition, which stands for all."""
+    """A delivery of columns. ``records`` has only each partition's first record, which stands for its whole columns."""
 
     __slots__ = ("columns",)
 
@@ -225,7 +225,7 @@ class UnfinishedRecords:
         self.note_progress()
 
     def finish(self) -> None:
-        """Finish the records of a loop that requests more, and withdraw those that it has not reached."""
+        """Finish the records in flight, because their loop requests more, and withdraw the pending records."""
         if (delivery := self._delivery) is not None:
             self.deliver(delivery, delivery.delivered)
         self.record = self._delivery = self.holder = self._aborted_at = self._lost_at = None

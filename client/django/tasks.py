@@ -58,7 +58,7 @@ class OttlaBackend(BaseTaskBackend):
 
     @property
     def group(self) -> str:
-        """The group of the workers."""
+        """The name of the share group whose workers run this backend's tasks."""
         return f"{self._prefix}workers"
 
     def topic_of(self, queue_name: str) -> str:

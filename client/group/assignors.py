@@ -19,7 +19,7 @@ _Readers = tuple[str, ...]
 class Assignor(Protocol):
     """The interface of a partition assignor.
 
-    It may also have a method ``user_data()``. The leader's assignor finds the bytes that it returns in the member's
+    It may also have a method ``user_data()``. The bytes that it returns reach the leader's assignor in the member's
     subscription. The member joins the group again, with new bytes, once its method ``wants_rebalance()`` returns True.
     A static member that closes leaves the group if ``leaves()`` returns True.
     """
@@ -170,7 +170,7 @@ def _sticky(members: Mapping[str, MemberSubscription], partitions: Mapping[str, 
 
 
 class _Holdings:
-    """The partitions of each member. Topics with the same readers share a heap, so a move need not read them all."""
+    """The partitions of each member, in one heap for each set of subscribers, so that a move need not scan them all."""
 
     def __init__(self, members: list[str], readers: Mapping[str, _Readers]) -> None:
         self._readers = readers

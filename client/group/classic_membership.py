@@ -271,7 +271,7 @@ class ClassicMembership:
         return await self._coordinator.retry_forever(request, HeartbeatResponse, timeout_s=HEARTBEAT_TIMEOUT_S)
 
     async def _verify_membership(self) -> None:
-        """Check the membership before partitions are started late. Raises _Rejoin if the group removed the member."""
+        """Send a heartbeat before another try to start partitions. Raises _Rejoin if the group removed the member."""
         response = await self._beat()
         if response.error is not ErrorCode.REBALANCE_IN_PROGRESS:
             self._check(response.error, response.message)

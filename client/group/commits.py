@@ -294,7 +294,7 @@ async def commit_in_transaction(
     *,
     timeout_s: float,
 ) -> None:
-    """Commit these positions. ``member`` returns the present identity of the committing member, if there is one.
+    """Commit offsets as part of a transaction. ``member`` returns the current identity of the committing member.
 
     Raises OttlaError if the group refuses them, or if its coordinator does not respond within ``timeout_s``.
     """

@@ -276,9 +276,9 @@ class GroupPartitions:
         return self.consumed
 
     def _has_caught_up(self) -> bool:
-        """Whether the positions are back where the last abort found them.
+        """Return whether all partitions that the last abort rewound are back at their positions from before it.
 
-        If no record was returned on the way, they had passed only markers and aborted records: nothing comes again.
+        If they got there without returning a record, the range had only markers and aborted records, so none repeats.
         """
         for key, before in self.rewound_from.items():
             partition = self.fetcher.partitions.get(key)

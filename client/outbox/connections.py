@@ -38,7 +38,7 @@ class DatabaseConnection(NamedTuple):
 
 
 def _is(given: object, module: str, *names: str) -> bool:
-    """Return whether an object is of one of these classes of a module that may not be loaded."""
+    """Return whether ``given`` is an instance of a class in ``names`` of ``module``. False if that is not imported."""
     loaded = sys.modules.get(module)
     return isinstance(given, tuple(getattr(loaded, name) for name in names if hasattr(loaded, name)))
 

@@ -29,7 +29,7 @@ _HEADERS = msgspec.msgpack.Decoder(tuple[tuple[str, bytes | None], ...])
 
 
 def quoted(table: str) -> str:
-    """Return the name of an outbox table for SQL. Raises ConfigError."""
+    """Validate the name of an outbox table, and return it as a quoted SQL identifier. Raises ConfigError."""
     if not isinstance(table, str) or not _NAME.fullmatch(table):
         raise ConfigError(
             f"table is {table!r:.100}.",
@@ -68,7 +68,7 @@ def topic_error(topic: str) -> str | None:
 
 
 def encode_headers(headers: tuple[Header, ...]) -> bytes | None:
-    """Return the value of the column ``headers``."""
+    """Encode a record's headers as MessagePack for the column ``headers``, or return None if there are none."""
     return msgspec.msgpack.encode(headers) if headers else None
 
 

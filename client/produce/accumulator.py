@@ -214,7 +214,7 @@ class Accumulator:
         return min(size << queue.in_flight, GROWN_BYTES_MAX) if self.limits.grows else size
 
     def batch_bytes(self, target: TopicIdPartition, batch_bytes_max: int) -> int:
-        """Return the present limit for the partition's open batch."""
+        """Return the current size limit in bytes of the partition's open batch, at most ``batch_bytes_max``."""
         queue = self._queues.get(target)
         return min(self.limits.batch_bytes if queue is None else self._batch_bytes(queue), batch_bytes_max)
 
@@ -310,7 +310,7 @@ class Accumulator:
         )
 
     def ready(self, now_s: float) -> list[TopicIdPartition]:
-        """Return the partitions that have a batch for an idle connection, least recently drained first."""
+        """Return the partitions with a batch that is ready if its connection is idle, least recently drained first."""
         return [target for target, queue in self._unfinished.items() if self._next(queue, now_s, True) is not None]
 
     def next_event_s(self, now_s: float) -> float:

@@ -50,7 +50,7 @@ def encode_with(codec: AnyCodec | None, value: Any, what: str, topic: str) -> by
 
 
 class RecordEncoder:
-    """Applies a producer's codecs. ``intercept`` takes and returns the fields of a record, with the key first."""
+    """Applies a producer's codecs. ``intercept`` takes and returns topic, key, value, headers, partition and time."""
 
     def __init__(
         self, key: AnyCodec | None, value: AnyCodec | None, intercept: Callable[..., tuple[Any, ...]] | None
@@ -226,7 +226,7 @@ class PendingBatch:
         return self.size_bytes + size + FRAMING_BYTES <= limit or not self.waiters
 
     def is_near(self, timestamp_ms: int) -> bool:
-        """Return whether a record with this timestamp may share the batch with its first record."""
+        """Return whether this timestamp is within SPAN_MS_MAX of the batch's first, so that its record may join."""
         apart_ms, limit_ms = timestamp_ms - self.started_ms, SPAN_MS_MAX
         return -limit_ms <= apart_ms <= limit_ms
 
@@ -443,7 +443,7 @@ class Appender:
             records.popleft()
 
     def _link(self, waiter: Any, batch: PendingBatch) -> Any:
-        """Link a LazyWaiter to the last record of a batch, and return it. For None, a LazyFuture is created."""
+        """Link a LazyWaiter to the batch's last record, and return the waiter. For None, a LazyFuture is created."""
         if batch.receipt is None:
             batch.receipt = Receipt(batch.waiters, self._loop)
         batch.lazy_count += 1

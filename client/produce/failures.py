@@ -79,7 +79,7 @@ class FailureReporter:
         self._raised.add(future)
 
     def refuse(self, topic: str, waiter: Waiter, error: Exception) -> None:
-        """Fail records of the blocking SDK that were not buffered."""
+        """Fail the waiter of records from the blocking SDK that could not be added to the buffer."""
         if self._transaction is not None:
             error = self._transaction.fail_call(error)
         elif not waiter.is_raised:

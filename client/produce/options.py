@@ -121,7 +121,7 @@ class ProducerOptions:
 def with_delivery(
     headers: HeadersLike, delay_s: Duration | None, deliver_at: datetime | None, clock: Clock
 ) -> HeadersLike:
-    """Return ``headers`` plus the one that delays a record's delivery to a queue's workers. Raises ConfigError."""
+    """Return ``headers`` plus the header that delays a record's delivery to a queue's workers. Raises ConfigError."""
     if delay_s is not None and deliver_at is not None:
         raise ConfigError("a record has either a delay_s or a deliver_at.", hint="Leave one of them out.")
     if deliver_at is not None:

@@ -190,7 +190,7 @@ class Placement:
         )
 
     def _check_sizes(self, records: EncodedRecords, limit: int) -> None:
-        """Check the records that only fit if they are compressed. Raises RecordTooLarge."""
+        """Raise RecordTooLarge if a batch with just one of these records exceeds ``limit`` even when compressed."""
         _, _, values, keys, headers, timestamps_ms, sizes, *_ = records.columns
         for index, size in enumerate(sizes):
             if smallest_batch_bytes(size) > limit:

@@ -74,7 +74,7 @@ class TransactionalId:
 
     @property
     def is_idle(self) -> bool:
-        """True if the client may forget this id. It must remember a fenced id, or it would fence the new owner."""
+        """Whether the client may forget this id. A fenced id is kept, since a new init would fence its new owner."""
         return not self._users and self._unfinished is None and not self._is_fenced
 
     async def acquire(self, owner: object, timeout_s: float) -> None:

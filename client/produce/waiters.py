@@ -22,7 +22,7 @@ class Waiter:
     """Whether a caller waits for the outcome, and raises it if it is an error."""
 
     def settle(self, outcome: object) -> None:
-        """Take the result or the exception, in the event loop."""
+        """Receive the records' outcome, which is a result or an exception. This is called in the event loop."""
 
     def is_abandoned(self) -> bool:
         """Return whether the caller has cancelled the records."""
@@ -44,7 +44,7 @@ class Receipt:
         self._outcome_of: Callable[[int], object] | None = None
 
     def complete(self, outcome_of: Callable[[int], object], lazy_count: int) -> None:
-        """Take the function that returns each record's result or exception. Only the first call counts."""
+        """Complete the batch. ``outcome_of`` maps a record's index to its outcome. Only the first call counts."""
         if self._outcome_of is None:
             self._outcome_of, self._waiters = outcome_of, None
             if self.on_complete is not None:

@@ -330,7 +330,7 @@ class AcquiredJob(NamedTuple):
 
 
 def jobs_in(topic: str, rank: int, result: TakeResult, part: memoryview, until_s: float) -> Iterator[AcquiredJob]:
-    """Return the jobs of one partition. Raises CorruptBatch."""
+    """Yield the acquired jobs in ``part``, the record batches of one partition's ``result``. Raises CorruptBatch."""
     about = {
         offset: (taken.taking, taken.attempt, taken.is_last, taken.together)
         for taken in result.jobs

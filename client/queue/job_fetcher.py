@@ -427,7 +427,7 @@ class JobFetcher:
         await self.flush_acknowledgements()
 
     def waits(self, rank: int) -> list[tuple[BrokerId, int]]:
-        """Return the brokers and ids of the requests that wait for jobs of a topic."""
+        """Return the broker and the ``wait_id`` of each long poll for jobs of the topic with the index ``rank``."""
         leaders = (leader for leader in list(self._leaders.values()) if leader.source.rank == rank)
         return [(leader.source.broker, wait_id) for leader in leaders if (wait_id := leader.wait_id)]
 
@@ -506,7 +506,7 @@ class JobFetcher:
                     self._tasks.start("watch-jobs", self._watch(leader))
 
     def _take_backlog(self, with_backlog: list[_Leader], wanted: int) -> None:
-        """Request jobs from the leaders of the highest priority that have some."""
+        """Request jobs of the highest-priority topic with a backlog, divided among its leaders in ``with_backlog``."""
         unrequested = wanted - self._requested
         first_rank = min(leader.source.rank for leader in with_backlog)
         preferred = [leader for leader in with_backlog if leader.source.rank == first_rank]

@@ -109,7 +109,7 @@ class LeaseManager:
     async def settle(
         self, topic: str, group: str, acknowledgements: Sequence[LeaseAcknowledgement], host: str | None = None
     ) -> tuple[list[Lock], OttlaError | None]:
-        """Return the expired locks, and any refusal of a renewal. Raises OttlaError if an outcome is unknown."""
+        """Send acknowledgements. Returns the lost locks, and the error if renewals are forbidden. Raises OttlaError."""
         known = await self._cluster.topic(topic, timeout_s=OPEN_TIMEOUT_S)
         assert known.topic_id is not None
         sending = _Sending(self._cluster, group, QueueTopic(topic, known.topic_id))

@@ -470,7 +470,7 @@ class Queue(Generic[K, V]):
     # --- settling ----------------------------------------------------------------------------------------------------
 
     def _note_acknowledged(self, job: Job[Any, Any], how: str) -> None:
-        """Note that the worker does not have a job any more."""
+        """Mark a job as settled and no longer in progress, and update the average duration of jobs."""
         job.settled = True
         since_s = self._in_progress.pop(job, None)
         if since_s is not None and how != GIVE_BACK:
@@ -533,7 +533,7 @@ class Queue(Generic[K, V]):
             await asyncio.sleep(min([0.5, self._fetcher.lock_s / 6, *(lock_s / 6 for lock_s in locks_s.values())]))
 
     def _give_back_unused(self, now_s: float) -> None:
-        """Let other workers have the jobs that were read ahead, if the present ones take longer than expected."""
+        """Give back the prefetched jobs for other workers, if the running jobs take longer than expected."""
         if not self._ready or self._suspects:
             return
         if now_s - self._moved_s > UNUSED_S:
@@ -547,9 +547,9 @@ class Queue(Generic[K, V]):
             self._acknowledge(self._ready.pop(), GIVE_BACK)
 
     def _limit_drain(self, now_s: float) -> None:
-        """Stop waiting for running jobs to make room for a suspect after DRAIN_S, and take jobs again.
+        """After DRAIN_S, take jobs again instead of waiting for running ones to end so that a suspect can begin.
 
-        Otherwise one suspect would idle each worker until its longest job ends.
+        A suspect is a job that may have killed a worker. One could otherwise idle each worker for its longest job.
         """
         if self._drains_to is not None and now_s > self._drain_until_s:
             assert self._fetcher is not None

@@ -180,7 +180,7 @@ class Runner:
 
     @property
     def _is_cancelled(self) -> bool:
-        """Whether a cancellation is that of the run, and not one that a handler has caused."""
+        """Return whether the run itself is over or being cancelled, as opposed to a handler's own cancellation."""
         return self._is_over or (self._task is not None and self._task.cancelling() > self._cancels)
 
     # --- one task ----------------------------------------------------------------------------------------------------

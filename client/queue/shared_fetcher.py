@@ -174,7 +174,7 @@ class QueueCallbacks:
 
 
 class SharedFetcher:
-    """The workers of one group and its topics. ``ended`` is called when the last one has left."""
+    """The job fetcher of all workers with the same group and topics. ``ended`` is called when the last one leaves."""
 
     def __init__(self, cluster: Cluster, topics: Sequence[QueueTopic], group: str, ended: Callable[[], None]) -> None:
         self._workers: dict[QueueCallbacks, None] = {}  # the one that got jobs last is at the end
@@ -291,7 +291,7 @@ class SharedFetchers:
         self._renewal_thread: LockRenewalThread | None = None
 
     def join(self, topics: Sequence[QueueTopic], group: str, worker: QueueCallbacks) -> SharedFetcher:
-        """Return the shared fetcher to which the worker belongs from now on."""
+        """Add a worker to the shared fetcher for these topics and group, creating it if needed. Returns the fetcher."""
         key = (group, tuple(topics))
         fetcher = self._fetchers.get(key)
         if fetcher is None:

@@ -70,7 +70,7 @@ class AvroFormat(RecordFormatCodec[Any]):
         return out.getvalue()
 
     def decode(self, data: bytes, written: KnownSchema) -> Any:
-        """See RecordFormatCodec. Fields that the writer did not know yet have their defaults."""
+        """Decode Avro bytes with the writer's schema ``written``. Fields that this schema lacks get their defaults."""
         return self._read(data, _parsed(written.text))
 
     def _read(self, data: bytes, schema: Any) -> Any:

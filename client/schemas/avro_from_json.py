@@ -58,7 +58,7 @@ class SchemaMismatch(ValueError):
 
 
 def wrong(given: Any, expected: str) -> SchemaMismatch:
-    """Return the error for a value of another type."""
+    """Return the error for a JSON value ``given`` that is not of the type that ``expected`` describes."""
     return SchemaMismatch(f"is {_JSON_ENCODER.encode(given).decode(errors='replace'):.100} and must be {expected}")
 
 
@@ -285,7 +285,7 @@ class _Types:
 
 
 def _name_of(schema: Any) -> str:
-    """Return the name of a type, by which a union finds it."""
+    """Return an Avro type's name if it has one, and otherwise its ``type``. This identifies it in a union."""
     return schema if isinstance(schema, str) else str(schema.get("name", schema["type"]))
 
 

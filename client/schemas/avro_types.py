@@ -39,7 +39,7 @@ def is_flat(kind: type) -> bool:
 
 
 def fields_of(kind: Any) -> Iterator[ClassField]:
-    """Yield the fields in their order."""
+    """Yield the fields of a pydantic class, a msgspec struct or a dataclass, in the order of their declaration."""
     hints = get_type_hints(kind, include_extras=True)
     if is_pydantic(kind) or is_pydantic_dataclass(kind):
         fields = kind.model_fields if is_pydantic(kind) else kind.__pydantic_fields__
@@ -107,7 +107,7 @@ class Digits(NamedTuple):
 
 
 def record_schema(kind: Any, name: str) -> dict[str, Any]:
-    """Return the schema of a class. Raises ConfigError if a field has a type that is not in HINT."""
+    """Return the Avro record schema of a class. Raises ConfigError if a field has an unsupported type."""
     return _Schemas().record(kind, name)
 
 

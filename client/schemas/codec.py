@@ -244,7 +244,7 @@ class SchemaKind(NeedsCluster[T]):
 
 
 def partial_subject(subject: Subject, form: RecordFormatCodec[Any], what: str) -> Callable[[str], str]:
-    """Return the function that names the subject of a topic."""
+    """Return a function from a topic to its subject, by the naming strategy ``subject``. ``what`` is key or value."""
     if callable(subject):
         return lambda topic: subject(topic, what)
     if subject == "topic":
@@ -282,7 +282,7 @@ class BoundCodec(ClusterCodec[T]):
         return True
 
     def decode(self, data: bytes, /) -> T:
-        """Decode a key or value whose schema was learnt. Raises ValueError."""
+        """Decode a key or value. ``learn`` must have fetched its schema before. Raises ValueError."""
         schema_id = id_in(data)
         if schema_id is None:
             guess = "; it looks like plain JSON" if data[:1] in (b"{", b"[", b'"') else ""
@@ -329,7 +329,7 @@ class SchemaTopicCodec(Generic[T]):
         return self._prefix + content
 
     async def _encoded_later(self, value: T) -> bytes:
-        """Encode a value by the subject's newest schema, now that the caller can await it."""
+        """Fetch the subject's newest schema if needed, and return the value encoded with it, after the schema id."""
         await self._know_id()
         assert self._by_newest is not None
         try:
@@ -338,7 +338,7 @@ class SchemaTopicCodec(Generic[T]):
             raise UnencodableRecord(f"it does not fit the schema of {self._subject}: {error}.") from error
 
     async def _know_id(self) -> None:
-        """Look up the id once, however many records wait for it. Raises OttlaError."""
+        """Wait until the schema id is known. Concurrent callers share one lookup. Raises OttlaError."""
         while not self._prefix:
             if self._id_lookup is None:
                 self._id_lookup = asyncio.ensure_future(self._look_up_id())
@@ -385,7 +385,7 @@ class SchemaTopicCodec(Generic[T]):
 
 
 def _unframed(content: bytes, framed: Callable[[], Awaitable[bytes]]) -> Unframed:
-    """Return content with space for its prefix, so that it has its final size."""
+    """Return ``content`` behind a placeholder for the schema id. ``framed`` returns the final bytes later."""
     unframed = Unframed(bytes(PREFIX_SIZE) + content)
     unframed.framed = framed
     return unframed

@@ -121,7 +121,7 @@ def _union_schema(classes: list[Any]) -> dict[str, Any]:
 
 
 def _with_top_inline(schema: dict[str, Any]) -> dict[str, Any]:
-    """Replace a reference at the top by its definition, which stays only if the class refers to itself."""
+    """Inline a top-level ``$ref``. Its definition also stays in ``$defs`` only if a definition refers to it."""
     found = dict(schema)
     parts = dict(found.pop("$defs", {}))
     if (reference := found.pop("$ref", "")) and (name := reference.rpartition("/")[2]) in parts:

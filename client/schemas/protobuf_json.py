@@ -86,7 +86,7 @@ def message_class(written: KnownSchema, message_indexes: tuple[int, ...]) -> Any
 
 
 def _add(pool: descriptor_pool.DescriptorPool, file: FileDescriptorProto) -> FileDescriptor:
-    """Add a file to the pool, after those that it imports and the registry does not send, such as Google's."""
+    """Add a file to the pool, after any imports that the pool lacks, such as Google's well-known types."""
     for name in file.dependency:
         try:
             pool.FindFileByName(name)

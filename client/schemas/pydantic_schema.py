@@ -11,7 +11,7 @@ from ..typed.models import core_schema, is_for_msgspec
 
 
 def written_schema(kind: Any) -> dict[str, Any]:
-    """Return the schema of a model or of a pydantic dataclass."""
+    """Return the JSON Schema of the JSON that is written for a pydantic model or dataclass."""
     if is_pydantic(kind) and kind.model_dump_json is not BaseModel.model_dump_json:
         return dict(kind.model_json_schema())  # such an override usually writes by alias
     by_msgspec = not is_pydantic(kind) and is_for_msgspec(kind)

@@ -47,7 +47,7 @@ class ReadableCodec(ClusterCodec[bytes]):
         raise NotImplementedError("this codec only reads")
 
     async def learn(self, contents: Iterable[bytes | None], topic: str = "") -> bool:
-        """See ClusterCodec. This raises nothing, since the records can be shown without their schemas."""
+        """Fetch the schemas of these keys or values, ignoring failures. Returns whether any has a known schema."""
         found = {data[1:PREFIX_SIZE] for data in contents if data and data[0] == MAGIC and len(data) >= PREFIX_SIZE}
         ids = [int.from_bytes(each, "big") for each in found]
         try:
@@ -69,7 +69,7 @@ class ReadableCodec(ClusterCodec[bytes]):
             return data
 
     def row(self, data: bytes | None) -> JsonRow:
-        """Like ``decode``, but with the fields that Protobuf omits, and the names of those with bytes."""
+        """Like ``decode``, but also return the fields that Protobuf omits, and the names of bytes and unset fields."""
         schema_id = None if data is None else id_in(data)
         written = None if schema_id is None else self._registry.schema(schema_id)
         if data is None or written is None:

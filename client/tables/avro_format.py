@@ -54,7 +54,7 @@ LOGICAL_READERS.update({f"{base}-{_PREFIX}{name}": read for (base, name), (_, re
 
 
 def avro_format(text: str) -> ValueFormat:
-    """Return the format of a schema."""
+    """Return the field type and the decoder for records with the Avro schema ``text``."""
     schema = fastavro.parse_schema(_renamed(json.loads(text)))
 
     def decode(data: bytes) -> Any:
@@ -90,7 +90,7 @@ def _logical_type(schema: dict[str, Any]) -> str:
 
 
 def avro_type(schema: Any) -> FieldType:
-    """Return the type of a schema. A union of records, as for the events of one topic, has the fields of all."""
+    """Return the field type for an Avro schema. A top-level union of records has the fields of all its branches."""
     named: dict[str, FieldType] = {}
     if isinstance(schema, list):
         branches = [_type(each, named, "") for each in schema]

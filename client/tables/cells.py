@@ -190,7 +190,7 @@ def by_type(parsers: dict[type, Convert]) -> Convert:
 
 
 def with_parsed(row: dict[Any, Any], parsers: dict[str, Convert]) -> dict[Any, Any]:
-    """Convert the fields of a row in place, and return it."""
+    """Apply each parser to the row's field of the same name, in place, and return the row."""
     for name, parse in parsers.items():
         if name in row:
             row[name] = parse(row[name])
@@ -258,7 +258,7 @@ def all_fit(values: Sequence[Any], kind: FieldType) -> bool:
 
 
 def has_large_number(array: pa.Array) -> bool:
-    """Return whether a number has at least the magnitude FLOAT_INTEGER_MAX."""
+    """Return whether any number in the array has an absolute value of FLOAT_INTEGER_MAX or more."""
     return any(abs(bound or 0) >= FLOAT_INTEGER_MAX for bound in pc.min_max(array).as_py().values())
 
 

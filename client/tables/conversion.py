@@ -43,7 +43,7 @@ _check_object = msgspec.json.Decoder(_AnyObject).decode
 
 
 class ConvertedBatch(NamedTuple):
-    """The rows of some records, in their order, and the errors of the others."""
+    """The result of a conversion: the rows in the order of their records, and an error for each undecodable record."""
 
     rows: pa.RecordBatch
     errors: list[UndecodableRecord]
@@ -52,7 +52,7 @@ class ConvertedBatch(NamedTuple):
 
 
 class RowConverter:
-    """Converts records to a layout. ``schema_by_id`` must know their schemas.
+    """Converts records to Arrow rows with the columns of ``layout``. ``schema_by_id`` must know the records' schemas.
 
     ``selected`` names the columns that are wanted, in their order; None means all. ``form`` is that of ``arrow_type``.
     """
@@ -167,7 +167,7 @@ class RowConverter:
         return arrays
 
     def _add_unknown(self, row: Row, index: int, rest: Rest) -> None:
-        """Add the fields without a column to ``_rest``, under names that nothing else has there."""
+        """Add the row's fields that have no column to ``_rest``. A name that is taken gets underscores as a suffix."""
         for name, note in row.pop(NOTES, {}).items():
             if self._has_rest or name != "_unchanged" or any(each.field in note for each in self._columns):
                 rest[index][name] = note

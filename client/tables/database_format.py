@@ -46,7 +46,7 @@ _JSON_NULL = JsonText("null")
 def database_format(
     table: TableHeader | None, nulls: Collection[str], blobs: Collection[str], as_text: Collection[str]
 ) -> tuple[FieldType, Convert]:
-    """Return the type of rows with these headers, and the function that parses their columns, except those ``as_text``.
+    """Return the struct type of a database table's rows, and a function that parses the columns not in ``as_text``.
 
     In SQLite each value has its own type, so the types of its columns are inferred.
     """
@@ -105,7 +105,7 @@ def _json_element(text: str) -> Any:
 
 
 def _array(text: str, parse: Convert | None) -> list[Any]:
-    """Parse an array of one dimension that begins at 1. Raises ValueError for others."""
+    """Parse the text of a PostgreSQL array. Raises ValueError unless it has one dimension, with the lower bound 1."""
     if text[:1] != "{":
         raise ValueError(text)
     items: list[Any] = []
@@ -120,7 +120,7 @@ def _array(text: str, parse: Convert | None) -> list[Any]:
 
 
 def _money(text: str) -> Decimal:
-    """Parse an amount in any ``lc_monetary``. Raises ValueError if a separator may be the point of three decimals."""
+    """Parse PostgreSQL's ``money`` in any locale. Raises ValueError if "1,234" could have three decimal places."""
     found = _AMOUNT.fullmatch(text)
     if found is None or (found[3] is None and {*found[2]} & {*".,"} and _WITHOUT_FRACTION.isdisjoint(text)):
         raise ValueError(text)

@@ -175,7 +175,7 @@ def observed(values: Sequence[Any], declared: FieldType = NULL, depth: int = 0) 
 
 
 def observed_fields(objects: Iterable[Mapping[Any, Any]], declared: FieldType, depth: int = 0) -> dict[str, FieldType]:
-    """Return the type of each field."""
+    """Infer the type of each field from its values in ``objects``, starting from the struct type ``declared``."""
     known = dict(declared.fields)
     return {
         name: observed(values, known.get(name, NULL), depth) for name, values in field_values(objects, declared).items()
@@ -230,7 +230,7 @@ def _observed_decimal(decimals: Sequence[Any], declared: FieldType) -> FieldType
 
 
 def _integer(low: int, high: int, *, is_large: bool) -> FieldType:
-    """Return the narrowest type for a range. Inference never gives uint64, which would change with the first -1."""
+    """Return the narrowest integer type for a range, or else JSON text. It is never uint64, since a -1 may follow."""
     kinds = (kind for kind, bounds in INTEGER_RANGES.items() if kind != "uint64" and low in bounds and high in bounds)
     kind = next(kinds, None)
     return NUMBERS_AS_TEXT if kind is None else FieldType(kind, is_large=is_large)
@@ -287,7 +287,7 @@ def _open_scale(digits: int, scale: int) -> int:
 
 
 def merged_fields(first: Mapping[str, FieldType], second: Mapping[str, FieldType]) -> dict[str, FieldType]:
-    """Return the fields of both, those of the first before the others."""
+    """Return the fields of both structs with their types merged. The fields of ``first`` come first."""
     return {name: merged(first.get(name, NULL), second.get(name, NULL)) for name in {**first, **second}}
 
 

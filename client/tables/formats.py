@@ -61,7 +61,7 @@ def one_of_each_schema(records: RecordColumns[bytes, bytes]) -> set[int]:
 
 @lru_cache(maxsize=1024)
 def schema_format(schema: KnownSchema, message_indexes: tuple[int, ...] = (0,)) -> ValueFormat:
-    """Return the format of a schema. Its libraries are loaded only now."""
+    """Return the field type and the decoder for a registry schema. Its format's library is imported on demand."""
     if schema.kind == "AVRO":
         with needs_extra("avro"):
             from .avro_format import avro_format
@@ -80,14 +80,14 @@ def schema_format(schema: KnownSchema, message_indexes: tuple[int, ...] = (0,)) 
 
 @lru_cache(maxsize=1024)
 def row_type(declared: FieldType) -> FieldType:
-    """Return the struct for the fields of a value of this type."""
+    """Return a struct or null type unchanged, and wrap any other type in a struct with the one field ``value``."""
     return declared if declared.kind in ("struct", "null") else types.struct_of({VALUE: declared})
 
 
 class FormatDecoder:
     """Decodes keys and values whose schemas ``schema`` knows.
 
-    The fields ``as_text`` stay text whatever a header declares. ``reads_types`` is that of ``TableLayout``.
+    The fields ``as_text`` stay text whatever a header declares. ``reads_types`` enables ``ottla.types``.
     """
 
     def __init__(self, schema: SchemaById, as_text: Collection[str] = (), *, reads_types: bool = True) -> None:
@@ -148,7 +148,7 @@ class FormatDecoder:
 
 @lru_cache(maxsize=1024)
 def _described(headers: tuple[Header, ...], as_text: frozenset[str]) -> Callable[[bytes], tuple[Any, FieldType]] | None:
-    """Return the function that decodes rows with these headers, or None without any. Raises ValueError."""
+    """Return a decoder for the rows that these headers describe, or None if ``headers`` is empty. Raises ValueError."""
     if not headers:
         return None
     try:

@@ -185,7 +185,7 @@ def _pandas_column(name: str, series: Any) -> Column:
 
 
 def from_object(cell: Any) -> Any:
-    """Convert a cell of an object column. Raises ValueError."""
+    """Convert a cell of a pandas column of dtype ``object`` to a value as in ``values.py``. Raises ValueError."""
     if cell is None or type(cell) in (str, int, float, bool, bytes, Decimal, UUID):
         return cell
     pandas, numpy = sys.modules["pandas"], sys.modules["numpy"]

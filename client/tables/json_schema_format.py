@@ -22,7 +22,7 @@ _FORMATS["date-time"] = replace(types.TIMESTAMP, is_open=True)
 
 
 def json_schema_format(schema: KnownSchema) -> ValueFormat:
-    """Return the format of a schema."""
+    """Return the field type and the decoder for records with this JSON Schema."""
     documents = {name: json.loads(text) for name, text in (*schema.others, ("", schema.text))}
     declared = _type(documents[""], documents, "", (("", ""),))
     parse = parser(declared, coerces=False)

@@ -62,7 +62,7 @@ class NewestRecords:
 
     @property
     def origins(self) -> list[tuple[str, str, str]]:
-        """The source, schema and table of all rows of databases that were added."""
+        """The distinct (source, schema, table) of the database rows among the added records, sorted."""
         return sorted(self._generations)
 
     def add(self, records: RecordColumns[bytes, bytes]) -> None:
@@ -100,7 +100,7 @@ class NewestRecords:
                 self._truncated[*origin, table.generation] = min(began, record.timestamp_ms)
 
     def _updated(self, earlier: _Record, later: _Record) -> _Record:
-        """Return the later record, with the earlier value of each field that it lacks, if it is a partial one."""
+        """Return ``later``. If it is a partial row, the fields that it lacks get their values from ``earlier``."""
         if earlier.value and later.value and b'"after"' in later.value:
             later = _with_available_values(earlier, later)
         if not earlier.value or not later.value or not (self._merges or header(later.headers, KEY) is not None):

@@ -26,7 +26,7 @@ KeyKind = Literal["schema", "text", "bytes", "int"]
 
 
 class TableColumn(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The column of a field. One whose type is of the kind null is not in the schema yet."""
+    """The column ``name``, which holds a record's ``field``. While its type is null, the Arrow schema omits it."""
 
     name: str
     field: str
@@ -94,7 +94,7 @@ def numbers_as_text(fields: Iterable[tuple[str, FieldType]]) -> Iterator[str]:
 
 
 def text_fields(given: Mapping[str, FieldType]) -> list[str]:
-    """Return the fields for which the user wants the text of the record."""
+    """Return the fields whose given type is string or JSON. These stay text, whatever a header declares."""
     return [name for name, kind in given.items() if kind.kind in ("string", "json")]
 
 
@@ -142,7 +142,7 @@ class LayoutInference:
         self._add([], row_type(declared))
 
     def observe(self, records: RecordColumns[bytes, bytes]) -> None:
-        """Learn from records. Their schemas must be known."""
+        """Update the inferred types with these records, whose registry schemas must have been fetched."""
         headers = (value for each in set(records.headers) for _, value in each)
         for name, contents in (("values", records.values), ("keys", records.keys), ("headers", headers)):
             self._are_text[name] = self._are_text[name] and _is_text(contents)

@@ -20,9 +20,9 @@ from .frames import Column
 
 
 def types_headers(columns: Mapping[str, Column]) -> tuple[Header, ...]:
-    """Return the headers for rows that are written as JSON.
+    """Return the header ``ottla.types`` that declares the decimals and floats in these columns, if they need one.
 
-    Floats are named only if one is not finite, since readers have a fast path for records without the header.
+    Floats are declared only in a column with NaN or infinity, since readers are faster without the header.
     """
     declared = _of_fields(columns)
     return ((TYPES, msgspec.json.encode(declared)),) if declared else ()
@@ -81,7 +81,7 @@ def _of_numbers(cells: Sequence[Any]) -> str | None:
 
 
 def declared_type(declared: Any, depth: int = 0, *, has_floats: bool = True) -> FieldType:
-    """Return the type for the decoded header, or for a part of it. It is NULL for what is left to inference."""
+    """Return the type that a decoded ``ottla.types`` header, or a part of it, declares. NULL leaves it to inference."""
     match declared if depth < types.DEPTH_MAX else None:
         case dict():
             fields = {name: declared_type(inner, depth + 1, has_floats=has_floats) for name, inner in declared.items()}

@@ -62,7 +62,7 @@ _WELL_KNOWN: dict[str, tuple[FieldType, Convert]] = {
 
 
 def protobuf_format(kind: Any) -> ValueFormat:
-    """Return the format of a class of messages."""
+    """Return the field type and the decoder for messages of the Protobuf class ``kind``."""
     convert = _message_converter(kind.DESCRIPTOR)
 
     def decode(data: bytes) -> Any:

@@ -129,7 +129,7 @@ _as_python: Convert = _converter(
 
 
 class RowCodec(NamedTuple):
-    """How rows get to a codec. Both functions raise an error for a value that it cannot take."""
+    """Converts a frame's rows to the input of a codec. Both functions raise for a value that the codec cannot take."""
 
     cell: Convert
     """Converts a value of a column."""

@@ -62,7 +62,7 @@ class TableCodecs(NamedTuple):
 
 
 async def table_codecs(encoding: RecordEncoding | None, topic: str) -> TableCodecs:
-    """Fetch the schemas that the codecs lack. Raises OttlaError."""
+    """Return the row converters for a producer's codecs, fetching the topic's schemas if needed. Raises OttlaError."""
     encoding = encoding or RecordEncoding()
     is_text = encoding.key is None or encoding.key is codec_for(str)
     key = None if is_text else row_codec(encoding.key, await schema_text(encoding.key, topic))
@@ -244,7 +244,7 @@ class TableSending:
 
     @contextmanager
     def reporting(self) -> Iterator[None]:
-        """Give any error the attribute ``rows_sent``, and say in it how far the sending came."""
+        """Give any error of the block the attribute ``rows_sent``, and a text with the bad row or the rows sent."""
         try:
             yield
         except _BadRow as bad:
@@ -300,7 +300,7 @@ def _timestamp_ms(value: Any) -> int:
 
 
 def key_text(value: Any) -> str | None:
-    """Return a value of a key as PostgreSQL prints it, which is what ``postgres-source`` writes. Others are JSON."""
+    """Format a key column's value as PostgreSQL and ``postgres-source`` print it. Lists and objects become JSON."""
     kind = type(value)
     if value is None or kind is str:
         return value  # type: ignore[no-any-return]

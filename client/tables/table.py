@@ -175,7 +175,7 @@ class Table:
         return RowConverter(self._fixed()[1], self._registry.schema, self._selected, form)
 
     async def chunks(self) -> AsyncGenerator[Chunk, None]:
-        """Iterate over the records of one read. Their schemas are known."""
+        """Iterate over all records of the table in chunks. A chunk's schemas are fetched before it is yielded."""
         ranges, layout = self._fixed()
         for chunk in self._newest or ():
             yield chunk
@@ -285,7 +285,7 @@ class Table:
         return list({it.origin: it for it in newest.values() if it.topic_id and it.topic_id in ids}.values())
 
     async def _descriptions(self) -> AsyncGenerator[Sequence[bytes | None], None]:
-        """Iterate over the values in ``connect-tables``. A user who may not read it gets those that a node shows."""
+        """Iterate over the descriptions in ``connect-tables``. Without access to it, a node sends those permitted."""
         access = await connect_access(self._cluster)
         if access is not None and not access.reads_tables:
             async for page in descriptions_through_node(self._cluster):

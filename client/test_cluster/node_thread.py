@@ -165,7 +165,7 @@ class NodeThread:
         return lambda: thread.join(STOP_TIMEOUT_S)
 
     def until_ended(self) -> None:
-        """Wait until the thread has ended, if a stop was requested. The wait of ``request_stop`` may time out."""
+        """Wait without a timeout until the thread has ended, if ``request_stop`` was called."""
         if self._is_ending and self._thread is not None:
             self._thread.join()
 

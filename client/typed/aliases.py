@@ -79,7 +79,7 @@ def _computed_key(field: Schema, config: Schema) -> str:
 
 
 def _items(schema: Schema) -> list[Any] | None:
-    """Return the schemas of the positions of an array, or None for another type."""
+    """Return the item schemas of a core schema for a sequence or tuple, by position, or None for other types."""
     if schema["type"] in _SEQUENCES:
         items = schema.get("items_schema")
         return items if isinstance(items, list) else [items]

@@ -55,7 +55,7 @@ def unaliased(kind: Any) -> Any:
 
 
 def alternatives(kind: Any) -> list[Any]:
-    """Return the members of a union without their annotations, or the one type that this is."""
+    """Return the members of a union, without ``Annotated`` and aliases. Any other type gives a list of one."""
     kind = unaliased(kind)
     if get_origin(kind) is Annotated:
         return alternatives(get_args(kind)[0])
@@ -72,7 +72,7 @@ def union_classes(kind: Any) -> list[Any]:
 
 
 def name_of(kind: Any) -> str:
-    """Return a type as messages name it."""
+    """Return the name of a type for error messages, such as ``Order`` or ``Created | Paid``."""
     return " | ".join(each.__name__ for each in union_classes(kind)) or str(getattr(kind, "__name__", kind))
 
 

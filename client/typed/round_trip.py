@@ -38,7 +38,7 @@ _AMBIGUOUS = "A reader cannot tell these types apart. Declare only one of them"
 
 
 class _Location(NamedTuple):
-    """A field's name for messages, and the classes in its annotation; with ``Any``, only those with fields."""
+    """A field's name for messages, and the classes in its annotation. If that has ``Any``, only the record classes."""
 
     name: str
     declared: frozenset[type]
