@@ -76,7 +76,7 @@ def make_app(arguments: Sequence[str] = ()) -> typer.Typer:
 
 
 def _keep_only(app: typer.Typer, words: Sequence[str]) -> None:
-    """If ``words`` begin with a command, remove all others. Otherwise keep them for the help or a suggestion."""
+    """If ``words`` begin with a command, remove all other commands. Otherwise keep all, for help and suggestions."""
     commands = [command for command in app.registered_commands if command.name in words[:1]]
     groups = [group for group in app.registered_groups if group.name in words[:1]]
     if commands or groups:

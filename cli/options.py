@@ -19,7 +19,7 @@ DEFAULT_SERVERS = "127.0.0.1:7080"
 
 
 def node_number(text: str | int) -> int:
-    """Read the number of a node, which may be written as in all tables: ``n2``."""
+    """Parse the number of a node, written as ``2`` or, as tables show it, ``n2``."""
     digits = str(text).strip().removeprefix("n")
     if not digits.isascii() or not digits.isdigit() or not 1 <= int(digits[:10]) < 1 << 31:
         raise typer.BadParameter(f"{text!r} is not the number of a node, such as 2 or n2")
@@ -139,7 +139,7 @@ def without_units(changes: Mapping[str, T]) -> dict[str, T | str]:
 
 
 def confirm(question: str, yes: bool) -> None:
-    """Ask for confirmation before something is deleted or moved, unless ``yes``.
+    """Ask the user to confirm an action, unless ``yes``. Raises typer.Exit if the answer is no.
 
     Raises typer.Exit if the answer is no. The exit code is then 1, since the command did not do its work.
     """

@@ -48,7 +48,7 @@ def show_document(document: Any, output: Output) -> None:
 def fitting(rows: Sequence[Row], columns: Sequence[str], spare: Sequence[str], width: int) -> list[str]:
     """Return the columns that fit into ``width`` characters in one line for each row.
 
-    Only ``spare`` columns are left out: first the empty ones, then the others in their order. The rest may not fit.
+    Only ``spare`` columns are left out: first the empty ones, then the others in their order. The result may not fit.
     """
     widths = {column: max(len(column), *(len(plain(row[column])) for row in rows), 0) for column in columns}
     left = list(columns)

@@ -249,7 +249,7 @@ def run_async(main: Coroutine[Any, Any, T]) -> T:
 
 
 async def announcing_stop(worker: Awaitable[T]) -> T:
-    """Await a worker, whose stop may take seconds. Announce it at Ctrl-C, and let a second one end the process."""
+    """Await a worker, whose stop may take seconds. Ctrl-C prints that it is stopping; a second one ends the process."""
     loop, cancel = asyncio.get_running_loop(), signal.getsignal(signal.SIGINT)
     if not callable(cancel) or threading.current_thread() is not threading.main_thread():
         return await worker

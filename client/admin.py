@@ -96,7 +96,7 @@ class PartitionDescription:
 
 @dataclass(frozen=True, slots=True)
 class TopicDescription:
-    """A topic with its partitions in order. ``configs`` has only those that were set on the topic."""
+    """A topic with its partitions in order. ``configs`` has only the configs that were set on the topic."""
 
     name: str
     topic_id: TopicId
@@ -108,9 +108,9 @@ class TopicDescription:
 class NodeDescription:
     """A node of the cluster. If it did not respond, ``details`` is None and ``problem`` has the reason.
 
-    The same holds if a different node responds at its address. If that one belongs to another cluster,
-    ``other_cluster`` has that cluster's id. ``refused`` is true if the node responded, but the client lacks the
-    permission. ``unreachable`` is true if no connection to its address could be opened.
+    The same holds if a different node responds at its address. If that node belongs to another cluster,
+    ``other_cluster`` has that cluster's id. ``refused`` is true if the node responded, but the client may not describe
+    it. ``unreachable`` is true if no connection to its address could be opened.
     """
 
     endpoint: BrokerEndpoint
@@ -234,7 +234,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
     async def alter_topic_config(self, name: str, config: Mapping[str, object], *, validate_only: bool = False) -> None:
         """Change configs of a topic. Either all changes apply or none. A value of None unsets a config.
 
-        If ``key.index`` is turned on, it logs a warning about retention and partitioners.
+        Turning ``key.index`` on logs a warning about retention and partitioners.
         Raises ConfigError, TopicNotFound, RequestFailed.
         """
         await alter_configs(self._cluster, topic=name, broker=None, changes=config, validate_only=validate_only)
@@ -309,11 +309,11 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
     async def scrub_topic(
         self, name: str, *, on_partition: Callable[[PartitionScrub], None] | None = None
     ) -> tuple[PartitionScrub, ...]:
-        """Check every replica of a topic now, and compare them. This reads all their logs, however long that takes.
+        """Check every replica of a topic now, and compare the replicas. This reads all their logs, which may take long.
 
-        Returns a result for each partition, and passes each to ``on_partition`` as soon as it is known. **Check their
-        ``is_sound``**: a replica that is damaged, differs or could not be checked raises no error. One that is damaged,
-        or that a majority contradicts, is copied again. Raises TopicNotFound, ConnectionLost, RequestFailed.
+        Returns a result for each partition, and passes it to ``on_partition`` as soon as it is known. **Check each
+        ``is_sound``**: a replica that is damaged, differs or could not be checked raises no error. A damaged replica,
+        or one that differs from a majority, is copied again. Raises TopicNotFound, ConnectionLost, RequestFailed.
         """
         return await scrub_topic(self._cluster, name, on_partition)
 
@@ -333,7 +333,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
     async def move_partitions(
         self, moves: Mapping[tuple[str, int], Sequence[int] | None], *, pin: bool = True, validate_only: bool = False
     ) -> Changed:
-        """Start to move partitions, given as (topic, number), to these brokers, the preferred leader first.
+        """Start to move partitions. ``moves`` maps (topic, partition) to the new brokers, the preferred leader first.
 
         None cancels a move. The method returns when the quorum has accepted the moves. ``list_topics`` shows which
         replicas are being added and removed. The partitions are pinned, so that the cluster does not move them by
@@ -349,9 +349,9 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
     async def add_replicas(
         self, topic: str, replicas: int, *, partitions: Iterable[int] | None = None, validate_only: bool = False
     ) -> ReplicasAdded:
-        """Start to add replicas to a topic's partitions, or to some of them, until each has ``replicas``.
+        """Start to add replicas to all partitions of a topic, or to ``partitions``, until each has ``replicas``.
 
-        The new ones are spread evenly over machines and racks, and nothing is pinned. Raises ConfigError,
+        New replicas are spread evenly over machines and racks, and nothing is pinned. Raises ConfigError,
         TopicNotFound, RequestFailed, and OttlaError if a partition has more replicas or the machines are too few.
         """
         check_topic_name(topic)
@@ -364,7 +364,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
     async def move_to_directories(
         self, node: int, moves: TargetDirectories, *, validate_only: bool = False
     ) -> tuple[ReplicaDirectoryResult, ...]:
-        """Start to move a node's replicas, given as (topic, number), to other directories of its ``log.dirs``.
+        """Start to move replicas within a node. ``moves`` maps (topic, partition) to a directory of its ``log.dirs``.
 
         None cancels a move. Returns a result for each replica in order; **a refused one has an ``error``**. The node
         then copies in the background, and ``log_directories`` shows its progress. ``validate_only`` only checks the
@@ -415,7 +415,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
     async def finalize_upgrade(self, *, without: Iterable[int] = ()) -> dict[int, str]:
         """Raise the cluster's feature level by one. **No node can go back to the old release afterwards.**
 
-        ``without`` are nodes that never come back; the cluster forgets them. Every other node first saves a copy of the
+        ``without`` are nodes that are gone for good and get removed. Every other node first saves a copy of the
         metadata. Returns the files' paths by node. Raises RequestFailed if a node is not upgraded or does not respond.
         """
         gone = {BrokerId(node) for node in without}

@@ -79,7 +79,7 @@ class BaseConsumer(ABC, Generic[K, V]):
         self._fetcher.shut()
 
     def decode_elsewhere(self) -> Decode | None:
-        """Leave decoding to another thread, as ``RecordReader.decode_elsewhere`` does."""
+        """Stop decoding records, and return the function with which another thread decodes them, if one is needed."""
         return self._reader.decode_elsewhere()
 
     def _position(self, partition: PartitionState) -> int | None:
@@ -97,8 +97,8 @@ class BaseConsumer(ABC, Generic[K, V]):
     ) -> None:
         """Call ``handler`` with each record, until ``stop``, SIGTERM or a cancellation.
 
-        Up to ``concurrency`` partitions are handled at once, and the records of each one after the other. A handler
-        that is no coroutine function runs in a thread. ``around`` is a hook, as for ``Queue.run``.
+        Up to ``concurrency`` partitions are handled at once, and each partition's records in order. A handler
+        that is no coroutine function runs in a thread. ``around`` wraps each call, as for ``Queue.run``.
 
         A record is finished when its handler returns, or calls a group consumer's ``commit()``. If the handler or a
         read fails, ``run`` logs the error, waits for the handlers of other partitions, and raises it. An unfinished
@@ -203,7 +203,7 @@ class BaseConsumer(ABC, Generic[K, V]):
         """Iterate over lists of 1 to ``max_records`` records.
 
         A list ends when it is full, or ``max_wait`` seconds after its first record. There is no timeout for the first
-        record. In a group, its records are finished when the next list is requested.
+        record. In a group, a list's records are finished when the next list is requested.
         """
         return self._items(partial(self._next_batch, max_records, check_batches(max_records, max_wait)))
 

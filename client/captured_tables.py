@@ -21,7 +21,7 @@ TABLES_CONFIG = {"cleanup.policy": "compact"}
 
 
 class CopyEnd(msgspec.Struct, frozen=True, array_like=True):
-    """The end of the table snapshot that began a generation: all its rows are below these offsets, by partition."""
+    """The offsets, by partition, below which are all rows of the snapshot that began a table's ``generation``."""
 
     generation: int
     ends: tuple[int, ...]
@@ -70,9 +70,9 @@ def parse_captured(values: Iterable[bytes | None]) -> Iterator[CapturedTable]:
 
 
 async def inherited_id(cluster: Cluster, tables: Iterable[CapturedTable], topic_id: str) -> str:
-    """Return the id of the topic that this one was restored or promoted from, or "". Raises OttlaError.
+    """Return the id of the topic from which ``topic_id`` was restored or promoted, or "". Raises OttlaError.
 
-    Descriptions with that id apply to this topic too. It is looked up only if one of ``tables`` has a foreign id.
+    Table descriptions with that id apply to the copy too. The result is "" unless one of ``tables`` has another id.
     """
     if not topic_id or all(table.topic_id in ("", topic_id) for table in tables):
         return ""

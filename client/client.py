@@ -85,13 +85,13 @@ def connect(
 
     The client logs in with ``user`` and ``password``, or with a ``token``. In place of a token, you may give a function
     or coroutine function that returns one: it is called for each connection, in a thread of its own, and so can renew
-    tokens that expire soon. Without all these, the client uses the environment variables OTTLA_USER and
+    tokens that expire soon. Without credentials, the client uses the environment variables OTTLA_USER and
     OTTLA_PASSWORD_FILE, or OTTLA_TOKEN_FILE, if they are set. It reads these files again for each login.
 
     With ``ca``, all connections use TLS. It is a file with the certificate of the cluster's CA, the certificate itself
     as PEM, or "system" for the CAs that this machine trusts. ``cert`` and ``key`` are files of a client certificate;
-    one file may have both. The variables are OTTLA_CA, OTTLA_CERT and OTTLA_CERT_KEY. Without all this, the client uses
-    what `ottla login` has kept.
+    one file may have both. The variables are OTTLA_CA, OTTLA_CERT and OTTLA_CERT_KEY. Without these arguments and
+    variables, the client uses the login that `ottla login` has saved.
 
     Tests may replace the time with ``clock``, and the random numbers with ``random_source`` (formerly ``chance``).
 
@@ -126,7 +126,7 @@ class Client:
     Use it as a context manager. Entering raises ConnectFailed if no node responds, and AuthenticationFailed if the
     cluster does not let the client in.
 
-    Close producers and consumers before the client. Closing the client also closes those that are still open.
+    Close producers and consumers before the client. Closing the client also closes any that are still open.
     """
 
     def __init__(self, cluster: Cluster) -> None:
@@ -375,11 +375,11 @@ class Client:
     ) -> "Queue[K, V]":
         """Create a worker of a queue. Each record of the topic goes to one worker of the group, as a job.
 
-        Of several topics, workers get jobs of a later one only while those before it have none.
+        With several topics, workers get a topic's jobs only while the topics listed before it have none.
 
         In a topic that it has not read, the group begins at ``start``: "earliest", "latest", or a timedelta for the
-        records up to that age. Without it, the group's config decides, or "earliest" if that is not set. ``key`` and
-        ``value`` are types or codecs (see ``serializers``). A job that they cannot decode goes to the dead letters.
+        records up to that age. By default, the group's config decides, or "earliest" if that is not set. ``key`` and
+        ``value`` are types or codecs (see ``serializers``). A job that cannot be decoded goes to the dead letters.
         Raises ConfigError.
 
         Example:
@@ -419,14 +419,14 @@ class Client:
         * ``since``, ``until``: a time such as "-1h" or "2026-11-01T00:00Z", a datetime, a timedelta before now, or
           offsets by partition, such as the ``ends`` of an earlier table.
         * ``columns``: the names of the wanted columns, or a mapping from these to their types.
-        * ``schema``: a mapping with the types of some fields; or an Arrow schema or a class with those of all.
+        * ``schema``: a mapping with the types of some fields; or an Arrow schema or a class for all fields.
         * ``latest``: only the newest row of each key that is not deleted. With "merge", a field that a JSON object
           lacks keeps its earlier value.
         * ``key``: ``str``, ``bytes`` or ``int``. ``value``: ``dict`` for fields, or ``str`` or ``bytes`` for one
           column. By default both are inferred.
         * ``sample``: how many records at each end of each partition the inference reads. None means all.
         * ``on_error``: "raise", "skip" or a function, for undecodable records.
-        * ``on_progress``: is called during each read with the offsets that are done, and their total.
+        * ``on_progress``: is called during each read with the number of offsets read so far, and the total.
 
         Raises ConfigError.
         """
@@ -483,7 +483,7 @@ class Client:
         key_type: KeyKind[K] | None = None,
         timeout_s: Duration = 30,
     ) -> list[ConsumerRecord[K, V]]:
-        """Return the records of a key, oldest first, including tombstones. The rest is as in ``get``.
+        """Return the records of a key, oldest first, including tombstones. Other arguments are as in ``get``.
 
         To read a long history in parts, give a ``limit``, and continue with ``start`` at the last offset plus one.
         """
@@ -499,7 +499,7 @@ class Client:
         return Decoding(self._key_codec(key_type, "key"), self._key_codec(value, "value"))
 
     def _key_codec(self, what: Any, flag: str) -> AnyCodec | None:
-        """Return ``_codec`` from a cache, because a codec is slow to make, and keeps the schemas that it has read."""
+        """Return the result of ``_codec``, cached because a codec is slow to create and keeps its fetched schemas."""
         try:
             return self._cached_codec(what, flag)
         except TypeError:  # it is not hashable

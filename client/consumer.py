@@ -129,7 +129,7 @@ class Consumer(BaseConsumer[K, V]):
     async def _next_delivery_of(
         self, records: AsyncIterator[ConsumerRecord[K, V]]
     ) -> tuple[Delivery, Exception | None]:
-        """Collect records of ``read_to_end`` for another thread. Also returns the exception that ended them, if any."""
+        """Collect a Delivery from ``records`` for another thread. Also returns the exception that ended it, if any."""
         self._unfinished.finish()
         with self._unfinished.collecting(delivery := Delivery([])):
             try:
@@ -187,7 +187,7 @@ class Consumer(BaseConsumer[K, V]):
             self._fetcher.resume(held, held_back=True)
 
     def _end_handout(self, ends: dict[int, int]) -> None:
-        """Cut the current batch at the end offset, so that later reads get the records after it."""
+        """Cut the current batch at its partition's offset in ``ends``. Later reads get the records from there on."""
         opened = self._reader.opened
         if opened is None:
             return
@@ -207,7 +207,7 @@ class Consumer(BaseConsumer[K, V]):
                     self._fetcher.seek(partition, Offset(end))
 
     def limit_memory(self, memory: BatchMemory) -> None:
-        """Reserve from ``memory`` before each batch is decoded, and keep only one decoded batch. Nodes use this."""
+        """Reserve ``memory`` before each batch is decoded, and keep only one decoded batch. For use within a broker."""
         self._fetcher.memory = memory
 
     async def fetch_batches(self) -> AsyncIterator[tuple[int, RecordBatch]]:
@@ -255,7 +255,7 @@ class Consumer(BaseConsumer[K, V]):
         self._fetcher.seek(target, Offset(offset))
 
     def continue_at(self, partition: int, offset: int, leader_epoch: int | None = None, *, waits: bool = False) -> None:
-        """Continue where another reader has stopped, whose last record had ``leader_epoch``. Nodes use this.
+        """Continue at ``offset``, where another reader stopped after a record of ``leader_epoch``. For use in a broker.
 
         Reading raises an error if the log does not have the offset, or has diverged before it. With ``waits``, an
         offset beyond the end is awaited instead.
@@ -267,11 +267,11 @@ class Consumer(BaseConsumer[K, V]):
         target.restart_as(offset if waits else LATEST)  # only EARLIEST skips deleted records without an error
 
     def leader_epoch(self, partition: int, offset: int) -> int | None:
-        """Return the leader epoch of a record that was just read, or None if it is not known. Nodes use this."""
+        """Return the leader epoch of a record that was just read, or None if unknown. For use within a broker."""
         return self._partition(partition).trail.before(offset + 1)
 
     def failure(self, partition: int) -> OttlaError | None:
-        """Return the error that has stopped a partition, or None. Nodes use this."""
+        """Return the error that has stopped a partition, or None. For use within a broker."""
         return self._partition(partition).failure
 
     def pause(self, *partitions: int) -> None:

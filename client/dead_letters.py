@@ -49,7 +49,7 @@ RECORDS_PER_TURN = 500
 
 
 async def retried_offsets(cluster: Cluster, topic: str, group: str) -> dict[int, int]:
-    """Return a retry group's committed offsets by partition. Earlier dead letters were retried. Raises OttlaError."""
+    """Return a retry group's offsets by partition, below which all dead letters were retried. Raises OttlaError."""
     try:
         partitions = (await GroupAdmin(cluster).describe_group(group)).partitions
     except OttlaError as error:
@@ -78,12 +78,12 @@ async def _read_from(cluster: Cluster, topic: str, retried: Mapping[int, int]) -
 
 
 async def waiting_records(cluster: Cluster, topic: str, group: str) -> list[StoredDeadLetter]:
-    """Return the dead letters that were not retried yet, each partition in order. Raises OttlaError."""
+    """Return the dead letters that were not retried yet, in order within each partition. Raises OttlaError."""
     return [record async for record in _read_from(cluster, topic, await retried_offsets(cluster, topic, group))]
 
 
 def error_headers(record: ConsumerRecord[Any, Any], *prefixes: str) -> dict[str, str]:
-    """Return the headers that describe a failure, without their prefixes. Of several with a name, the last counts."""
+    """Return the headers that describe a failure, without their prefixes. If a name repeats, the last counts."""
     return {
         name.removeprefix(prefix): (value or b"").decode(errors="replace")
         for name, value in record.headers
@@ -141,7 +141,7 @@ async def list_dead_letters(
     limit: int | None = None,
     bytes_max: int | None = None,
 ) -> list[DeadLetterDescription]:
-    """Return the dead letters not retried yet. With ``bytes_max``, keys and values are cut, and headers left out."""
+    """Return the dead letters not retried yet. ``bytes_max`` truncates keys and values, and leaves out headers."""
     if limit is not None and (type(limit) is not int or limit < 1):
         raise ConfigError(f"limit is {limit!r:.100}.", hint="Give a number of dead letters from 1.")
     match topic, group, application, connector:
@@ -203,7 +203,7 @@ class QueueDeadJobs:
         await require_all(self._cluster, f"the dead letters of {self._topic}", needs)
 
     async def read(self, limit: int | None = None, bytes_max: int | None = None) -> list[DeadLetterDescription]:
-        """Return the dead letters that were not retried yet, each partition in order. A job may have several."""
+        """Return the dead letters that were not retried yet, in order within each partition. A job may have several."""
         if not (stored_in := configured_topic(await self._configs(), self._topic)):
             await describe_queue(self._cluster, self._topic, self._group)  # a mistyped group has no settings either
             raise NoDeadLetterTopic(

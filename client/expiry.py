@@ -33,7 +33,7 @@ async def expiry_reason(cluster: Cluster, topic: str, oldest_ms: int | None) -> 
 
 
 async def warn_of_retention(cluster: Cluster, topic: str, oldest_ms: int | None) -> None:
-    """Log a warning if the rows of a frame are about to be deleted. Call it after sending, which may create a topic."""
+    """Warn if retention is about to delete rows as old as ``oldest_ms``. Call it after the topic has been created."""
     if oldest_ms is None or (age_ms := cluster.clock.now_ms() - oldest_ms) < RECENT_MS:
         return
     age = f"{age_ms // (24 * HOUR_MS)} days" if age_ms >= 48 * HOUR_MS else f"{age_ms / HOUR_MS:.2g} hours"

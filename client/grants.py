@@ -24,8 +24,8 @@ _INCLUDED = {"describe": {"read", "write", "delete", "alter"}, "describe-configs
 class Need(NamedTuple):
     """A permission that some work needs.
 
-    ``granted_as`` replaces the name in the advice, such as ``sales-*`` for names that differ between runs. Work goes on
-    without a permission that ``is_optional``, but the advice after another refusal includes it.
+    ``granted_as`` replaces ``name`` in the suggested grant, such as ``sales-*`` for names that differ between runs.
+    Work goes on without a permission that ``is_optional``, but the hint for another refusal suggests it, too.
     """
 
     operation: Operation
@@ -46,7 +46,7 @@ def to_consume(topics: Iterable[str], group: str | None = None) -> list[Need]:
 
 
 def refused_need(error: NotAuthorized) -> Need:
-    """Return the permission that a refusal names."""
+    """Return the permission that a NotAuthorized error names as missing."""
     resource_type, _, name = error.resource.partition(":")
     return Need(cast(Operation, error.operation), cast(ResourceType, resource_type), name)
 

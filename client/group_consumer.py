@@ -196,7 +196,7 @@ class GroupConsumer(BaseConsumer[K, V]):
         await self.commit_finished()
 
     async def commit_finished(self) -> None:
-        """Commit at the end of ``run``, for a program that ends without closing the consumer."""
+        """Auto-commit the finished records. ``run`` does this at its end, in case the consumer is never closed."""
         self._unfinished.acknowledge()
         if self._assigned.auto_commit and not self.closed:
             finished = self._assigned.finished(self._fetcher.partitions)
@@ -237,22 +237,22 @@ class GroupConsumer(BaseConsumer[K, V]):
     # --- commits -----------------------------------------------------------------------------------------------------
 
     def take_part(self, fail: Callable[[Exception], object]) -> Consumed:
-        """Enlist in a transaction, which commits the consumer's positions, or rewinds them if it aborts."""
+        """Enlist in a transaction, which commits or rewinds the consumer's positions. ``fail`` makes it abort-only."""
         self._check_open()
         return self._assigned.take_part(fail)
 
     async def commit(self, offsets: Mapping[tuple[str, int], int] | None = None) -> None:
         """Commit all records returned so far, including the current one, or the given offsets.
 
-        ``offsets`` has the offset of the next record by (topic, partition). In a callback, the current record is not
-        committed, since the handler may still be working on it; nor is one whose task was interrupted, or one of
+        ``offsets`` has the offset of the next record by (topic, partition). In a rebalance callback, the current record
+        is not committed, since the handler may still be working on it; nor is one whose task was interrupted, or one of
         another handler of a concurrent ``run``. Raises CommitFailed if the group has continued without this member, or
         OttlaError if the coordinator is not reachable within ``commit_timeout_s``.
         """
         await self._commits.commit(self._offsets_to_commit(offsets), timeout_s=self._group_options.commit_timeout_s)
 
     def commit_nowait(self, offsets: Mapping[tuple[str, int], int] | None = None) -> "asyncio.Task[None]":
-        """Start a ``commit`` of the current positions, and return its task, which may be ignored."""
+        """Start a ``commit`` of the current positions or of ``offsets``, and return its task, which may be ignored."""
         work = self._commits.commit(self._offsets_to_commit(offsets), timeout_s=self._group_options.commit_timeout_s)
         task = self._tasks.begin(work)
         task.add_done_callback(retrieve_exception)
@@ -384,7 +384,7 @@ class GroupConsumer(BaseConsumer[K, V]):
 
 
 def hand_records_on(consumer: GroupConsumer[Any, Any]) -> None:
-    """Declare that records outlive the task that reads them, so they do not come again if that task is cancelled."""
+    """Declare that the reading task hands its records on, so that its cancellation does not redeliver them."""
     consumer._watches_loops = False
 
 
@@ -435,7 +435,7 @@ def finished_offsets(consumer: GroupConsumer[Any, Any], keys: Iterable[tuple[str
 
 
 def uncommitted_offsets(consumer: GroupConsumer[Any, Any]) -> dict[tuple[str, int], int]:
-    """Return ``finished_offsets`` for the partitions in which the consumer has advanced, if only over a marker."""
+    """Return ``finished_offsets`` for the partitions in which the consumer has passed a record or control marker."""
     return finished_offsets(consumer, [key for key, found in consumer._fetcher.partitions.items() if found.has_read])
 
 

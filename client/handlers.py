@@ -64,7 +64,7 @@ async def completed(result: Any) -> None:
 
 
 def with_hook(handler: Callable[[T], object], around: Around[T] | None) -> Callable[[T], object]:
-    """Return a handler that runs in the block of ``around``, both in the same thread or task. Raises ConfigError."""
+    """Wrap a handler in the context manager ``around(item)``, in the handler's thread or task. Raises ConfigError."""
     check_handler(handler)
     if around is None:
         return handler
@@ -157,6 +157,6 @@ class HandlerThreads:
         outcome.set_result(found)
 
     def close(self) -> None:
-        """End the threads after their calls."""
+        """Let the threads end once their pending calls are done. This does not wait for them."""
         for _ in range(self._count):
             self._calls.put(None)

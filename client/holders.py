@@ -107,7 +107,7 @@ def _last_shown_error() -> BaseException | None:
 
 
 def blocking_reader() -> object:
-    """Return a value that changes with the thread, and after an exception in a notebook."""
+    """Return the identity of a blocking reader: its thread, and the last exception that a notebook has shown."""
     return threading.current_thread(), _last_shown_error()
 
 

@@ -87,7 +87,7 @@ class ConditionalBatch(NamedTuple):
 async def conditional_batch(
     records: Sequence[tuple[Any, ...]], after: object, compression: str, now_ms: int
 ) -> ConditionalBatch:
-    """Check and collect encoded records, each with the arguments of ``send``. Raises ConfigError and TypeError."""
+    """Validate and batch encoded records, each a tuple of ``send`` arguments. Raises ConfigError and TypeError."""
     if after is not NEW and not (type(after) is int and 0 <= after < 1 << 63):
         hint = "Give the offset of the key's newest record, or ottla.NEW if it must have none."
         raise ConfigError(f"after is {after!r:.100}.", hint=hint)
@@ -223,7 +223,7 @@ class KeyCalls:
     async def page(
         self, topic: str, key: bytes, decoding: Decoding, start: int | None, limit: int, timeout_s: float
     ) -> tuple[list[ConsumerRecord[Any, Any]], int | None]:
-        """Return one page of a key's records, and the offset of the next page. No ``start`` means the newest record."""
+        """Return up to ``limit`` records of a key from ``start`` (None: the newest), and the next page's offset."""
         records, offset = await self._read(topic, key, start, limit, timeout_s)
         return await _decoded(records, decoding), offset
 
@@ -246,9 +246,9 @@ class KeyCalls:
             ], result.offset
 
     async def _checked_topic(self, name: str) -> tuple[TopicMetadata, TopicId]:
-        """Return a topic's metadata, once each partition has confirmed that it holds no keys of other partitions.
+        """Return a topic's metadata and id, after checking that no partition holds keys of other partitions.
 
-        A lookup would miss such a key. Leaders refuse new ones, so this is asked once for each topic.
+        A lookup would miss such a key. Leaders refuse to store more such keys, so each topic is checked only once.
         """
         topic = self._cluster.known_topic(name) or await self._cluster.topic(name)
         assert topic.topic_id is not None
@@ -341,7 +341,7 @@ class KeyCalls:
     async def _call(
         self, destination: _Destination, item: KeyLookup | ConditionalAppend, batch: bytes = b""
     ) -> KeyResult:
-        """Make one attempt. Calls to the same destination in one iteration of the event loop share a request."""
+        """Try a lookup or append once. Calls to one destination in one event loop iteration share a request."""
         size = len(item.key or b"") if isinstance(item, KeyLookup) else item.size
         request = None if destination.wait_ms else self._collecting.get(destination)
         if request is None or len(request.items) >= PIECE or request.size + size > REQUEST_BYTES_MAX:
@@ -395,7 +395,7 @@ class _Retries:
         self._attempt = 0
 
     async def pause(self, error: OttlaError) -> None:
-        """Wait, and refresh the topic's metadata. Raises ``error`` if there is no further attempt."""
+        """Back off, and refresh the topic's metadata. Raises ``error`` if it is not retriable or time runs out."""
         pause_s, self._attempt = backoff_s(self._attempt, self._cluster.rng), self._attempt + 1
         if not error.retriable or self._cluster.clock.monotonic() + pause_s > self._until_s:
             raise error

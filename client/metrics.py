@@ -31,10 +31,10 @@ class ConsumerMetrics(msgspec.Struct, frozen=True, kw_only=True):
 
     ``lag`` is the sum over all partitions, from high watermarks that are a few seconds old at most. ``records_read``
     includes skipped records. ``buffered_bytes`` counts prefetched records. ``commits`` is 0 without a group.
-    ``unreadable_records`` counts those of the batches that ``skip_unreadable`` has skipped.
+    ``unreadable_records`` counts the records in the batches that ``skip_unreadable`` has skipped.
 
     ``commit_latency_ms_*`` are percentiles over the newest successful commits, automatic ones too, or None before the
-    first one. They include retries, and in a transaction the time until that is committed.
+    first one. They include retries, and in a transaction the time until the transaction is committed.
     """
 
     group: str | None
@@ -64,7 +64,7 @@ class ClientMetrics(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Latencies(deque[float]):
-    """The newest durations, in seconds."""
+    """A bounded sample of the most recent latencies, in seconds."""
 
     def __init__(self) -> None:
         super().__init__(maxlen=SAMPLES_MAX)

@@ -59,7 +59,7 @@ LAG_S_MAX = 60.0
 
 
 class TopicReport(NamedTuple):
-    """A mirrored topic. ``behind`` counts the offsets that the source had beyond the copy when it was last seen."""
+    """A mirrored topic. ``behind`` is the copy's lag in offsets, as of the last time the source's end was seen."""
 
     topic: str
     partitions: int

@@ -65,7 +65,7 @@ def start_thread(function: Callable[[], object], name: str) -> Callable[[float],
 def in_callers_thread(finish: Callable[[T], object]) -> Callable[[T], object]:
     """Wrap ``finish`` so that another thread can call it once to wake the current caller.
 
-    Without gevent, that is ``finish`` itself.
+    Without gevent, this returns ``finish`` itself.
 
     Under gevent the waiter is a greenlet, which only its own thread can wake. The timer tells that thread's hub that
     it has something to wait for; it would raise LoopExit otherwise.

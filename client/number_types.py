@@ -28,7 +28,7 @@ _NAME = re.compile(r"(float64|decimal)|decimal\(([0-9]{1,3}),([0-9]{1,3})\)")
 
 
 class NumberType(NamedTuple):
-    """The type of a number."""
+    """The type that the header ``ottla.types`` declares for a numeric field."""
 
     kind: str
     """``decimal`` or ``float64``."""

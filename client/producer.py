@@ -151,7 +151,7 @@ class RecordMetadata(NamedTuple):
 
 
 class Backlog(NamedTuple):
-    """For the blocking SDK: whether a producer's buffer is full, and how many records are acknowledged."""
+    """For the blocking SDK: whether a producer's buffer is full, and how many records were acknowledged so far."""
 
     is_full: bool
     acknowledged: int
@@ -387,7 +387,7 @@ class Producer(SendsColumns[K, V]):
         ]
 
     async def _acknowledged(self, buffer: Callable[..., "asyncio.Future[T]"], *arguments: Any) -> T:
-        """Call ``buffer`` as soon as there is space, and wait for its future."""
+        """Call ``buffer(*arguments)`` as soon as the producer has space, and await the future that it returns."""
         future = None
         if not self._progress.held_back:  # otherwise a small record would overtake those that wait
             try:  # noqa: SIM105, since suppress() would slow down each record
@@ -410,7 +410,7 @@ class Producer(SendsColumns[K, V]):
             sender.waiting_callers -= 1
 
     def _note_awaited(self) -> None:
-        """Let the records so far linger only while their connection is busy, because a caller waits."""
+        """Mark the buffered records as awaited by a caller, so that they linger only while their connection is busy."""
         if self._staging.held_bytes:
             self._staging.is_awaited = True
         if self._accumulator.note_awaited() and self._sender is not None:
@@ -536,7 +536,7 @@ class Producer(SendsColumns[K, V]):
     # --- records of the blocking SDK ---------------------------------------------------------------------------------
 
     def _take(self, records: HandedOver, *, is_awaited: bool) -> None:
-        """Buffer records in order, each as soon as there is space. All errors go to their waiters."""
+        """Buffer the blocking SDK's records in order, as space allows. Errors go to each record's waiter."""
         if is_awaited and self._sender is not None:
             self._sender.step_after(partial(self._take_now, records, is_awaited))
         else:

@@ -81,7 +81,7 @@ class ClusterCodec(Generic[T]):
     async def learn(self, contents: Iterable[bytes | None], topic: str = "") -> bool:
         """Fetch what ``decode`` needs for these keys or values of a topic. Raises OttlaError.
 
-        Returns True if they must pass ``decode``, and False if they can be returned as they are.
+        Returns True if ``contents`` must be passed to ``decode``, and False if they can be returned as they are.
         """
 
     @abstractmethod
@@ -291,7 +291,7 @@ def reporting_non_finite(write: Callable[[Any], bytes]) -> Callable[[Any], bytes
 
 
 def _model_fields(value: Any) -> Any:
-    """Return the fields of a pydantic model, and None for the other types that only pydantic can write."""
+    """Return the fields of a pydantic model as a dict, or None for any other value."""
     return value.model_dump() if hasattr(value, "model_dump_json") else None
 
 

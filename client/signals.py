@@ -124,7 +124,7 @@ def has_stoppable_workers() -> bool:
 
 @contextmanager
 def stopped_by_sigterm(stop: Callable[[float | None], None]) -> Iterator[None]:
-    """Call ``stop`` with None at the first SIGTERM, and with a grace period of 0 at the second. Raises ConfigError."""
+    """In the block, call ``stop(None)`` at the first SIGTERM, and ``stop(0)`` at the second. Raises ConfigError."""
     if threading.current_thread() is not threading.main_thread():
         raise ConfigError("only the main thread gets signals.", hint="Call stop() from your signal handler.")
     if not _sigterm.stops:

@@ -145,7 +145,7 @@ class Transaction(SendsColumns[K, V]):
             self._id.release()
 
     async def _complete(self, end: Coroutine[Any, Any, None]) -> None:
-        """Await the commit or abort even if cancelled. An open transaction blocks readers until its timeout."""
+        """Await the commit or abort ``end`` even if cancelled, since an open transaction blocks readers."""
         with self._cluster.closing():
             await despite_cancellation(end, ABORT_S + 1)
 
@@ -361,7 +361,7 @@ class Transaction(SendsColumns[K, V]):
             self._open.fail(error)
 
     def _take(self, records: HandedOver, *, is_awaited: bool) -> None:
-        """Buffer records of the blocking SDK, as ``Producer._take`` does. The end of the block raises their errors."""
+        """Buffer the blocking SDK's records, as ``Producer._take`` does. The transaction's end raises their errors."""
         try:
             _, producer = self._running()
         except OttlaError as error:
@@ -383,7 +383,7 @@ class Transaction(SendsColumns[K, V]):
             self._open.fail(asyncio.CancelledError())
 
     def _refuse(self, topic: str, count: int, error: Exception) -> None:
-        """Report records that the blocking ``send_nowait`` could not encode, or that came outside the block."""
+        """Report records that the blocking ``send_nowait`` could not encode, or got outside the transaction."""
         if self._open is None:
             log.error("A record for %s was not sent: %s", topic, error)
         else:
@@ -432,8 +432,8 @@ class Transaction(SendsColumns[K, V]):
     def consumed_up_to(self, offsets: Mapping[tuple[str, int], int]) -> None:
         """Commit the positions of ``consumer`` only up to these offsets, by (topic, partition).
 
-        The records from there on, which the consumer has returned already, belong to a later transaction. Call this
-        directly before the end of the block, since each call replaces the last one. Raises ConfigError.
+        Records at or after these offsets that the consumer has already returned belong to a later transaction. Call
+        this directly before the end of the block, since each call replaces the last one. Raises ConfigError.
         """
         self._running()
         if self._consumed is None:

@@ -20,7 +20,7 @@ SchemaT = TypeVar("SchemaT")
 
 
 class CompatibilityResult(NamedTuple):
-    """The conflicts with one version. With ``reads_old``, the new schema cannot read what that version wrote."""
+    """The conflicts with one version. If ``reads_old``, the new schema cannot read its records; else the reverse."""
 
     version: int
     reads_old: bool

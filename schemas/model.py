@@ -27,7 +27,7 @@ class ReferencedSchema(NamedTuple):
 
 
 class SchemaText(NamedTuple):
-    """A schema's text, with the schemas that it refers to in ``others``. Each of these comes after those it uses."""
+    """A schema's text, with the schemas that it refers to in ``others``, which lists each after its own references."""
 
     schema: str
     others: tuple[ReferencedSchema, ...] = ()
@@ -50,7 +50,7 @@ class Direction(NamedTuple):
     lenient: bool = False
 
     def changed(self, reader: str, writer: str) -> str:
-        """Describe a change from the old value to the new one."""
+        """Return "was OLD and is NEW now", given the reader's and the writer's value."""
         old, new = (writer, reader) if self.reads_old else (reader, writer)
         return f"was {old} and is {new} now"
 

@@ -37,7 +37,7 @@ _SHA256 = re.compile("[0-9a-f]{64}")
 
 
 async def list_backups(location: BackupLocation, output: Output, clusters: Collection[BackupLocation] = ()) -> None:
-    """Print a row for each backup, the oldest first. If one is damaged, OttlaError is raised last.
+    """Print a row for each backup, the oldest first. Then raise OttlaError if a manifest cannot be read.
 
     In a remote store, the backups are at the locations of its ``clusters``.
     """
@@ -74,7 +74,7 @@ def _row(name: str, backup: Backup) -> dict[str, Any]:
 
 
 async def verify(location: BackupLocation, name: str | None) -> int:
-    """Read all files of one backup, or of all. Prints each problem, and returns the exit code."""
+    """Verify the files of one backup, or of all. Prints each problem, and returns the exit code: 1 if there is any."""
     names = await existing_names(location) if name is None else [name]
     files: dict[str, StoredFile] = {}
     problems: list[str] = []
@@ -102,7 +102,7 @@ async def verify(location: BackupLocation, name: str | None) -> int:
 
 
 async def _mark(location: BackupLocation, damaged: Collection[str], intact: set[str]) -> None:
-    """Mark the damaged files, so that the next backup does not reuse them, and print the remedy."""
+    """Mark the ``damaged`` files so that no backup reuses them, unmark the ``intact`` files, and print the remedy."""
     try:
         for file in await marked_files(location) & intact:
             await location.remove(marker_of(file))

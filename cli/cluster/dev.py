@@ -126,7 +126,7 @@ def make_directory(directory: Path) -> None:
 
 
 def prepare(directory: Path, nodes: int | None, base_http: int | None, base_kafka: int | None = None) -> DevState:
-    """Return the saved cluster state, or a new one. Raises OttlaError if that cluster runs or has other options."""
+    """Return the saved cluster state, or a new one. Raises OttlaError if the cluster runs or has other options."""
     known = read_state(directory)
     if known is None:
         count = DEFAULT_NODES if nodes is None else nodes

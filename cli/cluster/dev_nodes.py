@@ -46,7 +46,7 @@ def _write(path: Path, text: str) -> None:
 
 
 def secure_cluster(directory: Path, state: DevState) -> None:
-    """Create the super user and set mode on, unless that was done before. Then log in for the rest of this process."""
+    """Create the super user and set the security mode ``on``, unless done before. Then make this process log in."""
     if not (directory / PASSWORD).exists():
         password = new_id(SystemRandomSource())
         _set_up(directory, state, password)
@@ -56,7 +56,7 @@ def secure_cluster(directory: Path, state: DevState) -> None:
 
 
 def _set_up(directory: Path, state: DevState, password: str) -> None:
-    """Create or update the user admin, and set mode on. It logs in with the cluster's secret, valid in every mode."""
+    """Create or update the user admin, and set the security mode ``on``. This logs in with the cluster's secret."""
     from ottla.client import sync
     from ottla.protocol.security.scram import SECRET_OWNER, password_of_secret
 
@@ -70,7 +70,7 @@ def _set_up(directory: Path, state: DevState, password: str) -> None:
 
 
 def login_options(directory: Path) -> str:
-    """Return the options with which a command logs in."""
+    """Return the ``--user`` and ``--password-file`` options with which a command logs in to this cluster as admin."""
     return f" --user {ADMIN} --password-file {quote(str(directory / PASSWORD))}"
 
 
@@ -304,7 +304,7 @@ async def _first_taken(ports: Sequence[int]) -> int | None:
 
 
 def check_ports(state: DevState, *, is_new: bool) -> None:
-    """Check that no other process uses the cluster's ports. Raises OttlaError with options that help.
+    """Check that no other process uses the cluster's ports. Raises OttlaError, whose hint suggests other ports.
 
     Otherwise the nodes of another cluster could respond instead of these. A cluster that is not ``is_new`` keeps its
     ports, because its voters know each other by address.

@@ -122,7 +122,7 @@ QueueProblem = tuple[bool, str, str]
 
 
 async def queue_problems(client: "Client", mirrored: Collection[str] = ()) -> list[QueueProblem]:
-    """Return the problems of all queues whose nodes respond. A ``mirrored`` topic is skipped for an empty group."""
+    """Return the problems of all reachable queues. ``mirrored`` topics are skipped for groups without members."""
     try:
         listed = await client.admin.list_groups()
         groups = [group.group_id for group in listed.groups if group.group_type == SHARE]
@@ -307,7 +307,7 @@ def unmatchable_acls(entries: "Iterable[AclEntry]") -> list[DoctorFinding]:
 
 
 async def _applications(client: "Client", topics: "tuple[TopicMetadata, ...]") -> list[DoctorFinding]:
-    """Return the findings about queues, connectors, captured tables and key indexes, apart from mirrored ones."""
+    """Return the findings about queues, connectors, captured tables and key indexes, except for mirrored topics."""
     mirrored = {topic.name for topic in topics if mirror_in(topic.configs)}
     own = tuple(topic for topic in topics if topic.name not in mirrored)
     queues = await queue_problems(client, mirrored)
@@ -320,7 +320,7 @@ async def _applications(client: "Client", topics: "tuple[TopicMetadata, ...]") -
 
 
 async def _expiring_histories(client: "Client", topics: "tuple[TopicMetadata, ...]") -> list[DoctorFinding]:
-    """Report topics with a key index whose retention deletes records. A topic's own limit yields only advice."""
+    """Report key-indexed topics whose retention deletes records: as advice if the topic sets it, else as a warning."""
     from ottla.client.administration.configs import history_loss
 
     findings, unlimited = [], {RETENTION: "-1", "retention.bytes": "-1", RETENTION_GROUPS: ""}
@@ -467,7 +467,7 @@ CONNECTORS_S = 5.0
 
 
 async def _connectors(client: "Client", topics: "tuple[TopicMetadata, ...]") -> list[DoctorFinding]:
-    """Report the failing connectors of all worker groups. Sends no request if ``topics`` has no worker group's."""
+    """Report the failing connectors of each worker group whose internal topics are among ``topics``."""
     names = {topic.name for topic in topics}
     groups = sorted(name.removesuffix("-work") for name in names if name.endswith("-work"))
     found = (_of_workers(client, group) for group in groups if {f"{group}-configs", f"{group}-status"} <= names)
@@ -832,9 +832,9 @@ def _topics(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") 
 
 
 def _few_copies(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[DoctorFinding]:
-    """Name the topics with fewer replicas than the machines allow, up to three.
+    """Report the topics with fewer than three replicas, if the cluster has enough machines for more.
 
-    Internal topics with two replicas are named only if automatic moves are off. Otherwise they get the third one.
+    Internal topics with two replicas are named only if automatic moves are off. Otherwise the cluster adds a third.
     """
     replaced = replaced_nodes(cluster)
     nodes = [node.endpoint for node in cluster.nodes if node.endpoint.broker_id not in replaced]

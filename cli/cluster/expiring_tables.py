@@ -13,7 +13,7 @@ TIMEOUT_S = 10.0
 
 
 async def expiring_tables(client: Client, topics: Sequence[TopicMetadata]) -> list[tuple[bool, str, str]]:
-    """Return for each problem whether it loses rows, what is wrong, and the remedy."""
+    """Return (True, problem, remedy) for each topic that loses captured rows, and (False, ...) if the check fails."""
     if not any(topic.name.endswith(("-offsets", "-tables", "-work")) for topic in topics):
         return []  # no source has run
     registry, problems = TableRegistry(client), []

@@ -79,7 +79,7 @@ def observe(
 ) -> dict[str, Any]:
     """Return the health document of a cluster. It queries the voters and members, or ``seeds`` if none is known.
 
-    If the nodes belong to several clusters, this is not healthy, and ``clusters`` has the addresses of each.
+    If the nodes belong to several clusters, ``healthy`` is false, and ``clusters`` has the addresses by cluster id.
     """
     accounts = [(address, account) for address in seeds if (account := probe(*address)) is not None]
     account = _best_account([account for _, account in accounts])
@@ -105,7 +105,7 @@ def observe(
 
 
 def _best_account(accounts: list[dict[str, Any]]) -> dict[str, Any]:
-    """Return the most up-to-date node report, among those with the cluster id of the first one that lists voters."""
+    """Return the most up-to-date node report. Only the cluster of the first report that lists voters is considered."""
     informed = [account for account in accounts if account.get("voters")]
     same = [each for each in informed if each.get("cluster_id") == informed[0].get("cluster_id")]
     newest = max(same, key=lambda each: (bool(each.get("quorum_leader")), each.get("applied_index", 0)), default=None)

@@ -56,7 +56,7 @@ def fork_processes(settings: Settings) -> Process | int:
 
 
 class _Parent:
-    """Waits for signals and for the ends of its processes, one at a time: the signals are blocked in between."""
+    """The parent of the node processes. It blocks signals, and handles them and its children's exits one at a time."""
 
     def __init__(self, settings: list[Settings]) -> None:
         self._settings = settings
@@ -92,7 +92,7 @@ class _Parent:
                 self._stop()
 
     def _fork(self) -> Process | None:
-        """Start the next process. Returns None in the parent."""
+        """Fork the next node process. Returns its Process in the child, and None in the parent."""
         parent, (reader, writer) = os.getpid(), os.pipe()
         pid = os.fork()
         if pid == 0:

@@ -60,7 +60,7 @@ def updates(fetch: Callable[[], T], watch: bool) -> Iterator[T]:
 def show_status(servers: str, output: Output, watch: bool) -> None:
     """Print the state of the cluster once, or with ``watch`` every second until Ctrl-C.
 
-    OttlaError is raised last if a running node cannot be reached, or if the user may not see all topics.
+    Without ``watch``, OttlaError follows if a running node cannot be reached, or if the user may not see all topics.
     """
     for document, refusal in updates(lambda: with_client(servers, _fetch_status), watch):
         _show(document, output)
@@ -185,7 +185,7 @@ def replaced_voters(cluster: "ClusterDescription") -> dict[int, int]:
 
 
 def replaced_nodes(cluster: "ClusterDescription") -> dict[int, int]:
-    """Map each fenced node at whose address another node runs now to that successor."""
+    """Return, by the id of each fenced node, the id of the node that now runs at its address, if there is one."""
     endpoints = [each.endpoint for each in cluster.nodes]
     running = {each.internal_address: each.broker_id for each in endpoints if not each.fenced}
     found = {each.broker_id: running.get(each.internal_address) for each in endpoints if each.fenced}

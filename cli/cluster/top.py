@@ -187,7 +187,7 @@ def _group(name: str, before: TopSample | None, now: TopSample, seconds: float |
 
 
 def _rate(earlier: float | None, now: float | None, seconds: float | None, scale: float = 1.0) -> float | None:
-    """Return the change per second, or None if it is unknown. After a node's restart it is 0 and not negative."""
+    """Return a counter's change per second, or None if unknown. A counter that has decreased (a restart) gives 0."""
     if earlier is None or now is None or seconds is None:
         return None
     return round(scale * max(0.0, now - earlier) / seconds, 1)
@@ -366,7 +366,7 @@ def _show_at_once(document: dict[str, Any], output: Output) -> None:
 
 
 async def _documents(client: "Client", interval_s: float, *, at_once: bool) -> AsyncGenerator[dict[str, Any], None]:
-    """Yield the updates. With ``at_once``, the first comes immediately, without rates."""
+    """Yield the document of `ottla top` every ``interval_s``. With ``at_once``, one without rates comes first."""
     import aiohttp
 
     timeout = aiohttp.ClientTimeout(total=SCRAPE_TIMEOUT_S)
@@ -422,7 +422,7 @@ async def _busiest(get: Callable[[str], Awaitable[Any]], topics: "list[TopicMeta
 
 
 async def _node_urls(client: "Client", cluster: "ClusterDescription") -> tuple[dict[int, str], dict[str, str]]:
-    """Return the URL of each node that responds, and the headers of a request."""
+    """Return the URL of each node that responds, and the HTTP headers that authorize a request."""
     from ottla.client.cluster.tls import scheme_of
 
     scheme = scheme_of(client.cluster.tls)

@@ -18,7 +18,7 @@ POLL_S = 0.25
 def unreachable_nodes(cluster: "ClusterDescription") -> dict[int, str]:
     """Return a message for each node that runs, but cannot be reached at its advertised address.
 
-    A node counts as running if ``cluster`` is its response, or if it is unfenced and the quorum has a leader.
+    A node counts as running if it sent the description ``cluster``, or if it is unfenced and the quorum has a leader.
     """
     return {
         node.endpoint.broker_id: describe_unreachable(node.endpoint, node.problem or "")

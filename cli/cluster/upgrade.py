@@ -63,7 +63,7 @@ def responses_of(cluster: "ClusterDescription") -> "list[tuple[int, DescribeNode
 
 
 def level_of(cluster: "ClusterDescription") -> int:
-    """Return the cluster's feature level. A node that lags behind may still report the one before."""
+    """Return the cluster's feature level: the highest that any node reports, since nodes may lag behind."""
     return max((details.cluster_level for _, details in responses_of(cluster)), default=1)
 
 
@@ -84,7 +84,7 @@ def superseded_nodes(cluster: "ClusterDescription") -> list[int]:
 
 
 def hindrances(cluster: "ClusterDescription", level: int, without: Collection[int] = ()) -> list[str]:
-    """Return a sentence for each node that keeps the cluster from ``level``, except for the nodes in ``without``."""
+    """Return a sentence for each node, apart from ``without``, that prevents raising the feature level to ``level``."""
     found, without = [], {*without, *superseded_nodes(cluster)}
     for node in cluster.nodes:
         number, details = int(node.endpoint.broker_id), response_of(node)
@@ -98,7 +98,7 @@ def hindrances(cluster: "ClusterDescription", level: int, without: Collection[in
 
 
 def mixed_for_s(cluster: "ClusterDescription") -> float | None:
-    """Return a lower bound of the seconds for which releases have been mixed. None if all know the same levels."""
+    """Return at least how many seconds old and new releases have run together, or None if all feature levels match."""
     responses = [details for _, details in responses_of(cluster)]
     newest = max((details.levels for details in responses), default=None)
     if all(details.levels == newest for details in responses):

@@ -112,7 +112,7 @@ def _names_in(file: bytes | None) -> set[str]:
 
 
 def _settings(nodes: "Mapping[int, Collection[ConfigEntry]]", here: Collection[str]) -> UpgradeCheck:
-    """Check that the new release knows the settings of the running ``nodes``, and the old one those set ``here``."""
+    """Check that the new release knows the settings of ``nodes``, and the old release the local settings ``here``."""
     from ottla.broker.settings import Settings, setting_name
 
     known = {setting_name(field) for field in Settings.__struct_fields__}

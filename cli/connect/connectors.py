@@ -57,7 +57,7 @@ from .hints import in_group
 
 
 def _source_with(method: str, name: str, properties: Properties) -> Source | None:
-    """Build the source connector with these settings. None unless it is installed, and overrides ``method``."""
+    """Build the connector with these settings if it is an installed source that overrides ``method``, else None."""
     use = use_of(properties)
     if is_sink(properties) or use not in installed_connectors():
         return None
@@ -271,7 +271,7 @@ def difference(name: str, before: Properties, after: Mapping[str, str]) -> Itera
 
 
 def _change(name: str, decide: DecideConfigChange, servers: str, group: str) -> Properties:
-    """Write config records for a connector, and return its settings. Raises NotFound if it does not exist."""
+    """Write the config records from ``decide``, and return the connector's earlier settings. Raises NotFound."""
     found: Properties = {}
 
     def find_and_decide(configs: Configs) -> ConfigRecords:

@@ -57,7 +57,7 @@ def _text(given: bytes | None) -> str | None:
 
 
 def retry_dead(name: str, servers: str, *, yes: bool, file: str | None = None) -> None:
-    """Write the dead letters into their topics again. ``file`` has the settings of their source."""
+    """Write a connector's dead letters into their topics again. ``file`` has its settings, if it is a source."""
     source = None if file is None else next((each for each in read_file(Path(file)) if each.name == name), None)
     if file is not None and source is None:
         raise ConfigError(f"{file} has no connector {name}.")

@@ -111,7 +111,7 @@ def reset_offsets(name: str, servers: str, group: str, *, yes: bool) -> None:
 
 
 def move_offsets(name: str, servers: str, old_group: str, group: str, *, yes: bool) -> None:
-    """Move the positions of a source to another worker group. It is then refused in the old one."""
+    """Move the positions of a source connector to another worker group, and fence the connector in ``old_group``."""
     old, new = group_of(old_group), group_of(group)
     with_client(servers, lambda client: _check_may_move(client, name, old, new))
     confirm(f"Stop {name} in the worker group {old.name}, and move its positions to {new.name}?", yes)
@@ -136,7 +136,7 @@ def move_offsets(name: str, servers: str, old_group: str, group: str, *, yes: bo
 
 
 async def _check_may_move(client: Client, name: str, old: WorkerGroup, new: WorkerGroup) -> None:
-    """Raise NotAuthorized if the move is forbidden. ``old`` may be misspelt, so the hint says where positions are."""
+    """Raise NotAuthorized if the move is forbidden. If ``old`` has no positions, the hint names the groups that do."""
     try:
         await check_may_reset(client, name, old, new)
     except NotAuthorized as error:

@@ -187,7 +187,7 @@ GROUP = """%s() {
 
 
 def zsh_script(root: CliCommand) -> str:
-    """Return the completion script for zsh. Each command has a function, which its group calls with the other words."""
+    """Return the completion script for zsh. It has a function for each command, which the command's group calls."""
     return ZSH_SCRIPT % "\n\n".join(_group(each) if each.commands else _leaf(each) for each in root.walk())
 
 
@@ -213,7 +213,7 @@ def _function(command: CliCommand) -> str:
 
 
 def _zsh_option(option: CliOption) -> Iterator[str]:
-    """Yield one specification for each spelling. Each excludes the others, unless the option can be repeated."""
+    """Yield a zsh specification for each name of an option. The names exclude each other, unless it may be repeated."""
     others = "*" if option.repeats else f"({' '.join(option.names)})"
     described = "".join(f"\\{each}" if each in "[]\\:" else each for each in option.help)
     for name in option.names:
@@ -225,7 +225,7 @@ def _zsh_option(option: CliOption) -> Iterator[str]:
 
 
 def _zsh_value(value: CliValue) -> str:
-    """Return the name of a value and how it is completed.
+    """Return the ``name:action`` part of a zsh specification, which completes a value with files or its choices.
 
     Free text gets an empty list of choices. Without a list, zsh shows the name instead of completing options.
     """

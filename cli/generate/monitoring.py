@@ -154,7 +154,7 @@ class ScrapeLogin(NamedTuple):
 
 
 def files(names: Sequence[str], processes: int = 1, login: ScrapeLogin | None = None) -> dict[str, str]:
-    """Return the content of each file, by its name. Each machine runs ``processes`` nodes, whose ports count up."""
+    """Return Prometheus's config and alert rules by file name. Each machine has ``processes`` consecutive ports."""
     targets = ", ".join(f'"{name}:{HTTP_PORT + number}"' for name in names for number in range(processes))
     config = CONFIG.format(targets=targets)
     if login is not None:
@@ -164,12 +164,12 @@ def files(names: Sequence[str], processes: int = 1, login: ScrapeLogin | None = 
 
 
 def print_files(names: Sequence[str], processes: int = 1, login: ScrapeLogin | None = None) -> None:
-    """Print both files, each after a comment with its name."""
+    """Print Prometheus's config file and alert rules, each after a comment with its file name."""
     print("\n".join(f"# {name}\n{text}" for name, text in files(names, processes, login).items()), end="")
 
 
 def write_files(names: Sequence[str], directory: Path, processes: int = 1, login: ScrapeLogin | None = None) -> None:
-    """Write both files. Raises OttlaError if one of them exists."""
+    """Write Prometheus's config file and alert rules into ``directory``. Raises OttlaError if either file exists."""
     found = files(names, processes, login)
     taken = next((directory / name for name in found if (directory / name).exists()), None)
     if taken is not None:

@@ -78,7 +78,7 @@ def settings_of(names: tuple[str, ...], join: str | None) -> dict[str, str]:
 
 
 def print_files(settings: Mapping[str, str]) -> None:
-    """Print all files, each after a comment with its path."""
+    """Print each machine's settings file and the systemd unit, each after a comment with its path."""
     for name, text in settings.items():
         print(f"# /etc/ottla/{SETTINGS_FILE} on {name}\n{text}")
     print(f"# /etc/systemd/system/{UNIT_FILE} on every machine\n{UNIT}", end="")

@@ -69,7 +69,7 @@ def change_topic_configs(servers: str, name: str, changes: Mapping[str, str | No
 
 
 def show_settings(config: Path | None, origin: bool, output: Output) -> None:
-    """Print every setting that `ottla start` would use here without options."""
+    """Print the settings that `ottla start` would use on this machine without options. ``origin`` adds the sources."""
     from ottla.broker.config import origins_of
     from ottla.broker.settings import setting_name
 

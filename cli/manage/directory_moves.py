@@ -106,7 +106,7 @@ def _describe_result(result: "ReplicaDirectoryResult", node: int, dry_run: bool)
 
 
 def _report(refused: Sequence["ReplicaDirectoryResult"]) -> None:
-    """Print all refusals but the last, which is raised. An unknown directory is raised alone, as NotFound."""
+    """Print the errors of the refused moves, but raise the last one. For an unknown directory, only raise NotFound."""
     for result in refused:
         if result.error is ErrorCode.LOG_DIR_NOT_FOUND:
             raise NotFound(result.message, code=result.error.stable_code)

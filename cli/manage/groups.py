@@ -188,7 +188,7 @@ def _change(change: "OffsetChange") -> dict[str, Any]:
 def show_description(
     group: "GroupDescription", output: Output, dead_letters: "dict[str, int | None] | None" = None
 ) -> None:
-    """Print a group's total lag, a row for each partition, and one for each member. Queues have ``dead_letters``."""
+    """Print a group's total lag, its partitions and its members. ``dead_letters`` has a queue's counts by topic."""
     from ottla.client.administration.group_descriptions import classic_members, group_document
 
     document = group_document(group)

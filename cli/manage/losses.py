@@ -23,7 +23,7 @@ async def describe_if_possible(client: "Client", name: str) -> "TopicDescription
 
 
 async def values_if_possible(entries: "Awaitable[Sequence[ConfigEntry]]") -> dict[str, str]:
-    """Return the values of these settings by name, or {} on any error, which must not prevent a change of them."""
+    """Await ``entries`` and return their values by name, or {} on an error, which must not prevent a config change."""
     try:
         return {entry.name: entry.value for entry in await entries}
     except OttlaError:

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 def second_node_warning(
     name: str, nodes: Collection[int], cluster: "ClusterDescription", topics: "Sequence[TopicMetadata]"
 ) -> str | None:
-    """Return a warning against stopping ``nodes`` while others are out of service, or None. It calls them ``name``.
+    """Return a warning against stopping ``nodes``, called ``name`` in it, if other nodes are out of service, or None.
 
     Other nodes without replicas and without a vote do not count, since nothing depends on them.
     """
@@ -96,7 +96,7 @@ class SelectedNodes(NamedTuple):
 
 
 class DecommissionPlan(NamedTuple):
-    """The moves that take all replicas off the chosen nodes, and the state of their other partitions."""
+    """The moves that take all replicas off the chosen nodes, and their partitions that move already or cannot move."""
 
     chosen: SelectedNodes
     moves: "list[Move]"

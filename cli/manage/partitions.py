@@ -124,7 +124,7 @@ def list_partitions(servers: str, topic: str | None, reassigning: bool, watch: b
 def _check_directories(errors: ErrorsByNode, *, is_needed: bool = False) -> None:
     """Raise OttlaError if a node did not list its log directories.
 
-    Users without that permission get a note instead, unless the directories are part of what they asked for.
+    If the user lacks the permission to list them, only print a note, unless ``is_needed``.
     """
     refusal = next((error for error in errors.values() if isinstance(error, NotAuthorized)), None)
     if refusal is None:

@@ -70,7 +70,7 @@ def list_all(servers: str, output: Output) -> None:
 
 
 def show(servers: str, topic: str, group: str, watch: bool, output: Output) -> None:
-    """Print the jobs of a queue. With ``watch``, repeat this every second."""
+    """Print a queue's job counts, partitions and workers. With ``watch``, repeat this every second."""
 
     def fetch() -> dict[str, Any]:
         needs = [Need("describe", "topic", topic), Need("describe", "group", group)]
@@ -235,7 +235,7 @@ def _shortened(content: bytes | None) -> str | None:
 
 
 def retry_dead(servers: str, topic: str, group: str, *, yes: bool) -> None:
-    """Redeliver dead jobs to the group's workers. Those that are waiting or held stay as they are."""
+    """Redeliver dead jobs to the group's workers. Jobs that are no longer dead are left unchanged."""
     from ottla.client.dead_letters import QueueDeadJobs, newest_of_each_job
 
     dead_letters = _read_dead_letters(servers, topic, group, 0, retries=True)

@@ -66,7 +66,7 @@ def rebalance(
 
 
 def _check_successors(moves: "Sequence[Move]", replaced: Mapping[int, int]) -> None:
-    """Raise OttlaError if a partition would be only on nodes that replace lost ones, whose disks could return."""
+    """Raise OttlaError if a move puts all replicas on successors of lost nodes, since the lost disks could return."""
     predecessors = {new: old for old, new in replaced.items()}
     for move in moves:
         if move.adds and predecessors.keys() >= {*move.after}:
@@ -80,7 +80,7 @@ def _check_successors(moves: "Sequence[Move]", replaced: Mapping[int, int]) -> N
 
 
 async def execute_moves(client: "Client", moves: "Sequence[Move]", *, watch: bool) -> None:
-    """Start the moves, and elect preferred leaders where nothing is copied. With ``watch``, wait and elect all."""
+    """Start the moves. Elect preferred leaders where nothing is copied, and with ``watch`` for all after the moves."""
     assignments = {move.topic_partition: list(move.after) for move in moves}
     report(await client.admin.move_partitions(assignments, pin=False))
     in_place = [move.topic_partition for move in moves if not move.adds]

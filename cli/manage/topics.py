@@ -145,7 +145,7 @@ def describe(topic: "TopicDescription", configs: "Sequence[ConfigEntry]") -> dic
 
 
 def _typed(entry: "ConfigEntry") -> int | float | str:
-    """Return the value of a setting as a number if the setting is one."""
+    """Return the value of a setting as an int or float if its type is numeric, and otherwise as text."""
     if entry.kind in ("int", "long"):
         return int(entry.value)
     return float(entry.value) if entry.kind == "double" else entry.value

@@ -109,7 +109,7 @@ def _report(result: promotion.Promoted | None, now_ms: int) -> None:
 
 
 async def resync(client: Client, name: str | None, pattern: str | None, *, with_promoted: bool, yes: bool) -> None:
-    """Have the mirror's process make topics equal to the source again. Raises OttlaError."""
+    """Have the mirror make its stopped topics, and optionally promoted ones, equal to the source. Raises OttlaError."""
     destination, store = await _opened(client, name)
     state = store.state
     stopped = [name for name, topic in state.topics.items() if any(each.is_stopped for each in topic.partitions)]

@@ -43,7 +43,7 @@ async def show(client: Client, name: str | None, output: Output) -> None:
 
 
 def _show_topics(topics: list[TopicReport]) -> None:
-    """Print the table. A problem of many topics, such as an unavailable source, is printed once below it."""
+    """Print a row for each mirrored topic. A problem that more than three topics share is printed once, below them."""
     shared = {text: count for text, count in Counter(each.problem for each in topics).items() if text and count > 3}
     rows = [
         each._asdict()

@@ -136,7 +136,7 @@ class _Run:
         await asyncio.sleep(0)  # lets the last callbacks run
 
     def ignore_rest(self) -> None:
-        """Retrieve the errors of the remaining records, which asyncio would log. Only the first error is reported."""
+        """Retrieve the errors of the remaining records' futures, so that asyncio does not log them after the first."""
         for future in self._waiting:
             if future.done():
                 retrieve_exception(future)
@@ -378,7 +378,7 @@ class _Sender:
 async def receive(
     records: "AsyncIterator[ConsumerRecord]", in_transit: dict[bytes, float], clock: "Clock", options: EndToEndOptions
 ) -> list[float]:
-    """Return how many seconds each record took. Records of other senders are ignored. Raises OttlaError."""
+    """Return each record's end-to-end latency in seconds. Records of other senders are ignored. Raises OttlaError."""
     latencies_s: list[float] = []
     idle_s = IDLE_S + 1 / options.rate
     latest_s = clock.monotonic() + idle_s

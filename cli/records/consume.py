@@ -191,7 +191,7 @@ class ConsumeOptions(NamedTuple):
 
 
 def consume(servers: str, options: ConsumeOptions, show: "Callable[[ConsumerRecord], bytes] | None" = None) -> None:
-    """Print records. Unless it follows, it stops at the end offsets that the partitions had when it began.
+    """Print records. Without ``options.follow``, stop at the end offsets that the partitions had at the start.
 
     ``show`` returns the text of a record, instead of the ``shape`` in the options.
     """
@@ -231,7 +231,7 @@ def consume(servers: str, options: ConsumeOptions, show: "Callable[[ConsumerReco
 
 
 def _check_order(options: ConsumeOptions, start: StartPosition, end: str | int | TimestampPosition | None) -> None:
-    """Refuse an end before the start, if both are offsets or both are times."""
+    """Raise UsageProblem if ``--to`` is before ``--from``, as far as that is clear without asking the cluster."""
     both = (start, end)
     if (
         (isinstance(start, int) and isinstance(end, int) and end < start)

@@ -40,7 +40,7 @@ NULL = msgspec.Raw(b"null")
 
 
 class _Fields(msgspec.Struct, forbid_unknown_fields=True):
-    """A record in JSON. Key, value and headers keep their text."""
+    """The fields of a record in JSON input. Key, value and headers stay unparsed JSON text."""
 
     headers: msgspec.Raw = NULL
     key: msgspec.Raw = NULL
@@ -58,7 +58,7 @@ _PAIRS = msgspec.json.Decoder(list[tuple[str, msgspec.Raw]])
 
 
 def parse_json_record(line: bytes) -> TextRecord:
-    """Read an object that ``show_json`` wrote. Topic and offset are ignored. Raises BadInputRecord."""
+    """Parse a record in the JSON format of ``show_json``. Topic and offset are ignored. Raises BadInputRecord."""
     if b"\0" in line:
         raise BadInputRecord("the text has zero bytes, as UTF-16 does.", hint="Save it as UTF-8.")
     try:
@@ -113,7 +113,7 @@ def _read_bytes(raw: bytes, field: str) -> bytes | None:
 
 
 def _read_headers(raw: bytes) -> Headers:
-    """Read an object, or a list of pairs, in which a name may occur twice."""
+    """Parse headers from a JSON object, or from a list of pairs, in which a name may occur twice."""
     if raw in (b"null", b"{}"):
         return ()
     try:
@@ -149,7 +149,7 @@ class InputRecord(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class InputLines:
-    """The records of lines of text, as columns of one length. They can be sent without an object for each record."""
+    """Records from lines of text, as parallel lists, so that they can be sent without an object for each record."""
 
     lines: Sequence[bytes]
     numbers: Sequence[int]
@@ -258,14 +258,14 @@ class LineReader(ABC):
 
     @abstractmethod
     def _parsed(self, lines: list[bytes]) -> Iterable[InputRecord]:
-        """Count the lines, and return their records."""
+        """Advance the line number past ``lines``, and return their records."""
 
     def location(self, line: int) -> str:
         return f"{self._name}line {line}"
 
 
 class TextReader(LineReader):
-    """Reads each line as a record. Blank lines are skipped if there were values before, and all were JSON objects."""
+    """Reads each line as a record. Blank lines are skipped while all values so far (at least one) are JSON objects."""
 
     _has_objects = _has_text = False
 
@@ -379,7 +379,7 @@ class FileReader:
         self._parts: list[bytes] = []
 
     def receive(self, chunk: bytes) -> list[InputRecord]:
-        """Return nothing, since the record ends with the input."""
+        """Buffer ``chunk`` and return no records, since the only record is complete at the end of the input."""
         self._parts.append(chunk)
         return []
 

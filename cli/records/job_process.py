@@ -133,7 +133,7 @@ class _Child:
             self._writer.writelines((LENGTH.pack(len(data)), data))
 
     async def response(self) -> tuple[int, str, Any] | None:
-        """Return the next message, or None if the process ends first. Its own children may keep the socket open."""
+        """Return the child's next message, as ``_Caller.outcome`` builds it, or None if the process ends first."""
         waits = asyncio.ensure_future(self._read()), asyncio.ensure_future(self.process.wait())
         try:
             await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)

@@ -68,7 +68,7 @@ A plain tuple is the fastest.
 
 
 def _add_location(error: OttlaError, reader: RecordParser, first: int, last: int) -> None:
-    """Prefix an error's message with its lines of the input, if a record has caused it and not the cluster."""
+    """Prefix an error's message with the input lines ``first`` to ``last``, if a record has caused the error."""
     if isinstance(error, RecordTooLarge) or "has partitions" in str(error.args[0]):
         location = reader.location(first) if first == last else f"{reader.location(first)} to {last}"
         error.args = (f"{location}: {error.args[0]}", *error.args[1:])
@@ -109,7 +109,7 @@ class _Sender(Generic[TargetT]):
         await self._send_part(reader.end, reader)
 
     async def _send_part(self, read: Callable[[], Iterable[InputRecord]], reader: RecordParser) -> None:
-        """Parse a chunk and send its records. Those before a bad one are sent only if earlier chunks were sent."""
+        """Parse a chunk and send its records. Records before a bad record are sent only if earlier chunks were sent."""
         try:
             records = read()
         except BadPart as error:
@@ -227,12 +227,12 @@ class InputSender(_Sender["Producer"]):
 
 
 class TransactionalInputSender(_Sender["Transaction"]):
-    """Sends the records of the input in one transaction, and counts them once it is committed."""
+    """Sends the records of the input in one transaction, and counts them only if the transaction commits."""
 
     sends_parts = False
 
     async def send_all(self, inputs: Sequence[ProduceInput]) -> None:
-        """Send every record and commit, then print a summary. After any error, it reports no records."""
+        """Send every record and commit, then print a summary. After any error, the summary reports 0 records."""
         try:
             async with self._target:
                 for one in inputs:

@@ -50,7 +50,7 @@ LOST_INDEX = "its index is lost, so even the intact parts with these offsets are
 
 
 class StoreFinding(NamedTuple):
-    """A missing, damaged or unused object. ``object`` is its name, or a prefix; ``offsets`` are its first and last."""
+    """A missing, damaged or unused object. ``object`` is its name or a prefix; ``offsets`` is its offset range."""
 
     kind: str
     object: str
@@ -137,7 +137,7 @@ class _Checker:
         await self._drop_noted(notes)
 
     async def _folders(self) -> AsyncIterator[tuple[TopicIdPartition, dict[PartName, int]]]:
-        """Yield the parts in the folder of each partition, from one listing of the cluster's folder."""
+        """Yield each partition with the sizes of its parts by name, from one listing of the cluster's folder."""
         root, last, sizes = f"{self._cluster_id}/", None, dict[PartName, int]()
         async for stored in list_all(self._store, root):
             path = stored.name.removeprefix(root)
@@ -248,7 +248,7 @@ class _Checker:
         return None
 
     async def _drop_noted(self, earlier: Sequence[StoredNote]) -> None:
-        """Count the unused objects that wait for the end of their grace period as pending."""
+        """Drop the findings of unused objects that are scheduled for deletion, and count the objects as pending."""
         if not any(each.kind == UNUSED and each.topic_id for each in self.report.findings):
             return
         notes = [each.note for each in (*earlier, *await read_notes(self._store, f"{self._cluster_id}/"))]

@@ -70,7 +70,7 @@ async def _ask(client: Client, request: BackupRequest, kind: type[ResponseT]) ->
 
 
 async def pending_deletions(client: Client) -> list[PendingDeletion]:
-    """Return all parts that wait for their deletion, the oldest notes first. Raises OttlaError."""
+    """Return the pending deletions of uploaded parts, the oldest first. Raises OttlaError."""
     listed = await _ask(client, ListDeletionsRequest(), DeletionsListed)
     return sorted(listed.deletions, key=lambda each: each.note.noted_ms)
 
@@ -80,7 +80,7 @@ def _id_of(note: DeletionNote) -> str:
 
 
 def _grouped(deletions: Sequence[PendingDeletion]) -> list[list[PendingDeletion]]:
-    """Group deletion notes, the records of pending deletions, by topic and reason. Each leader writes its own."""
+    """Group pending deletions by topic and reason, since each leader records its own."""
     groups = defaultdict(list)
     for each in deletions:
         groups[each.note.folder, each.note.reason].append(each)
@@ -159,7 +159,7 @@ def purge_question(deletions: Sequence[PendingDeletion]) -> str:
 
 
 async def purge(client: Client, deletions: Sequence[PendingDeletion], *, is_forced: bool) -> None:
-    """Carry out these pending deletions now. Raises OttlaError, before deleting any, if one is in use or held back."""
+    """Carry out these pending deletions now. First raises OttlaError if one is in use, or held back and not forced."""
     for each in deletions:
         if each.user or (each.doubt and not is_forced):
             hint = "" if each.user else "If no other cluster needs them, --force deletes them for good."
@@ -185,7 +185,7 @@ async def resume(client: Client, topics: Collection[str]) -> None:
 
 
 class _NotedParts(PartitionParts):
-    """The parts of a partition up to the newest one that ``known`` names. Later ones belong to another history."""
+    """A partition's parts up to the newest that the pointer ``known`` names. Later parts are of a diverged log."""
 
     def __init__(self, store: RemoteStore, folder: str, known: RemotePointer) -> None:
         super().__init__(store, folder, RemotePointer(known.start_offset, origins=known.origins))
@@ -342,7 +342,7 @@ async def _noted_pointers(store: StoreThroughNodes, notes: Sequence[DeletionNote
 
 
 async def _attach(nodes: Nodes, topic_id: TopicId, pointers: Mapping[int, RemotePointer]) -> None:
-    """Give the partitions their pointers, and wait until their leaders serve the records."""
+    """Restore the partitions' pointers to their remote parts, and wait until the leaders serve those records."""
     for some in pieces(pointers.items(), MAX_PARTITIONS_AT_ONCE):
         await nodes.send_to_any(RestorePointersRequest(topic_id, some, 0), PointersRestored)
     ends = {TopicIdPartition(topic_id, partition): each.end_offset for partition, each in pointers.items()}

@@ -107,7 +107,7 @@ async def _check_modes(cluster: Cluster, missing: list[dict[str, Any]], outdated
 
 
 async def _own_mode(cluster: Cluster, subject: str) -> tuple[str, str]:
-    """Return the subject or context that decides the mode of a subject during a copy, and that mode."""
+    """Return the subject or context whose mode applies to ``subject``, and that mode, or else ``("", "IMPORT")``."""
     for scope in filter(None, (subject, in_context(context_of(subject), ""))):
         try:
             return scope, (await ask_registry(cluster, "GET", "mode", scope))["mode"]

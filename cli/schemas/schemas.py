@@ -179,7 +179,7 @@ def _report(found: list[str], old: str, file: Path) -> None:
 
 
 def set_one(servers: str, words: list[str]) -> None:
-    """Change a setting of one subject, or of all. Raises UsageProblem."""
+    """Change a subject's setting, or the global one. ``words`` are ``[SUBJECT] NAME=VALUE``. Raises UsageProblem."""
     name, is_set, value = words[-1].partition("=")
     if len(words) > 2 or not is_set or name not in SETTINGS:
         names = ", ".join(SETTINGS)

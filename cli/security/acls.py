@@ -34,7 +34,7 @@ class Permissions(NamedTuple):
 
 
 def row_of(entry: "AclEntry") -> dict[str, Any]:
-    """Return an entry as a row of a table, or an object in JSON."""
+    """Return an ACL entry as a row of a table, or an object in JSON."""
     from ottla.client.administration.acl_texts import resource_text
 
     return {
@@ -94,7 +94,7 @@ def _show_removed(who: str, entries: "Sequence[AclEntry]", output: Output) -> No
 
 
 def list_acls(servers: str, who: str | None, output: Output) -> None:
-    """Print a row for each entry."""
+    """Print a row for each ACL entry, or for each that names the user ``who``."""
     with_admin(servers, lambda admin: admin.list_acls(who), lambda entries: _show(entries, output))
 
 
@@ -103,7 +103,7 @@ def _show(entries: "Sequence[AclEntry]", output: Output) -> None:
 
 
 def test(servers: str, who: str, operation: str, resource: str, host: str, output: Output) -> int:
-    """Print whether the ACLs allow an operation, and why. Returns the exit code."""
+    """Print whether the ACLs allow an operation, and why. Returns the exit code: 0 if allowed, 1 if denied."""
 
     def show(decision: "AclDecision") -> None:
         entry = None if decision.entry is None else row_of(decision.entry)

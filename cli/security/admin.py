@@ -27,9 +27,9 @@ def with_admin(
     hint: str = "List all users: ottla user ls",
     login: tuple[str, str] | None = None,
 ) -> T:
-    """Run ``work``, show its result, and add a line if permissions are not checked.
+    """Run ``work``, show its result, and add a note if the security mode is ``open``, which checks no permissions.
 
-    ``secret_file`` and ``login`` are as in ``with_client``. ``hint`` is for a NotFound.
+    ``secret_file`` and ``login`` are as in ``with_client``. ``hint`` is the hint of a NotFound that this raises.
     """
 
     async def run(client: "Client") -> tuple[T, str]:

@@ -80,9 +80,9 @@ def log_out(servers: str) -> None:
 
 
 def _trusted(shown: dict[str, str], expected: str | None, *, yes: bool) -> str:
-    """Return the certificate with the expected fingerprint, or all that the user trusts. Raises OttlaError, typer.Exit.
+    """Return the CA certificate with the ``expected`` fingerprint or, if that is None, all that the user confirms.
 
-    Nodes show two CAs while their secret changes. One that was not compared could be that of a man in the middle.
+    Nodes show two CAs while their secret changes, and an unchecked CA may be forged. Raises OttlaError, typer.Exit.
     """
     if expected is not None:
         wanted = expected.replace(":", "").upper()

@@ -40,7 +40,7 @@ def set_quota(servers: str, entity: QuotaTarget, pairs: Sequence[str]) -> None:
 
 
 def _limit(name: str, value: str) -> float:
-    """Read a number, with a unit if it is one of bytes."""
+    """Parse the value of the quota ``name``: a number, a byte rate such as 10MB/s, or a percentage such as 50%."""
     plain = value.removesuffix("%") if name == "requests" else value.removesuffix("/s")
     try:
         in_bytes = amount(plain, SIZE) if name in _IN_BYTES else None

@@ -64,7 +64,7 @@ def set_mode(servers: str, secret_file: Path | None, mode: "Mode") -> None:
 
 
 def switch_on(servers: str, secret_file: Path | None, *, plain_text: bool, force: bool) -> None:
-    """Set mode ``on``. Raises OttlaError, without ``force`` also if that would refuse clients that are served now.
+    """Set the security mode ``on``. Raises OttlaError, also if that would refuse current clients, unless ``force``.
 
     With ``plain_text``, clients on other machines need no TLS.
     """
@@ -98,7 +98,7 @@ def switch_on(servers: str, secret_file: Path | None, *, plain_text: bool, force
 
 
 def forget(servers: str, secret_file: Path | None) -> None:
-    """Clear the list of clients that would be refused. Raises OttlaError."""
+    """Clear the list of clients that the security mode ``on`` would refuse. Raises OttlaError."""
 
     async def work(client: "Client") -> "RefusalList":
         await require_permission(client, "alter", "cluster")

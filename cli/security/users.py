@@ -110,7 +110,7 @@ def report_change(message: str, generated: str | None) -> None:
 
 
 def new_password(name: str, file: Path | None, generate: bool) -> str:
-    """Return a new password: generated, from a file or from a prompt. An argument would be visible to other users."""
+    """Return a new password: generated, from a file or from a prompt. Other users could see a command-line argument."""
     if file is not None and generate:
         raise UsageProblem("--password-file and --generate exclude each other")
     if generate:

@@ -15,7 +15,7 @@ class HistoryCheck:
         self._keys: set[int] = set()  # their hashes
 
     def has_old_rows(self, batch: pa.RecordBatch) -> bool:
-        """Add a batch that is not empty. Returns whether it may replace or delete rows of a captured table."""
+        """Track the keys of a non-empty batch. Returns whether it may replace or delete rows of a captured table."""
         if not any(header["key"] == TABLE for header in batch["_headers"][0].as_py() or ()):
             return False
         keys = batch["_key"].drop_null().to_pylist()

@@ -29,7 +29,7 @@ DIRECTORY_CATALOG, SINK = "lake", "iceberg-sink"
 
 
 class LakeTable(ds.Dataset):  # type: ignore[misc]
-    """An Iceberg table as DuckDB scans it. Only a dataset is told the columns and the conditions of a scan."""
+    """An Iceberg table for DuckDB. It is an Arrow dataset, since DuckDB pushes columns and filters only into those."""
 
     def __init__(self, snapshot: "TableSnapshot") -> None:
         self._snapshot = snapshot
@@ -45,7 +45,7 @@ class LakeTable(ds.Dataset):  # type: ignore[misc]
         return SimpleNamespace(to_reader=lambda: self.scans.reader(schema, self._snapshot.batches(columns, filter)))
 
     def selection(self, query: str) -> str:
-        """Return the select list of the table's view. Columns also get their 0.3.0 names if ``query`` uses those."""
+        """Return the select list of the table's view, with the column names of release 0.3.0 that ``query`` uses."""
         from ottla.connect.connectors.iceberg.schemas import UNRESERVED
 
         words, present = set(re.findall(r"\w+", query.lower())), self.schema.names

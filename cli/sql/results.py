@@ -67,7 +67,7 @@ class ResultWriter:
             self._write_text(result, batches, end_bar)
 
     def warning(self) -> str | None:
-        """Return the warning about the cells that were changed, if there are any."""
+        """Return a warning about the CSV cells that were escaped so that spreadsheets run no formulas, or None."""
         if not self._escaped_cells:
             return None
         columns = ", ".join(f"{name!r:.60} in {count}" for name, count in self._escaped_cells.most_common())

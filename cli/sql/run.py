@@ -64,7 +64,7 @@ def run_query(
 
 @contextmanager
 def _exit_on_signals(directory: str, bar: Bar) -> Iterator[None]:
-    """Let signals end the process at once during the block. Its threads may be blocked, and nothing needs a commit."""
+    """In the block, let a signal remove ``directory`` and end the process at once, since threads may be blocked."""
 
     def end(number: int, frame: object) -> None:
         try:
@@ -174,7 +174,7 @@ class _QueryRun:
 
     @contextmanager
     def _own_errors(self) -> Iterator[None]:
-        """Raise the error of a scan in place of DuckDB's text of it, and DuckDB's own errors as OttlaError."""
+        """Convert DuckDB's errors in the block to OttlaError. If a scan has failed, raise its own error instead."""
         try:
             try:
                 yield

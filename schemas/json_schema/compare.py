@@ -108,7 +108,7 @@ class _Comparison:
             yield from self._items(reader, writer, location)
 
     def _break(self, location: str, texts: tuple[str, str], hint: str) -> Break:
-        """Return an incompatibility, with the first text if the new schema is the reader, and else with the second."""
+        """Return an incompatibility with ``texts[0]`` if the new schema is the reader, and else with ``texts[1]``."""
         return Break(location or "The whole value", texts[not self._direction.reads_old], hint)
 
     def _other_type(self, types: frozenset[str], wanted: frozenset[str], location: str) -> Break:

@@ -105,7 +105,7 @@ class SchemaDocument:
 
 
 class SchemaNode(NamedTuple):
-    """A schema within a document. It is a dictionary, or True for anything and False for nothing."""
+    """A schema within a document. ``schema`` is a dict, or True to allow every value, or False to allow none."""
 
     schema: Any
     document: SchemaDocument

@@ -95,7 +95,7 @@ def _target(node: SchemaNode) -> SchemaNode:
 
 
 def _is_same_value(one: Any, other: Any) -> bool:
-    """Compare as JSON: to Python, true equals 1."""
+    """Return whether two values are equal as JSON. Python's ``==`` alone would find true equal to 1."""
     return one == other and (
         isinstance(one, str) or json.dumps(one, sort_keys=True) == json.dumps(other, sort_keys=True)
     )

@@ -10,7 +10,7 @@ from .writers import Bound, WriterSchema, bound_of
 
 
 class Narrower(NamedTuple):
-    """A keyword such as ``maxLength`` in which a reader is stricter than a writer, with both values. None: no limit."""
+    """A keyword such as ``maxLength`` in which the reader is stricter, with both values. None means no limit."""
 
     name: str
     reader: Any
@@ -100,7 +100,7 @@ _TYPES = {
 
 
 class Conditions:
-    """Compares keywords such as ``not`` and ``if``. ``fits(reader, writer)``: the reader accepts all written values."""
+    """Compares keywords such as ``not`` and ``if``. ``fits`` returns whether a reader accepts all a writer's values."""
 
     def __init__(
         self, is_equal: Callable[[SchemaNode, SchemaNode], bool], fits: Callable[[SchemaNode, WriterSchema], bool]

@@ -76,7 +76,7 @@ class WriterSchema:
 
     @property
     def values(self) -> list[Any] | None:
-        """The only values that are allowed, or None if there is no such list."""
+        """The shortest list of allowed values (``enum`` or ``const``) among the schemas, or None if none has one."""
         lists = [found for part in self.parts if (found := values_of(part.schema)) is not None]
         return min(lists, key=len) if lists else None
 
@@ -125,11 +125,11 @@ class WriterSchema:
         return WriterSchema(item_of(part, number) for part in self.parts)
 
     def knows(self, name: str) -> bool:
-        """Return whether a schema names this property."""
+        """Return whether one of the schemas lists ``name`` under ``properties``."""
         return any(name in _names(part.schema, "properties") for part in self.parts)
 
     def properties(self) -> list[str]:
-        """Return the names of all properties that a schema names."""
+        """Return all names that the schemas list under ``properties``."""
         return list(dict.fromkeys(name for part in self.parts for name in _names(part.schema, "properties")))
 
 
@@ -208,7 +208,7 @@ def _type_of(value: Any) -> str:
 
 
 def values_of(schema: dict[str, Any]) -> list[Any] | None:
-    """Return the only values that a schema allows, or None if it has no list of them."""
+    """Return the values that a schema's ``const`` or ``enum`` allows, or None if it has neither."""
     if "const" in schema:
         return [schema["const"]]
     found = schema.get("enum")

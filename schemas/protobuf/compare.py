@@ -46,7 +46,7 @@ class _Types:
                 pending += [(f"{scope}{message.name}.", nested) for nested in reversed(message.nested_type)]
 
     def short(self, name: str) -> str:
-        """Return a name as it is used within the main file."""
+        """Return a type's full name without the leading dot and the package of the main file."""
         return name.removeprefix(f".{self.package}.").removeprefix(".")
 
 
@@ -73,7 +73,7 @@ class _Comparison:
                 yield self._break(name, texts, hints[not self._direction.reads_old])
 
     def _break(self, location: str, texts: tuple[str, str], hint: str) -> Break:
-        """Return an incompatibility, with the first text if the new schema is the reader, and else with the second."""
+        """Return an incompatibility with ``texts[0]`` if the new schema is the reader, and else with ``texts[1]``."""
         return Break(location, texts[not self._direction.reads_old], hint)
 
     def _message(self, read: str, written: str) -> Iterator[Break]:

@@ -29,7 +29,7 @@ def tokens_of(text: str) -> list[re.Match[str]]:
 
 
 def options_of(text: str) -> Iterator[OptionUse]:
-    """Yield the options in a .proto text. A statement's span includes its semicolon; that in brackets has no comma."""
+    """Yield the options in a .proto text. A span includes a statement's semicolon, but no comma of a bracketed list."""
     tokens = tokens_of(text)
     words = [*(token[0] for token in tokens), ";"]
     scope: list[str] = []
