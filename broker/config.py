@@ -64,7 +64,7 @@ def check(settings: Settings) -> None:
 
 
 def _check_message_fields(settings: Settings) -> None:
-    """Check the settings that a node sends to others, which would refuse a whole message for one bad value."""
+    """Check the limits of settings that go into messages to other nodes, where one bad value fails the message."""
     for field in ("advertise", "rack"):
         if (length := len(getattr(settings, field) or "")) > HOST_MAX:
             raise ConfigError(f"{field} has {length} characters.", hint=f"Use at most {HOST_MAX}.")
@@ -156,7 +156,7 @@ def _check_issuer(settings: Settings) -> None:
 
 
 def _check_remote(settings: Settings) -> None:
-    """Check the settings of the remote store. Clients can read them, so none may contain a key. Raises ConfigError."""
+    """Check the remote store's settings, which clients can read and so must hold no secrets. Raises ConfigError."""
     url, endpoint = settings.remote_storage_url, settings.remote_storage_endpoint
     _check_no_login("remote.storage.endpoint", endpoint or "")
     is_bucket = url is not None and _is_bucket(url)
@@ -189,7 +189,7 @@ def _check_no_login(name: str, url: str) -> None:
 
 
 def _check_external(prefix: str, address: tuple[str, int] | None, advertise: str | None) -> None:
-    """Check the two settings of an external listener. Raises ConfigError."""
+    """Check an external listener's settings ``PREFIX.listen`` and ``PREFIX.advertise``. Raises ConfigError."""
     if address is None:
         if advertise:
             raise ConfigError(
@@ -333,7 +333,7 @@ def origins_of(
 
 
 def _plain(field: str, value: Any) -> Any:
-    """Return a setting's value with its unit resolved, or a path with ``~`` expanded. Raises ConfigError."""
+    """Convert a value with a unit (``90m``) to a plain number, or expand ``~`` in a path. Raises ConfigError."""
     if not isinstance(value, str):
         return value
     if field in _PATHS:
@@ -379,7 +379,7 @@ def _field(name: str, shown: str | None = None, location: str = "") -> str:
 
 
 def _hint_for_foreign_setting(name: str) -> str | None:
-    """Return a hint where to set a name that is not a node setting, such as a topic config. None if it is unknown."""
+    """Return a hint on where to set ``name`` if it is a cluster config or a topic config, or else None."""
     from ottla.raft.metadata.config_tables import NEWEST_TABLES
 
     if (in_ms := in_milliseconds(name)) in NEWEST_TABLES.broker:

@@ -86,7 +86,7 @@ class NodeView(Protocol):
 
 
 def _by_the_table(handlers: "UserHandlers") -> Handler:
-    """Return the handler of all requests that the table of the REST API describes."""
+    """Return the handler that dispatches the requests of the REST API by the table in http/rest/routes.py."""
     from .http.rest.routes import handle
 
     return partial(handle, handlers.rest)
@@ -94,7 +94,7 @@ def _by_the_table(handlers: "UserHandlers") -> Handler:
 
 @web.middleware
 async def _refuse_dry_runs(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Middleware that refuses ``dry_run`` on a route that would ignore it. Routes in REST validate their own query."""
+    """Middleware that refuses ``dry_run`` on a route that would ignore it. REST API routes check their own query."""
     if request.method not in ("GET", "HEAD") and (resource := request.match_info.route.resource) is not None:
         is_dry = any(value.lower() not in ("false", "0") for value in request.query.getall("dry_run", ()))
         if is_dry and (request.method, resource.canonical) not in REST:
@@ -259,7 +259,7 @@ class HttpServer:
         return 0.0
 
     def _note_kafka_client(self, host: str) -> None:
-        """Log the Kafka port, at most once a minute. A Kafka client on the HTTP port reports only a bad response."""
+        """Warn, at most once a minute, that a Kafka client has come to the HTTP port, and name the Kafka port."""
         now_s = asyncio.get_running_loop().time()
         if now_s < self._quiet_until_s:
             return
@@ -304,7 +304,7 @@ class HttpServer:
     # --- Requests of other nodes --------------------------------------------------------------------------------------
 
     def _for_nodes(self, choose: Callable[[Components], Handler]) -> Handler:
-        """Return a handler that passes requests to a component. Nodes are served before this one is ready."""
+        """Return a handler for other nodes' requests. It works once the components exist, before the node is ready."""
 
         async def handle(request: web.Request) -> web.StreamResponse:
             components = self._node.components

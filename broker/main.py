@@ -126,7 +126,7 @@ def _print_status(line: str) -> None:
 
 
 def _reader_of_certificates(node: Node) -> Callable[[], None] | None:
-    """Return what SIGHUP does instead of stopping the node, or None."""
+    """Return the function with which SIGHUP reloads the certificate, or None if SIGHUP stops the node."""
     if node.certificates is None or not reads_certificates_at_hangup(node.settings):
         return None
     return node.certificates.request_reload

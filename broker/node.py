@@ -80,7 +80,7 @@ A leader queries silent members every second."""
 
 
 class CannotListen(NodeStopped):
-    """An HTTP port cannot be opened. ``setting`` is the field with its address."""
+    """An HTTP port cannot be opened. ``setting`` is the field of ``Settings`` that has the port's address."""
 
     setting = "http"
 
@@ -268,7 +268,7 @@ class Node:
             self.certificates.when_ready(self._accept_tls)
 
     def _listeners(self) -> list[Listener]:
-        """Return the addresses that this node registers beside its main one."""
+        """Return the Kafka and external HTTP listeners, which this node registers besides its main HTTP address."""
         listeners = [] if self._kafka is None else [*self._kafka.listeners]
         if self.external_http is not None:
             listeners.append(Listener(HTTP_EXTERNAL, self.external_http.port, self.external_http.host))

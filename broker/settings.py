@@ -219,7 +219,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
     @property
     def listening(self) -> dict[str, tuple[str, int]]:
-        """Host and port of each listener that is not off, by its field."""
+        """Host and port of each listener that is not off, by the name of its field in ``Settings``."""
         addresses = {
             "http": self.http_address,
             "kafka": self.kafka_address,

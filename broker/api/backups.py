@@ -117,7 +117,7 @@ def _uncommitted(log: PartitionLog, end: Offset) -> list[Uncommitted]:
 
 
 async def list_aborted(manager: ReplicaManager, request: ListAbortedRequest) -> AbortedListed:
-    """Return the aborted transactions in up to PARTS_LISTED remote parts, and where to continue. Raises ApiError."""
+    """List the aborted transactions of an offset range, and where to continue if it is too long. Raises ApiError."""
 
     def step(offset: Offset) -> tuple[list[AbortedTransaction], Offset]:
         replica = manager.require(request.topic_id, request.partition)

@@ -116,7 +116,7 @@ class RecordSampler:
         return True
 
     def note_faulty(self, source: BatchSource, partition: str, problem: str) -> None:
-        """Validate all further batches of this client. Its first wrong batch is logged."""
+        """Note that a client sent an invalid batch, so that all its further ones are validated. Logs the first."""
         client = source.host, source.client_id
         if client in self._faulty:
             del self._faulty[client]  # so that it becomes the last

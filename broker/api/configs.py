@@ -37,7 +37,7 @@ from .controller_client import ControllerClient
 
 
 def misplaced_topic_config(names: Iterable[str], tables: ConfigTables = NEWEST_TABLES) -> str | None:
-    """Return an error message for the first name that is not a topic config but is set elsewhere, or None."""
+    """Return an error message for the first name that is a cluster config or node setting, not a topic's, or None."""
     for name in names:
         if name not in tables.topic and name in tables.defaults:
             return f"{name} is the default of all topics; for one topic, set {tables.defaults[name]}"
@@ -47,7 +47,7 @@ def misplaced_topic_config(names: Iterable[str], tables: ConfigTables = NEWEST_T
 
 
 def misplaced_broker_config(names: Iterable[str], tables: ConfigTables = NEWEST_TABLES) -> str | None:
-    """Return an error message for the first name that is not a cluster config but is set elsewhere, or None."""
+    """Return an error message for the first name that belongs to topics or to a node's settings, or None."""
     defaults = {topic_name: name for name, topic_name in tables.defaults.items()}
     for name in names:
         if name in tables.broker:
@@ -100,7 +100,7 @@ _OF_VALUES = (ErrorCode.INVALID_CONFIG, ErrorCode.INVALID_REQUEST)  # the second
 
 @contextmanager
 def hint_at_level(level: int, configs: Mapping[str, str], what: ConfigResourceType) -> Iterator[None]:
-    """Add a hint to finalize the upgrade to the block's ApiError, if a higher feature level accepts ``configs``."""
+    """If the block refuses ``configs`` that a higher feature level accepts, add an upgrade hint to its ApiError."""
     try:
         yield
     except ApiError as refused:

@@ -133,7 +133,7 @@ class ConsumerReads:
     ) -> PartitionRead:
         """Read one partition, with at most ``budget`` bytes or one larger batch, and watch its replica.
 
-        Raises ReadPending, unless ``budget`` is 0.
+        Raises ReadPending if the data must first be loaded, which never happens with a ``budget`` of 0.
         """
         fetch, refused = entry.fetch, entry.session.refused
         if refused and (reason := refused.get(entry.topic)) is not None:
@@ -380,7 +380,7 @@ class LongPoll:
         self.wake()
 
     def resume(self, has_turn: bool = False) -> None:
-        """Continue after a wait, and call ``on_done`` if that completes the fetch."""
+        """Continue after a wait, and call ``on_done`` if the fetch completes. ``has_turn`` bypasses the pacer."""
         if self.is_done:
             return
         on_done, started_s = self.on_done, self._reader.now_s()

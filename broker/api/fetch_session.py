@@ -42,7 +42,7 @@ EVICTION_S = 120.0
 
 
 class SessionPartition:
-    """One partition of a session. ``encoded_request`` and ``encoded_result`` belong to the Kafka listener."""
+    """One partition of a session. The Kafka listener caches bytes in ``encoded_request`` and ``encoded_result``."""
 
     __slots__ = (
         "encoded_request",
@@ -104,7 +104,7 @@ class FetchSession:
         self._rack, self._is_committed = "", False  # how the last request has read
 
     def put(self, topic: TopicKey, fetch: FetchPartition, needs_result: bool = True) -> SessionPartition:
-        """Add or update a partition, and return its entry. It is dirty if not at the log end, or ``needs_result``."""
+        """Add or update a partition, and return it. It is dirty with ``needs_result``, or if not at the log end."""
         partitions = self.topics.get(topic)
         if partitions is None:
             partitions = self.topics[topic] = {}

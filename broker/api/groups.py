@@ -109,7 +109,7 @@ async def fetch_in_steps(
 ) -> GroupResponse:
     """Return the committed offsets that the request names, or the first error.
 
-    ``reply`` handles a request with few partitions. Commits between the steps may be seen by the later ones.
+    ``reply`` is called for STEP partitions at a time. A later call may see commits made since an earlier one.
     """
     held = offsets.partitions_of(request.group_id)
     if len(held if request.partitions is None else request.partitions) <= STEP:
@@ -145,7 +145,7 @@ async def commit_in_steps(
 
 
 def require_writer(topics: Iterable[Topic | None], writer: str) -> None:
-    """Raise ApiError if one of the topics is not mirrored by ``writer``. None, a missing topic, is skipped."""
+    """Raise ApiError if a topic's ``mirror.writer`` is not ``writer``. Missing topics, given as None, are skipped."""
     for topic in filter(None, topics):
         if (reason := writer_error(topic.name, topic.mirror_writer, writer)) is not None:
             raise ApiError(ErrorCode.POLICY_VIOLATION, reason)
@@ -200,7 +200,7 @@ class GroupsApi:
     """The handler of all requests about consumer groups.
 
     ``barrier`` returns a metadata index that covers everything committed before, and ``wait_applied`` waits until this
-    node has applied it. ``join`` sends a request to the coordinator of a transaction. ``create_topic`` creates the
+    node has applied it. ``join`` asks a transaction coordinator to add a partition. ``create_topic`` creates the
     internal topics of streams groups. ``prepare_queue`` is called before a group is initialized for workers, and raises
     ApiError.
     """
@@ -561,7 +561,7 @@ def _only_offsets(request: DirectRequest) -> bool:
 
 
 def _with_host(request: ShareGroupHeartbeatRequest) -> ShareGroupHeartbeatRequest:
-    """Add the client's address to a heartbeat that lacks it, as the SDK's do. It shows where the worker runs."""
+    """Fill in the caller's IP address if the heartbeat has none, as with the SDK. It shows where the worker runs."""
     caller = acting.get()
     return (
         request if request.client_host or caller is None else msgspec.structs.replace(request, client_host=caller.host)

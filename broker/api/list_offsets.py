@@ -198,8 +198,8 @@ async def list_offsets_when_open(
 ) -> ListOffsetsResponse:
     """Handle each query as soon as its own log is open.
 
-    The latest offset of a log that was not open yet is the one at which this broker began to lead it. A later produce
-    request may be handled before the query resumes, and a consumer that begins at that offset must get its records.
+    A query that had to wait gets, as the latest offset, the offset at which this broker began to lead. Otherwise the
+    consumer would miss the records of a later produce request that was handled before the query resumed.
     """
     opening = {
         index: query

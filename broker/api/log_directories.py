@@ -41,7 +41,7 @@ class LogDirectoriesApi:
         self._audit = audit
 
     async def describe(self) -> DescribeLogDirsResponse:
-        """Return all log directories with their logs, and with the copies of logs that move there."""
+        """Return all log directories with their logs, including the future logs of replicas that are moving in."""
         listed: defaultdict[LogManager | None, list[LogOnDisk]] = defaultdict(list)
         for replica in self._manager.replicas.values():
             log, (topic, partition) = replica.log, replica.name

@@ -65,7 +65,7 @@ class _Step:
 
 
 class _Append:
-    """One partition of a request. ``is_over`` is set when it has failed, or its end is committed."""
+    """One partition of a request. ``is_over`` is set when it has failed, or all its batches are committed."""
 
     def __init__(self, manager: ReplicaManager, writer: str, target: MirroredAppend) -> None:
         self.is_over = asyncio.Event()
@@ -136,7 +136,7 @@ class _Append:
             self._replica.unwatch(self)
 
     def result(self) -> MirroredLog:
-        """Return the result. After a success, the log start offset is raised first."""
+        """Return the partition's error code and offsets. A success first raises the log start offset as requested."""
         replica, refused = self._replica, self._refused
         if refused is None:
             try:

@@ -233,7 +233,7 @@ async def delete_records(manager: ReplicaManager, request: DeleteRecordsRequest)
 
 
 class _Trim:
-    """One partition of a DeleteRecords request. ``wanted`` is its new log start offset, or None if it has a result."""
+    """One partition of a DeleteRecords request. ``wanted`` is the new log start, or None if refused or a dry run."""
 
     def __init__(self, manager: ReplicaManager, target: DeleteRecordsPartition, validate_only: bool) -> None:
         self.wanted: Offset | None = None

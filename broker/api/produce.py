@@ -88,7 +88,7 @@ class DelayedProduce:
     """One Produce request. Call ``append`` or ``refuse`` for each of its partitions, and then ``when_done``.
 
     Only the options of ``request`` are used, not its partitions. ``allow_unknown_producer`` accepts batches of a
-    producer whose state the broker has lost (decision 18). Only ``by_node`` allows writing the audit log.
+    producer whose state the broker has lost (decision 18). The audit topic can be written only with ``by_node``.
     """
 
     __slots__ = (
@@ -280,7 +280,7 @@ class DelayedProduce:
     # --- called by replicas ------------------------------------------------------------------------------------------
 
     def committed(self, replica: Replica) -> None:
-        """Note that the high watermark passed this request's batch, or, with acks=1, that the leader has it."""
+        """Note that the high watermark passed this request's batch, or, with acks=1, that the leader has flushed it."""
         del self._waiting[replica]
         if not self._waiting and not self.deferred:
             self._finish()

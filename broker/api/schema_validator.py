@@ -92,7 +92,7 @@ class SchemaValidator:
         self._valid: dict[tuple[str, RecordPart, int | UUID], float] = {}
 
     def knows(self, replica: Replica, named: list[SchemaIdentifier]) -> bool:
-        """Return whether all these schemas were found for the topic recently."""
+        """Return whether the registry has recently confirmed all these schemas for the replica's topic."""
         now_s = self._now_s()
         return all(
             each.schema is not None and self._valid.get((replica.topic_id, each.what, each.schema), 0.0) > now_s
@@ -148,7 +148,7 @@ class SchemaValidator:
 
 
 def _fits(subject: str, topic: str, what: RecordPart, strategy: str) -> bool:
-    """Return whether a record of the topic may have a schema of this subject."""
+    """Return whether the subject name ``strategy`` allows this subject for the topic's key or value (``what``)."""
     if strategy == BY_RECORD:
         return True  # the subject has the name of the record, whatever that is
     return subject.startswith(f"{topic}-") if strategy == BY_BOTH else subject == f"{topic}-{what}"

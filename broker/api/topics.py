@@ -181,7 +181,7 @@ class ReplicaLimit:
             self._decided.set()
 
     def check_sum(self, partitions: int, replicas: int) -> None:
-        """Raise ApiError if there is no room for so many new partitions, whose replicas are spread evenly."""
+        """Raise ApiError if new partitions exceed the cluster's limit or, spread evenly, this node's replica limit."""
         limit = partitions_max(self._controller.level)
         if self._machine.replicas.partition_count + partitions > limit:
             raise ApiError(ErrorCode.POLICY_VIOLATION, f"a cluster has at most {limit} partitions")

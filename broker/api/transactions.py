@@ -105,7 +105,7 @@ class TransactionsApi:
         return AddPartitionsResponse(await self._coordinator.handle(request.request))
 
     def _append(self, replica: Replica, requested: PartitionMarker) -> Offset:
-        """Append a marker, and return the log's end. In `__consumer_offsets` the group coordinator replays it too."""
+        """Append a marker, and return the log end offset. For `__consumer_offsets` the group coordinator does it."""
         log = self._groups.context_at(requested.partition) if requested.topic == INTERNAL_TOPIC else replica
         return log.append_marker(requested.marker, raises_epoch=requested.raises_epoch)
 
@@ -173,7 +173,7 @@ BLOCK_SIZE = 1_000
 
 
 class ProducerIdManager:
-    """Gives every producer a unique id. The rest of a block is lost when the node restarts."""
+    """Hands out unique producer ids from blocks that the quorum allocates. A restart loses the rest of a block."""
 
     def __init__(self, channel: ControllerChannel, timeout_s: float) -> None:
         self._channel = channel

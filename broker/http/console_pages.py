@@ -87,7 +87,7 @@ class ConsolePages:
 
 
 def version_of(found: "dict[str, _File]") -> str:
-    """Return a hash of all files."""
+    """Return a hash of the names and contents of the console's files, which is their version in URLs."""
     digest = hashlib.sha256()
     for name, file in sorted(found.items()):
         digest.update(f"{name}\0{len(file.content)}\0".encode() + file.content)

@@ -167,7 +167,7 @@ class EventStream:
             await self._write(bytes(block))
 
     def _id_line(self) -> bytes:
-        """Return the field with the id of the current positions, or nothing if the stream has no id."""
+        """Return the event's ``id:`` line, which encodes the current positions, or b"" if the stream has no ids."""
         if self._one and self._positions:
             [(number, position)] = self._positions.items()
             return f"id: {id_of_partition(self._topic_id, number, position, states=self._states)}\n".encode()

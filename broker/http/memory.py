@@ -64,7 +64,7 @@ class RequestMemory:
         self.handler = budget.reservation("handlers")
 
     async def reserve(self, size: int, reservation: Reservation | None = None) -> None:
-        """Wait for ``size`` bytes, by default for the handler. Raises MemoryLimitReached and ConnectionError."""
+        """Wait to reserve ``size`` bytes, by default in ``handler``. Raises MemoryLimitReached and ConnectionError."""
         try:
             with waiting_as("queue"):
                 async with asyncio.timeout(WAIT_S):
@@ -92,7 +92,7 @@ class RequestMemory:
             raise _NeedsMore(size)
 
     def refusal(self) -> MemoryLimitReached:
-        """Count a refusal, and return its error."""
+        """Count a request that is refused for lack of memory, and return the error to raise."""
         self.budget.refusals += 1
         return MemoryLimitReached(
             f"other clients use the memory that inflight.bytes.max allows, {self.budget.limit} bytes.",
@@ -197,7 +197,7 @@ def _check_size(size: int, bytes_max: int) -> None:
 
 
 async def _receive(memory: RequestMemory, bytes_max: int, reservations: ExitStack) -> bytes:
-    """Read the body as it was sent. Without a known length, each larger size class is reserved when it is reached."""
+    """Read the body without decompressing it. If its length is unknown, memory is reserved in steps as it grows."""
     request, size, reserved = memory.request, 0, FREE_BYTES
     chunks: list[bytes] = []
     held: list[Reservation] = []

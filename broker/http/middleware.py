@@ -109,7 +109,7 @@ async def may_send(size: int) -> bool:
 async def within_quota(
     api: Api, caller: Caller, request: web.Request, reply: Callable[[], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
-    """Handle a request within the caller's byte quota. If refused, it keeps its place in the queue for a retry."""
+    """Call ``reply`` within the caller's byte quota. A refused caller keeps its place in the quota's queue to retry."""
     resource = request.match_info.route.resource
     name = None if resource is None else _QUOTAS.get((request.method, resource.canonical))
     if name is None or caller.is_node or not api.meter.is_set:
@@ -141,7 +141,7 @@ async def _read(gate: QuotaGate, reply: Callable[[], Awaitable[web.StreamRespons
 async def _change(
     gate: QuotaGate, request: web.Request, reply: Callable[[], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse | None:
-    """Handle a write or a lease, or return None if it exceeds the quota. The actual size is charged afterwards."""
+    """Handle a write or a lease of jobs, or return None if over the quota. The actual size is charged afterwards."""
     writes = gate.name == PRODUCE
     if not await _reserve(gate, (writes and request.content_length) or gate.advance_bytes() or 0):
         return None

@@ -11,7 +11,7 @@ from ottla.raft.metadata.image import Operation, ResourceType
 
 
 class RouteProtection(Enum):
-    """The protection of a path that needs no permission for the cluster."""
+    """How a route is protected if it needs no ACL permission on the cluster resource."""
 
     PUBLIC = auto()  # no permission is needed
     PROOF = auto()  # the handler demands a proof that the other side knows the cluster's secret

@@ -132,7 +132,7 @@ def position(result: SendResult) -> dict[str, Any]:
 
 
 def refuse_other_types(request: web.Request) -> web.Response | None:
-    """Return an error response unless the body is JSON. Other types could come from pages of any origin."""
+    """Return an error unless the content type is JSON. Browsers let any site send other types without a preflight."""
     if request.content_type in JSON_TYPES:
         return None
     return problem(

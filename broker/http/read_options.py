@@ -178,7 +178,7 @@ class BadEventId(ValueError):
 
 
 def id_of_partition(topic_id: str, partition: int, position: EventPosition, *, states: bool = True) -> str:
-    """Return the id of an event in a stream of one partition. With ``states``, it may have the leader epoch."""
+    """Return the event id for a stream of one partition. With ``states``, the id may include the leader epoch."""
     state = _state(position) if states else 0
     return f"{partition}:{position.offset - 1}:{_check(topic_id).hex()}{f'.{state}' if state else ''}"
 

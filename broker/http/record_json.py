@@ -174,7 +174,7 @@ def _kind(data: Data) -> str:
 
 
 def key_bytes(data: Data | None) -> bytes | None:
-    """Return the bytes of a key. Spaces in JSON are left out, so that equal keys have one partition."""
+    """Return the bytes of a key. JSON is compacted, so that its spacing does not affect the key's partition."""
     key = value_bytes(data)
     return key if key is None or data is None or _kind(data) != "JSON" else compact(key)
 

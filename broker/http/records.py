@@ -45,7 +45,7 @@ BATCH_BYTES = 2 << 20
 
 
 async def send_value(client: Client, request: web.Request, isolation: str) -> web.StreamResponse:
-    """Return one record's value as a file, which a browser saves and never shows. One with a schema becomes JSON."""
+    """Respond with one record's value as a file to download. A value that has a schema is converted to JSON."""
     named = request.match_info
     try:
         partition = whole(named["partition"], "partition", PARTITION_MAX)

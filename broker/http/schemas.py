@@ -22,7 +22,7 @@ CONTENT_TYPE = "application/vnd.schemaregistry.v1+json"
 class SchemaHandlers:
     """The handlers of the schema registry. ``client`` returns a client that sends requests in the caller's name.
 
-    ``known`` returns the response if this node has it cached. It is used only in the security mode ``open``.
+    ``known`` returns this node's cached response to a request, or None. It is used only in security mode ``open``.
     """
 
     def __init__(

@@ -59,7 +59,7 @@ class _Wanted(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class NodeNames(NamedTuple):
-    """The host names of all nodes. ``silent`` has the IP addresses of nodes whose certificates have not been seen."""
+    """The host names of all nodes. ``silent`` has the IP addresses of nodes whose certificates' names are unknown."""
 
     names: Collection[str]
     silent: Collection[str] = ()

@@ -59,7 +59,7 @@ async def handle_authorized(
 
 
 class _Revoked(Exception):
-    """A request that waits may not be authorized any more."""
+    """A waiting request may have lost a permission, so that it must be restarted and authorized again."""
 
 
 def _still_granted(caller: KafkaClient, was_checked: bool) -> None:
@@ -80,7 +80,7 @@ async def _handle_in_mode(
 async def handle_permitted(
     view: BrokerView, caller: KafkaClient, key: ApiKey, request: KafkaMessage, handle: HandleRequest
 ) -> HandlerResponse:
-    """Pass the allowed part to ``handle``, and refuse the rest. Raises ApiError if nothing is allowed."""
+    """Pass the authorized part of a request to ``handle``, and refuse the rest. Raises ApiError to refuse all of it."""
     if key in _RESPONSES:
         return await _RESPONSES[key](view, caller, request, handle)
     needs = PERMISSIONS[key]
@@ -129,7 +129,7 @@ def _of_producer_id(
 def _of_streams_member(
     view: BrokerView, caller: KafkaClient, request: requests.StreamsGroupHeartbeat
 ) -> Sequence[KafkaPermission]:
-    """Raise ApiError unless the client may describe the topology's topics, and create the missing internal ones."""
+    """Raise ApiError unless the client may describe the topology's topics and may create missing internal topics."""
     for part in () if request.topology is None else request.topology.subtopologies:
         internal = [topic.name for topic in (*part.repartition_source_topics, *part.state_changelog_topics)]
         for name in (*part.source_topics, *internal):
@@ -143,7 +143,7 @@ def _of_streams_member(
 def _of_dead_letters(
     view: BrokerView, caller: KafkaClient, request: requests.AlterConfigs | requests.IncrementalAlterConfigs
 ) -> Sequence[KafkaPermission]:
-    """Check the dead-letter topics that a request names for groups. Nodes write them on the client's behalf."""
+    """Raise ApiError unless the client may write, and if need be create, the dead-letter topics set for groups."""
     configs = (config for each in request.resources if each.resource_type == GROUP for config in each.configs)
     for name in filter(None, ((config.value or "").strip() for config in configs if config.name == TOPIC_CONFIG)):
         require(caller, "write", "topic", name)
@@ -240,7 +240,7 @@ async def _share_offsets(
 
 
 def _split(view: BrokerView, caller: KafkaClient, group: KafkaMessage) -> tuple[KafkaMessage, list[KafkaMessage]]:
-    """Return a group's part of the request without the topics that the client may not see, and those topics."""
+    """Return a group's part of the request with only the authorized topics, and the list of the refused topics."""
     if group.topics is None:
         return group, []
     allowed: list[KafkaMessage] = []

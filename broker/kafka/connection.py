@@ -137,7 +137,7 @@ class ResponseWriter:
         self._count_unsent(-unread)
 
     def close(self) -> None:
-        """Stop counting and watching, because the connection is lost."""
+        """Release the unsent response's memory and stop the send timeout, because the connection is lost."""
         self._parts.close()
         self._on_drained = lambda: None  # without cycles, the connection's objects are freed at once
         self._release()
@@ -206,7 +206,7 @@ class _Request(RequestTiming):
     outcome: ResponseBuffers | Exception | None  # once it is done
 
     def respond(self, outcome: ResponseBuffers | Exception | None) -> None:
-        """Complete a request without a task. ``outcome`` is the response, an error that closes, or None (acks=0)."""
+        """Complete a taskless request with a response, an exception that closes the connection, or None for acks=0."""
         self.is_done, self.outcome, self.handler = True, outcome, None
         assert self.connection is not None
         self.connection.completed(self)
@@ -462,7 +462,7 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
         self._advance()
 
     def completed(self, request: _Request) -> None:
-        """Send the response to a request without a task, now or in its turn."""
+        """Note that a taskless request is done. Its response is sent once those of all earlier requests are."""
         request.ready_s = self._now_s()
         if self._is_beginning:
             return
@@ -496,7 +496,7 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
         return has_sent
 
     def _send(self, request: _Request) -> None:
-        """Write a response and count its errors. The request is finished once the transport has drained."""
+        """Write a response and count its errors. The request's timing ends once the transport has drained."""
         outcome, request.outcome = request.outcome, None
         if outcome is None:
             request.finish(request.ready_s)

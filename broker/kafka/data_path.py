@@ -89,7 +89,7 @@ class DataPath:
     def wait_for_quota(
         self, caller: KafkaClient, size: int, timeout_ms: int, on_end: Callable[[bool], None]
     ) -> ProduceWait:
-        """Let a Produce that ``begin`` has declined wait for its quota. ``size`` is the bytes buffered meanwhile."""
+        """Start the quota wait of a Produce that ``begin`` has declined. The wait holds ``size`` bytes in memory."""
         return ProduceWait(self._view, caller.gates[PRODUCE], size, timeout_ms, on_end)
 
     def _begin_commit(

@@ -78,7 +78,7 @@ def _without_refused(
 
 
 def _resource(view: BrokerView, element: Any, need: PerElement) -> tuple[ResourceType, str | None]:
-    """Return the type and the name of the resource. The name is None if no topic has the given id."""
+    """Return the type and name of the resource that a request's element names. The name is None for an unknown id."""
     if isinstance(element, str):
         assert need.resource != "config"
         return need.resource, element

@@ -32,7 +32,7 @@ def allowed_operations(caller: KafkaClient, resource: ResourceType, name: str, p
 
 
 def _of_new_topics(caller: KafkaClient, response: ResponseFields) -> ResponseFields:
-    """Remove the settings of new topics, unless the client may read them."""
+    """Hide a created topic's configs, partition count and replication factor, unless the client may read configs."""
     hidden = {"topic_config_error_code": _TOPIC_REFUSED, "configs": [], "num_partitions": -1, "replication_factor": -1}
 
     def shown(topic: ResponseFields) -> ResponseFields:

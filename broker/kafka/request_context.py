@@ -174,7 +174,7 @@ IDS_MAX = 100_000
 
 
 class EndTxnFence:
-    """Remembers for each transactional id the newest connection over which partitions were added."""
+    """Detects a stale EndTxn, by remembering the newest connection that added partitions for each transactional id."""
 
     def __init__(self) -> None:
         self._newest: dict[str, int] = {}
@@ -214,7 +214,7 @@ class ShareSession:
 
 
 class ShareSessions:
-    """The sessions of all clients of this node."""
+    """Opens and closes the share sessions (KIP-932) of this node's clients, and limits their total number."""
 
     def __init__(self) -> None:
         self._count = 0
@@ -317,7 +317,7 @@ class BrokerView:
     async def call(self, request: Request, reply: type[ResponseT], *, checked: bool = False) -> ResponseT:
         """Send a request to the common request API and return the response. Raises ApiError.
 
-        ``checked`` first checks the limits of the request's fields, as the decoder of the HTTP streams does.
+        ``reply`` is the response's type. ``checked`` first checks the fields' limits, as the SDK streams' decoder does.
         """
         if checked:
             check_bounds(request)

@@ -71,7 +71,7 @@ def _prepare(key: ApiKey, version: int) -> None:
 async def handle_uncached(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage, run_in_executor: RunInExecutor
 ) -> ResponseBuffers:
-    """Run a request's handler, and encode the response. Raises CloseConnection if it has no field for a refusal."""
+    """Run a request's handler, and encode the response. Raises CloseConnection for an error that it cannot encode."""
     try:
         response = await _handlers()[header.key](view, caller, header, request)
     except ApiError as refused:

@@ -56,8 +56,8 @@ REACTIONS: Mapping[SaslState, Mapping[ApiKey | None, SaslAction]] = {
 class SaslSession:
     """The login of one connection.
 
-    ``login`` is the last successful one, also while the client logs in again. After ``ends_at_s`` only a new login is
-    possible.
+    ``login`` is the last successful login, also while the client reauthenticates. After ``ends_at_s`` the client must
+    reauthenticate before any other request.
     """
 
     __slots__ = ("_mechanism", "_state", "ends_at_s", "exchange", "has_bare_tokens", "login")

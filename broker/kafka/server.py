@@ -253,7 +253,7 @@ class KafkaServer:
                     log.exception("kafka.sweep.failed")
 
     def _stranded(self, now_s: float) -> list[KafkaConnection]:
-        """Return the connections that an isolated node closes now."""
+        """If this node is isolated, return the connections to close: those that fetched nothing for ISOLATED_S."""
         assert self._components is not None
         if not self._components.is_isolated():
             self._idle_since_s = {}

@@ -94,7 +94,7 @@ async def timed(view: BrokerView, caller: KafkaClient, response: Callable[[], Co
 
 
 def check_mutations(view: BrokerView, caller: KafkaClient, header: RequestHeader) -> None:
-    """Raise ApiError if the client is over its quota of partition changes, and its version knows the error."""
+    """Raise ApiError if the client is over its partition mutation quota, unless the request's version is too old."""
     if charge(view, caller, MUTATIONS, 0) and header.version >= _KNOW_THE_ERROR[header.key]:
         raise ApiError(
             ErrorCode.THROTTLING_QUOTA_EXCEEDED, f"the quota {MUTATIONS} is used up; try again in {caller.pause_ms} ms"

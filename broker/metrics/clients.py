@@ -29,7 +29,7 @@ _NO_LETTER = re.compile(r"[^a-zA-Z0-9_]")
 
 
 class DataPoint(NamedTuple):
-    """A number with its name and its attributes."""
+    """One value of a metric that a client has reported, with the metric's name and its attributes (labels)."""
 
     name: str
     attributes: tuple[tuple[str, str], ...]
@@ -54,7 +54,7 @@ class ClientTelemetry:
         self._count = 0
 
     def put(self, reporter: Reporter, points: list[DataPoint]) -> None:
-        """Keep a report instead of the client's last one."""
+        """Store a client's report in place of its previous one. Beyond the limits, the oldest reports are dropped."""
         self.forget(reporter.instance)
         self._reports[reporter.instance] = self._now_s(), reporter, points
         self._count += len(points)

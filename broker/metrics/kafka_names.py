@@ -337,7 +337,7 @@ def add_node(
 
 
 class RequestLines:
-    """Adds the metrics of Kafka's RequestMetrics. The SDK's requests count with Kafka's of the same name."""
+    """Adds Kafka's RequestMetrics to a page. An SDK request is counted as the Kafka request of the same name."""
 
     def __init__(self, metrics: RequestMetrics) -> None:
         self._metrics = metrics
@@ -346,7 +346,7 @@ class RequestLines:
         self._newer_s = metrics.now_s()
 
     def add(self, page: MetricsPage, local: BrokerId) -> Steps:
-        """Add the lines of this node."""
+        """Add this node's request counts, latency quantiles and error counts to ``page``."""
         self._metrics.flush()
         buckets, errors = self._sums()
         if (now_s := self._metrics.now_s()) - self._newer_s >= WINDOW_S:

@@ -25,7 +25,7 @@ log = structlog.get_logger(__name__)
 
 
 def _is_ours(record: logging.LogRecord) -> bool:
-    """Return whether a log record of the HTTP server is worth a line.
+    """Return whether to keep a log record of the HTTP server. Those about malformed HTTP are dropped.
 
     Bytes that are no HTTP are the sender's fault. The sender gets a 400, and must not fill the log with tracebacks.
     """

@@ -75,7 +75,7 @@ class Metrics:
         return sum(sum(taken.counts) for taken in self._request_seconds.values())
 
     def counts_of(self, api: str) -> list[int]:
-        """Return the latency histogram of ``api`` requests: a count for each bucket of BUCKETS_S, and one for more."""
+        """Return the latency histogram of ``api`` requests: a count per bucket of BUCKETS_S, then the overflow."""
         self.by_request.flush()
         taken = self._request_seconds.get(api)
         return [0] * (len(BUCKETS_S) + 1) if taken is None else taken.counts
@@ -204,7 +204,7 @@ class ClusterCollector:
 
 
 def _balance_metrics(balance: BalanceDescription) -> Iterator[Metric]:
-    """Yield the metrics of automatic moves. Every value of a label has a sample, so that series have no gaps."""
+    """Yield the metrics of automatic replica moves (``auto.balance``). Zeros are included, so series have no gaps."""
     families: tuple[tuple[str, str, str, Iterable[str], Mapping[str, int]], ...] = (
         ("mode", "1 for the value of auto.balance", "mode", ("off", "repair", "balance"), {balance.mode: 1}),
         ("paused", "1 if no automatic move starts for this reason", "reason", PAUSES, {balance.paused: 1}),
@@ -246,7 +246,7 @@ class ExpiryCollector:
         self._clock = clock
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the metrics. One that is unknown has no sample, since a zero would raise an alert."""
+        """Yield the metrics. A metric whose value is unknown has no sample, since a zero would raise an alert."""
         expires_ms = self._expires_ms()
         left_s = None if expires_ms is None else (expires_ms - self._clock.now_ms()) / 1000
         yield GaugeMetricFamily("ottla_tls_expires_seconds", "Time until this node's certificate expires", left_s)

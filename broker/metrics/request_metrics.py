@@ -79,7 +79,7 @@ def _can_hold_error(annotation: Any) -> bool:
 
 
 class RequestResources(NamedTuple):
-    """The topics and groups of a request, in its order."""
+    """The topics and groups that a request names, in the order in which it names them."""
 
     topics: list[str]
     groups: list[str]
@@ -152,7 +152,7 @@ NAMES_LOGGED_MAX = 5
 
 
 class ProtocolMetrics(dict[Any, ApiMetrics]):
-    """The metrics of one protocol, by its own keys for the types of requests. ``name_of`` returns a key's label."""
+    """Maps one protocol's request types, such as API keys, to their metrics. ``name_of`` returns a type's label."""
 
     def __init__(self, owner: "RequestMetrics", protocol: str, name_of: Callable[[Any], str]) -> None:
         self._owner = owner
@@ -187,7 +187,7 @@ class RequestMetrics:
         return self.apis[protocol, api]
 
     def note_slow(self, timing: RequestTiming, phases_s: Sequence[float]) -> None:
-        """Count a slow request, and log it unless too many were logged. The next line counts the suppressed ones."""
+        """Count a slow request, and log it within a rate limit. Each log line says how many were skipped before it."""
         metrics, client, now_s = timing.metrics, timing.client, self.now_s()
         metrics.slow += 1
         self._lines_left = min(SLOW_LINES_BURST, self._lines_left + (now_s - self._refilled_s) * SLOW_LINES_PER_S)

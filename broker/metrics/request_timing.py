@@ -204,7 +204,7 @@ class ApiMetrics:
 
 
 class _Steps(Generic[T]):
-    """Makes a generator awaitable. ``types.coroutine`` does that only for one that is interpreted."""
+    """Makes a generator awaitable. ``types.coroutine`` cannot do that for a generator in the compiled build."""
 
     def __init__(self, steps: Generator[Any, Any, T]) -> None:
         self._steps = steps
@@ -272,7 +272,7 @@ class RequestTiming:
             self.waited_s += step_s - self.ready_s
 
     def finish(self, sent_s: float) -> None:
-        """Record the request. Every request comes here, so this only notes its times; see ``ApiMetrics.flush``."""
+        """Record a request whose response was sent at ``sent_s``. ``ApiMetrics.flush`` updates the histograms later."""
         metrics, total_s = self.metrics, sent_s - self.received_s
         if total_s <= FAST_S:
             metrics.fast += 1

@@ -128,7 +128,7 @@ class MetricsHistory:
             before_s = now_s
 
     def note(self, seconds: float) -> None:
-        """Record the changes of the last ``seconds``."""
+        """Add a sample to each series, with the counters' growth per second since the last sample, ``seconds`` ago."""
         grown, slot = self._grown(), self._next
         for name in self._topics.keys() - self._traffic.keys():
             del self._topics[name]

@@ -136,10 +136,10 @@ class ConnectionLimiter:
         _abort(protocol)
 
     def _ensure_capacity(self) -> bool:
-        """Return whether there is capacity for another connection. If necessary, evict pending ones.
+        """Return whether there is room for another connection, after evicting some that are not yet admitted.
 
-        It evicts the oldest of the address with the most pending connections. So a client that opens many disturbs no
-        node at another address, and a node at the same address has time to authenticate.
+        A full port closes the oldest such connections of the address with the most of them. So a client that opens many
+        disturbs no node at another address, and a node at the same address has time to authenticate.
         """
         connections = self._forget_closed()
         if len(connections) - len(self._nodes) < self._connections_max + RESERVED_FOR_NODES:
@@ -200,7 +200,7 @@ class ConnectionLimiter:
 
 
 class HttpPortLimits(ClientPortLimits):
-    """Applies the budgets to an HTTP port, which must accept nodes even if clients have used up their descriptors."""
+    """Applies the node's budgets to an HTTP port, which keeps file descriptors in reserve for other nodes."""
 
     def __init__(self, budgets: Budgets, guard: Callable[[], ConnectionLimiter | None]) -> None:
         super().__init__(budgets)
@@ -266,7 +266,7 @@ def _over_quota(wait_s: float) -> web.Response:
 
 
 def limiter_middleware(guard: Callable[[], ConnectionLimiter | None]) -> Middleware:
-    """Return the middleware that reports each request to the guard, and refuses requests above the limits."""
+    """Return the middleware that reports each request to the ConnectionLimiter, and refuses those above its limits."""
 
     @web.middleware
     async def middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -290,7 +290,7 @@ UNREAD_BODY_BYTES = 8 << 10
 
 
 class HttpListener:
-    """An HTTP port. Its limiter, ``guard``, is None until it is open, and gets ``on_kafka`` and ``over_quota_s``."""
+    """An HTTP port. ``open`` creates ``guard``, the ConnectionLimiter, with ``on_kafka`` and ``over_quota_s``."""
 
     def __init__(
         self,

@@ -564,7 +564,7 @@ class SdkConnection:
         return True
 
     async def _drain(self, size: int) -> bool:
-        """Wait until the client has read a response that has ``size`` bytes in memory."""
+        """Wait until the client has read a response that holds ``size`` bytes. Returns False if the stream ends."""
         self._sending += 1
         self._watchdog.guard()
         try:

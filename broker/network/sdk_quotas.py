@@ -62,7 +62,7 @@ class ClientQuota:
 
     @property
     def limits_produce(self) -> bool:
-        """Whether a Produce may have to wait: for a quota, or behind others although their quota was just removed."""
+        """Whether a Produce may have to wait: for a quota, or behind requests that waited for a quota now removed."""
         return (self._api.meter.is_set and not self._is_exempt) or (
             self._produces is not None and self._produces.has_waiting
         )
@@ -95,7 +95,7 @@ class ClientQuota:
             gate.close()
 
     async def handle(self, request: Request, begin: Begin) -> ApiResponse:
-        """Handle a request other than Produce within the client's quotas. ``begin`` may get a smaller request."""
+        """Pass a request other than Produce to ``begin``, within the client's quotas, which may lower its limits."""
         wait_s = self.use(MUTATIONS, 0) if type(request) in _MUTATING else 0.0
         if type(request) not in _OF_GROUPS:  # a member whose requests wait would lose its partitions
             wait_s = max(wait_s, self.use(REQUESTS, 0))
@@ -125,7 +125,7 @@ class ClientQuota:
         return await begin(replace(request, max_bytes=gate.fetch_bytes_max(request.max_bytes)))
 
     async def _take(self, request: TakeJobsRequest, begin: Begin, wait_s: float) -> ApiResponse:
-        """Handle a request for jobs. Acquired jobs must be sent, so it reserves quota first and is charged later."""
+        """Handle a request for jobs. Acquired jobs must be sent, so quota is reserved first and charged afterwards."""
         gate = self.gate(TakeJobsRequest)
         if not request.count or (size := gate.advance_bytes()) is None:
             return await begin(request)

@@ -112,7 +112,7 @@ class AccessControl:
     def obstacle(
         self, sender: AuthenticatedClient, operation: Operation, resource_type: ResourceType, name: str
     ) -> str:
-        """Return why a request was refused: a deny entry, or grants only for other hosts. Empty for a missing grant."""
+        """Return why a request was refused: a deny entry, or grants only for other hosts. "" if there is no grant."""
         principal, roles, decide = sender.principal, sender.roles, self._authorizer.decide
         decided = decide(principal, sender.host, operation, resource_type, name, roles)
         if decided.entry is not None and not decided.allowed:
@@ -274,7 +274,7 @@ class Caller:
         return self.host if self._access.names_hosts else ""
 
     def note_refusal(self, error: OttlaError) -> None:
-        """Audit another node's refusal of this client's request. That node cannot, since it lacks the address."""
+        """Audit another node's refusal of this client's request, if that node was not told the client's IP address."""
         found = refused_permission(str(error.args[0])) if error.args else ("", "")
         if self.relevant_host or not self.is_checked or not found[0]:
             return

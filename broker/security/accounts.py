@@ -122,7 +122,7 @@ class Accounts:
         return found
 
     def is_valid(self, login: Authentication) -> bool:
-        """Return whether neither the user nor the token has changed since the login."""
+        """Return whether a login still holds after changes of users and tokens. Its expiry time is not checked."""
         security = self.security
         user = security.users.get(login.user)
         if login.version in (CERTIFIED, ISSUED):
@@ -146,7 +146,7 @@ def check_authzid(authzid: str, user: str) -> None:
 
 
 class AccountsAndOwner(Accounts):
-    """All users, and the owner of the cluster's secret if there is one."""
+    """All users, plus the login SECRET_OWNER, whose password is the cluster's secret, if there is a secret."""
 
     def __init__(self, security: Callable[[], Security], key: bytes, secret: bytes | None) -> None:
         super().__init__(security, key)

@@ -38,7 +38,7 @@ class AuditLine(NamedTuple):
 
 
 class Audit:
-    """The lines that wait to be written. ``now_ms`` is the time of day.
+    """The audit log's lines that wait to be written. ``now_ms`` is the time of day.
 
     ``with_data`` also notes who reads and writes which topics.
     """
@@ -53,7 +53,7 @@ class Audit:
         self.dropped = 0
 
     def refused(self, sender: TrialSender, lack: MissingPermission, reason: Callable[[], str]) -> None:
-        """Note a refused request. ``reason`` returns the entry that decided, if there is one."""
+        """Note a request refused for the permission ``lack``. ``reason`` returns the deciding ACL entry, or ""."""
         if self._is_first_in_interval("refused", sender, lack):
             self._add(sender, lack.operation, resource_of(lack), "refused", reason())
 

@@ -73,9 +73,9 @@ class _Entries:
 
 
 class Authorizer:
-    """An index of the entries by principal, host and pattern, so that a decision never scans all of them.
+    """An index of the ACL entries by principal, host and pattern, so that a decision never scans all of them.
 
-    ``allow_if_none`` allows operations on resources that no entry covers, whoever it is for, as
+    ``allow_if_none`` allows operations on resources that no entry of any principal covers, as
     ``allow.everyone.if.no.acl.found`` does in Kafka.
     """
 

@@ -77,7 +77,7 @@ class _FairQueue:
         self._serve()
 
     def wait_s(self, gate: "QuotaGate") -> float:
-        """Estimate the seconds until a gate gets its bytes, assuming that each gate before it wants as many."""
+        """Estimate the seconds until ``gate`` gets its bytes, assuming that each gate ahead wants the same amount."""
         assert gate.place is not None
         first_s = self.allowance.wait_s(self.places[0][2].wanted, self.limit, self._now_s())
         return first_s + bisect_left(self.places, gate.place) * gate.wanted / self.limit
@@ -235,7 +235,7 @@ class QuotaGate:
         return is_reserved
 
     def spend(self, size: int) -> None:
-        """Subtract transferred bytes from the credit. The rest is taken from the allowance, or queues the gate."""
+        """Subtract sent or received bytes from the credit. The allowance pays any shortfall, or the gate is queued."""
         self.credit -= size
         if self.credit < 0:
             self.reserve(0)
@@ -274,7 +274,7 @@ class QuotaGate:
             await wait_at_most(timeout_s, paid.wait())
 
     async def reserve_within(self, size: int, timeout_s: float) -> bool:
-        """Return whether ``size`` bytes are reserved after at most ``timeout_s``. Other tasks may use the gate too."""
+        """Try for up to ``timeout_s`` to reserve ``size`` bytes. Returns whether it did. Tasks may share the gate."""
         until_s = self._gates.now_s() + timeout_s
         while not self.reserve(size):
             if (left_s := until_s - self._gates.now_s()) < _TIMER_S_MIN:

@@ -38,7 +38,7 @@ class Allowance:
         return self._usable
 
     def wait_s(self, amount: float, limit: float, now_s: float) -> float:
-        """Return after how many seconds an amount may be paid."""
+        """Return the seconds until the bucket can pay ``amount``, or 0 if it can pay now."""
         usable = self.balance(limit, now_s)
         if amount > limit * (BURST_S + DEBT_S):
             return (limit * BURST_S - self._left) / limit
@@ -68,7 +68,7 @@ class Allowance:
 
 
 class AppliedQuota(NamedTuple):
-    """A limit, and the user and client id that it is for. Clients with the same ones share the allowance."""
+    """A quota's limit. Clients that resolve to the same ``user`` and ``client`` share one token bucket."""
 
     limit: float
     user: str | None
@@ -102,7 +102,7 @@ def _candidates(user: str, client: str) -> tuple[tuple[QuotaEntity, bool, bool],
 
 
 def quota_of_address(quotas: Quotas, name: str, address: str) -> float | None:
-    """Return the limit for an IP address, or the one for each address without its own."""
+    """Return an IP address's limit for the quota ``name``, or else the default for all addresses, or else None."""
     for each in (address, ANY):
         limit = quotas.get((("ip", each),), {}).get(name)
         if limit is not None:
@@ -136,7 +136,7 @@ class QuotaManager:
         self.counts_mutations = False  # one limits the creation and deletion of partitions
 
     def change(self, quotas: Quotas) -> None:
-        """Follow the cluster's quotas. After a change, what clients have used before does not count."""
+        """Adopt the cluster's current quotas. If they have changed, all clients' past usage is forgotten."""
         if quotas is not self._quotas:
             self._quotas = quotas
             self._found.clear()
@@ -193,7 +193,7 @@ T = TypeVar("T")
 
 
 class CpuTime(Generic[T]):
-    """Awaits ``work``. Afterwards ``spent_s`` has the time of its steps, without what it has waited for.
+    """Awaits the coroutine ``work``, and sums in ``spent_s`` the time that it runs, excluding its waits.
 
     ``now_s`` is CPU time of this thread.
     """

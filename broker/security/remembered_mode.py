@@ -20,7 +20,7 @@ class RememberedMode:
     """The security mode as stored on disk.
 
     ``newest`` returns the metadata's security state, or None until this node has applied what was committed. Until
-    then, ``presumed`` replaces the stored mode: a new node has none.
+    then, ``presumed``, if set, overrides the stored mode, which a new node lacks.
     """
 
     presumed: Mode | None = None

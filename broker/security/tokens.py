@@ -79,7 +79,7 @@ def _read(message: bytes) -> tuple[str, bytes]:
 
 
 def login_by_token(accounts: Accounts, token: bytes, now_ms: int) -> Authentication | None:
-    """Return the login with a token, which is 32 bytes in URL-safe base64. None if the token is not valid."""
+    """Return the login of a token's user, or None if the token is invalid. A token is 32 bytes in URL-safe base64."""
     try:
         raw = urlsafe_b64decode(token.rstrip(b"=") + b"=")
     except ValueError:

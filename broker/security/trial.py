@@ -62,7 +62,7 @@ class Occurrences(NamedTuple):
 
 
 class Trial:
-    """Remembers the refusals until they are cleared, or the client logs in. ``now_ms`` is the time of day."""
+    """Remembers what mode ``on`` would refuse, until cleared or the client logs in. ``now_ms`` is the time of day."""
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms

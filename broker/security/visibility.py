@@ -28,7 +28,7 @@ ALL_NAMES = ("", True)
 
 
 class Visibility(NamedTuple):
-    """The topics that one of ``allowed`` covers, and none of ``denied``."""
+    """The topics that match a name pattern in ``allowed``, and no pattern in ``denied``."""
 
     allowed: NamePatterns
     denied: NamePatterns = frozenset()

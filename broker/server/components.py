@@ -109,7 +109,7 @@ REQUEST_TIMEOUT_S = 3.0
 def make_group_metrics(
     manager: ReplicaManager, groups: GroupsApi, coordinator: GroupCoordinator, sdk: SdkHandlers
 ) -> GroupMetrics:
-    """Create the metrics. The SDK is only loaded for partitions that another node leads, and for repartition topics."""
+    """Create the groups' lag metrics. They load the SDK only for other nodes' partitions and repartition topics."""
 
     async def request_offsets(leader: BrokerId, request: ListOffsetsRequest) -> Sequence[OffsetResult]:
         if leader == manager.local:
@@ -326,7 +326,7 @@ class Components(QuorumComponents):
         )
 
     def restore_ballast(self) -> None:
-        """Write the ballast file again if it is missing and the disk has space. Blocks."""
+        """Recreate the ballast file, which reserves disk space, if it is missing and there is room. Blocks."""
         if self.machine.image.feature_level >= REPLACED_LOGS_LEVEL:
             restore_ballast(self._environment.storage, Path(self._settings.data), self._settings.disk_ballast_bytes)
 
@@ -341,7 +341,7 @@ class Components(QuorumComponents):
         )
 
     def _make_remote(self) -> None:
-        """Create tiered storage. A node without a store needs it, too, if the cluster has one."""
+        """Create the tiered storage manager. If the cluster has a remote store, even a node without one needs it."""
         from ..remote.manager import RemoteLogManager
         from ..remote.store_api import StoreApi
 

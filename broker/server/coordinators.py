@@ -348,9 +348,9 @@ ForwardRequest = Callable[[BrokerId, Request, float], Awaitable[Response | None]
 
 
 def _may_repeat(request: SchemasRequest, response: SchemasResponse) -> bool:
-    """Return whether to try again: no node leads the registry, or the one that did has not responded.
+    """Return whether to retry a registry request: the registry has no leader, or its leader did not respond.
 
-    That node may have executed the request. So a DELETE is not repeated then: its second response would differ.
+    A silent leader may have executed the request. A DELETE is then not retried, as its second response would differ.
     """
     if response.status != 500:
         return False

@@ -40,7 +40,7 @@ class InstallationWatch:
         self._is_replaced = False
 
     def is_replaced(self) -> bool:
-        """Return whether files have changed. An installer rewrites all of them, which is seen without a scan."""
+        """Return whether Ottla's files were replaced. Checks only ``module``; other files are left to ``scan``."""
         with suppress(OSError):
             if _signature(self._module) != self._signature:
                 self._report()
@@ -50,7 +50,7 @@ class InstallationWatch:
         yield "ottla_installation_replaced", "1 if Ottla's files have changed since the start", self.is_replaced()
 
     async def run(self) -> None:
-        """Scan the files until they have changed."""
+        """Scan the installed files every SCAN_INTERVAL_S, and return once a change is found."""
         while not self.is_replaced():
             with suppress(OSError):  # a lack of file descriptors is no change
                 await self.scan()

@@ -69,7 +69,7 @@ class NodeReporter:
         self._tally = PartitionTotals()
 
     async def renew(self) -> None:
-        """Count again what ``gauges`` yields, without blocking the node if it has thousands of partitions."""
+        """Recount the partition totals for ``gauges``, yielding to the event loop so that many do not block it."""
         manager, tally = self._components.manager, PartitionTotals()
         async for replicas in in_turns(manager.replicas.values()):
             tally.led += sum(replica.leader is not None for replica in replicas)
@@ -202,7 +202,7 @@ class NodeReporter:
 def describe_balance(
     image: MetadataImage, replicas: Mapping[BrokerId, int], status: BalanceStatus | None, moving: Mapping[str, int]
 ) -> BalanceDescription | None:
-    """Return the state of automatic moves, or None if the cluster's level has none.
+    """Return the state of automatic replica moves (``auto.balance``), or None if the feature level is too low.
 
     ``replicas`` has each broker's replica count. ``status`` is the controller's, or None if no controller reports one.
     """

@@ -162,7 +162,7 @@ class QuorumComponents(ABC):
 
     @abstractmethod
     def _log_ends(self) -> list[LogEnd]:
-        """Return the ends of this node's logs, for a recovered quorum."""
+        """Return the ends of this node's partition logs, which the controller needs after an unsafe recovery."""
 
     @property
     def voters(self) -> VoterSet:
@@ -380,7 +380,7 @@ class QuorumComponents(ABC):
     async def _apply_new_entry(self) -> None:
         """Have the quorum commit an entry, and wait until this node has applied it, without a time limit.
 
-        This erases the evidence that Raft's files were an old copy, so a marker file keeps it until the registration.
+        Catching up hides that Raft's files were an old copy, so a marker file records that until the node registers.
         """
         while True:
             with contextlib.suppress(ControllerUnavailable, OSError):

@@ -52,12 +52,12 @@ class IsrCatchUp:
         self._waiting: dict[str, set[int]] = {}  # partitions by topic name, never empty
 
     def begin(self, partitions: Iterable[tuple[Topic, Iterable[int]]]) -> None:
-        """Wait for the replicas of these partitions, by topic, that are not in sync."""
+        """Call ``add`` for each pair of a topic and its partition numbers."""
         for topic, numbers in partitions:
             self.add(topic, numbers)
 
     def add(self, topic: Topic, numbers: Iterable[int]) -> None:
-        """Wait for these partitions of a topic, if this node has a replica there that is not in sync."""
+        """Track those of these partitions of ``topic`` whose replica on this node is not in the ISR."""
         if behind := {number for number in numbers if self._is_behind(topic, number)}:
             self._waiting.setdefault(topic.name, set()).update(behind)
 
@@ -99,7 +99,7 @@ class IsrCatchUp:
 
 
 def predecessors(image: MetadataImage, own: Broker) -> list[Broker]:
-    """Return the members whose place a broker has taken at its address. They need not be fenced yet."""
+    """Return the brokers that ``own`` has replaced at the same host and port. They need not be fenced yet."""
     return [
         other
         for number, other in sorted(image.brokers.items())
@@ -140,7 +140,7 @@ class Readiness:
         self._absent: list[Broker] = []
 
     def begin(self, *, is_sole_founder: bool) -> None:
-        """Note that the node has become ready."""
+        """Note that the node has become ready. ``is_sole_founder`` is whether it has founded its cluster alone."""
         image, self._ready_at_s = self._machine.image, self._clock.monotonic()
         self._replicas.begin(self._machine.replicas.partitions_of(self._local))
         own = image.brokers[self._local]
@@ -177,7 +177,7 @@ class Readiness:
 
     @property
     def founding_s(self) -> float:
-        """The seconds for which a cluster that this node has just founded may still turn out to be a second one."""
+        """The seconds left in which a cluster that this node just founded may prove a duplicate (second_cluster.py)."""
         return max(0.0, self._founded_until_s - self._clock.monotonic())
 
     def unsettled(self) -> Unsettled | None:
@@ -185,7 +185,7 @@ class Readiness:
         return next(self._reasons(self._machine.image), None)
 
     def absent_members(self) -> list[BrokerId]:
-        """Return the other nodes that are down and have replicas or a vote. They do not keep this one from settling."""
+        """Return the fenced nodes that have replicas or a vote. This node can be settled in spite of them."""
         voters, replicas = self._quorum.voters, self._machine.replicas.load.replicas
         brokers = sorted(self._machine.image.brokers.items())
         return [number for number, each in brokers if each.fenced and (replicas[number] or number in voters)]

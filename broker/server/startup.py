@@ -81,7 +81,7 @@ def _read(path: Path, setting: str, storage: Storage) -> bytes:
 
 
 def exposed_files(settings: Settings) -> Iterator[tuple[str, str]]:
-    """Yield each file with a secret that every user of this machine can read, after the name of its setting."""
+    """Yield (setting name, path) for each file with a secret that every user of this machine can read."""
     key = "tls_cert" if settings.tls_key is None else "tls_key"  # the key may be in the file of the certificate
     for field in ("secret_file", "secret_file_previous", key, "remote_storage_key_file"):
         path = getattr(settings, field)
@@ -139,9 +139,9 @@ def make_bootstrap_handler(
 
 
 def check_quorum_files(directory: LockedDirectory, formed: BootstrapResult) -> None:
-    """Set a damaged Raft log aside if the other voters are a majority, from which the node gets the metadata again.
+    """Move a damaged Raft log aside, so that the node fetches the metadata again from the other voters.
 
-    Blocks. Raises NodeStopped otherwise.
+    Blocks. Raises NodeStopped if the log is damaged and the other voters alone are not a majority.
     """
     path, storage = directory.path, directory.storage
     known = read_known_voters(path, storage, formed.generation)

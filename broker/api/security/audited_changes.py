@@ -104,7 +104,7 @@ def _of_moves(
 def _of_mirrors(
     body: AlterOrigins | TruncateMirrored, result: CommandResult, before: MetadataImage
 ) -> Iterator[AuditedChange]:
-    """Yield the truncations of mirrored topics and changes of their writers. Changes of origins are not audited."""
+    """Yield the truncations of mirrored topics, and changes of ``mirror.writer``. Other changes are not audited."""
     if isinstance(body, TruncateMirrored):
         for each in body.truncations:
             detail = f"partition={each.partition} truncate={0 if each.is_reset else each.offset}"

@@ -94,14 +94,14 @@ from ..controller_client import ControllerClient
 
 
 async def create_acls(controller: ControllerClient, request: CreateAclsRequest, level: int) -> ConfigsAltered:
-    """Add all entries or none. Raises ApiError: INVALID_REQUEST, POLICY_VIOLATION ..."""
+    """Add all ACL entries of the request, or none. Raises ApiError: INVALID_REQUEST, POLICY_VIOLATION ..."""
     entries = tuple(new_entry(entry, level) for entry in request.entries)
     _, index = await controller.decide(CreateAcls(entries), request.change_id)
     return ConfigsAltered(index)
 
 
 async def delete_acls(controller: ControllerClient, request: DeleteAclsRequest) -> DeleteAclsResponse:
-    """Remove the selected entries, a limited number at a time. If this fails, some may be removed. Raises ApiError."""
+    """Remove the ACL entries that the filters match, in several steps. Raises ApiError, perhaps after some steps."""
     filters = tuple(map(stored_filter, request.filters))
     removed: set[AclEntry] = set()
     index = part = 0
@@ -117,7 +117,7 @@ async def delete_acls(controller: ControllerClient, request: DeleteAclsRequest) 
 
 
 def list_acls(security: Security, request: ListAclsRequest) -> ListAclsResponse:
-    """Return the selected entries."""
+    """Return the ACL entries that match the request's filter, and the cluster's security mode."""
     found = sorted(selected(security.acls, stored_filter(request.selected)))
     return ListAclsResponse(security.shown_mode, tuple(map(client_entry, found)))
 

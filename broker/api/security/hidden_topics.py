@@ -98,7 +98,7 @@ class _Filter:
         return replace(group, members=tuple(members), topics=await self._visible(group.topics, lambda each: each.topic))
 
     async def streams(self, group: DescribedStreamsGroup) -> DescribedStreamsGroup:
-        """Return a streams group without hidden topics. If the topology names one, all of it is omitted."""
+        """Return a streams group without hidden topics. A topology that names a hidden topic is omitted entirely."""
         parts = () if group.topology is None else group.topology.subtopologies
         names = {name for part in parts for name in (*part.sources, *part.repartition_sink_topics)}
         names.update(topic.name for part in parts for topic in part.internal_topics)

@@ -81,7 +81,7 @@ ResourceNames = Callable[[Any, MetadataImage], Iterable[str | None]]
 
 
 class PerName(NamedTuple):
-    """A permission that a request needs for each resource that it names; if one lacks it, the whole request is refused.
+    """A permission needed on each resource that a request names. If it is missing on any, the request is refused.
 
     With ``or_cluster``, the same permission for the cluster is enough.
     """

@@ -62,7 +62,7 @@ class _Unavailable(Exception):
 
 
 def _topic_in(subject: str) -> str | None:
-    """Return the topic of a subject such as ``orders-value``. The context does not matter."""
+    """Return the topic of a subject ``TOPIC-key`` or ``TOPIC-value``, ignoring its schema context, or else None."""
     topic, _, ending = without_context(subject).rpartition("-")
     return topic if topic and ending in ("value", "key") else None
 
@@ -201,7 +201,7 @@ class SchemaAccess:
         return _page(request, [each for each in msgspec.json.decode(response.body) if self._may("describe", each)])
 
     async def _referenced(self, request: SchemasRequest, require: Callable[[], None]) -> Response:
-        """Return a version of a subject that the caller may not describe, if a visible schema refers to it."""
+        """Return a version of a hidden subject if a visible schema refers to it. Otherwise ``require`` refuses it."""
         response = await self._send(request)
         version = replace(request, path=request.path[:-1]) if len(split_path(request.path)[1]) > 4 else request
         if not (await self._find(version, lambda owner: owner.refers and self._may_use(owner)))[1]:
@@ -266,7 +266,7 @@ class SchemaAccess:
         return owners
 
     async def _list(self, request: SchemasRequest) -> list[Any]:
-        """Return the list that the registry returns, which is empty for what does not exist. Raises _Unavailable."""
+        """Send a request to the registry and return the list in its response, or [] for a 4xx. Raises _Unavailable."""
         response = await self._send(request)
         self._readable = None
         if not isinstance(response, SchemasResponse) or response.status >= 500:
@@ -283,7 +283,7 @@ class SchemaAccess:
         return self._describes(name) or (not owner.is_referenced and self._reads_beside(name))
 
     def _reads_beside(self, subject: str) -> bool:
-        """Return whether the caller may read any topic. If the subject has a team's prefix, so must that topic."""
+        """Return whether the caller may read some topic; if the subject has a team's prefix, one with that prefix."""
         if self._readable is None:
             allowing = [e for e in self._image().security.acls if (e.resource_type, e.permission) == ("topic", "allow")]
             names = {"*", *(entry.name for entry in allowing)}

@@ -49,7 +49,7 @@ async def describe_quotas(
 
 
 def _filter_of(components: tuple[requests.QuotaFilterComponent, ...]) -> dict[str, str | None]:
-    """Return the wanted name for each type, or None for any. Raises ApiError."""
+    """Return the entity name that the filter wants for each entity type; None matches any name. Raises ApiError."""
     wanted: dict[str, str | None] = {}
     for each in components:
         if each.entity_type not in _TYPES:

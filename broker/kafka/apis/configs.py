@@ -59,7 +59,7 @@ _LISTENER_SETTINGS = {KAFKA: "kafka", KAFKA_EXTERNAL: "kafka.external.listen"}
 
 
 class Synonym(NamedTuple):
-    """A value that could apply, with the name under which it is set. ``source`` is that of ``ConfigEntry``."""
+    """One place where a config is set, such as the topic or the broker: its name and value there, and ``source``."""
 
     name: str
     value: str

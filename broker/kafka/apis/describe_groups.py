@@ -45,7 +45,7 @@ T = TypeVar("T")
 async def call_for_groups(
     view: BrokerView, ids: Sequence[str], request: Callable[..., Request], reply: type[Any], result: Callable[..., T]
 ) -> list[T]:
-    """Send a ``request`` per chunk of ids, and return each group's entry. ``result`` builds the entries of errors."""
+    """Send ``request`` for the group ids in chunks, and return each group's result. ``result`` builds a failed one."""
     groups: list[T] = []
     for some in pieces(ids, FEW_MAX):
         try:

@@ -222,8 +222,8 @@ ListedTopics: TypeAlias = dict[bytes, list[SessionPartition]]
 class KafkaFetchSession(FetchSession):
     """The session of a Kafka connection, in one version of the request. It handles one request at a time.
 
-    ``_accept`` takes the request. Then call ``put_topic`` for its topics, ``begin``, and ``response`` when
-    ``poll`` is done.
+    For each request, call the function ``_accept``, then ``put_topic`` for each topic, then ``begin``. If ``begin``
+    returns None, call ``response`` once ``poll`` is done.
     """
 
     def __init__(self, view: BrokerView, caller: KafkaClient, polls: LongPolls, version: int) -> None:
@@ -249,7 +249,7 @@ class KafkaFetchSession(FetchSession):
     # --- partitions --------------------------------------------------------------------------------------------------
 
     def put_topic(self, label: bytes, encoded: Sequence[bytes]) -> None:
-        """Add or update the requested partitions of one topic. It may be called several times, with a part of them."""
+        """Add or update the requested partitions of the topic ``label``. They may be passed in several calls."""
         if self.listed is None:
             self._put_changed(label, encoded, needs_result=False)
             return
@@ -336,7 +336,7 @@ class KafkaFetchSession(FetchSession):
         return encode_fetch(self.header, self.id, {}, {}, (), NO_TAGS, pause_ms)
 
     def when_done(self, respond: Respond, timing: RequestTiming) -> LongPoll:
-        """Call ``respond`` with the response of the request that waits. Returns its long poll."""
+        """Have ``respond`` called with the response when the waiting fetch completes. Returns the fetch's long poll."""
         assert self.poll is not None
         self._respond, self._timing, self.poll.on_done = respond, timing, self._on_done
         return self.poll

@@ -117,7 +117,7 @@ def _error(result: OffsetResult, header: RequestHeader) -> ErrorCode:
 
 
 def by_name(error: ErrorCode) -> ErrorCode:
-    """Return the error for clients that name topics and do not know topic ids."""
+    """Replace UNKNOWN_TOPIC_ID by UNKNOWN_TOPIC_OR_PARTITION, for requests that give topics by name."""
     return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if error is ErrorCode.UNKNOWN_TOPIC_ID else error
 
 

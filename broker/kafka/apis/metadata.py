@@ -260,7 +260,7 @@ class MetadataHandler:
 
 
 class AuthorizedOperations(NamedTuple):
-    """Whether the client requests its authorized operations on topics and on the cluster, and those operations."""
+    """``topics`` and ``cluster`` are whether authorized operations are requested; the ``of_`` fields are bit sets."""
 
     topics: bool
     cluster: bool
@@ -306,7 +306,7 @@ def encode_metadata(
 ) -> bytes:
     """Encode the response's body.
 
-    ``addresses`` contains the brokers that the client can reach, and ``refused`` the ids of topics that it may not see.
+    ``addresses`` has the reachable brokers. ``unknown`` and ``refused`` are ids of missing and of unauthorized topics.
     """
     flexible = is_flexible(ApiKey.METADATA, version)
     tags = NO_TAGS if flexible else b""

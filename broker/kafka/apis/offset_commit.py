@@ -114,7 +114,7 @@ async def commit_all(
 
 
 def _partition_error(image: MetadataImage, topic: str, partition: requests.OffsetCommitPartition) -> ErrorCode:
-    """Return the error that a partition gets whatever the state of the group is."""
+    """Return the error of a commit to an unknown partition or of an unsupported negative offset, or else NONE."""
     known = image.topics.get(topic)
     if known is None or not 0 <= partition.partition_index < len(known.partitions):
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION

@@ -173,7 +173,7 @@ UNCOMPRESSED = 0
 async def get_subscriptions(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.GetTelemetrySubscriptions
 ) -> responses.GetTelemetrySubscriptions:
-    """Handle GetTelemetrySubscriptions: all metrics without compression, or none."""
+    """Handle GetTelemetrySubscriptions: subscribe to all metrics, uncompressed, or to none if telemetry is off."""
     wanted = wants_telemetry(view.image, view.local)
     return {
         "error_code": ErrorCode.NONE,

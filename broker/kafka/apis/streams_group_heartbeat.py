@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 async def streams_group_heartbeat(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.StreamsGroupHeartbeat
 ) -> responses.StreamsGroupHeartbeat:
-    """Handle StreamsGroupHeartbeat. Features that Kafka 4.2 does not support either get the same errors as there."""
+    """Handle StreamsGroupHeartbeat. A feature that Kafka 4.2 also lacks is refused with the error that Kafka gives."""
     timeout_ms = milliseconds(request.rebalance_timeout)
     endpoint, tags = request.user_endpoint, request.client_tags
     try:

@@ -45,7 +45,7 @@ _NumberedT = TypeVar("_NumberedT")
 
 
 def entry_of(creation: requests.AclCreation) -> AclEntry:
-    """Return the entry that CreateAcls names. Raises ApiError: INVALID_REQUEST."""
+    """Convert one creation of a CreateAcls request to an ACL entry. Raises ApiError: INVALID_REQUEST."""
     return AclEntry(
         _named(RESOURCE_TYPES, creation.resource_type, "resource type"),
         creation.resource_name,
@@ -72,7 +72,7 @@ def filter_of(wanted: requests.DescribeAcls | requests.DeleteAclsFilter) -> AclF
 
 
 def fields_of(entry: AclEntry) -> dict[str, Any]:
-    """Return the fields that responses have for an entry."""
+    """Convert an ACL entry to the fields of a Kafka response, with Kafka's numbers for its types and operation."""
     return {
         "resource_type": _NUMBERS[entry.resource_type],
         "resource_name": entry.name,

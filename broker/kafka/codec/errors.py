@@ -34,7 +34,7 @@ _ERRORS = ("error_code", "partition_error_code")
 def encode_error(key: ApiKey, version: int, error: ErrorCode, request: KafkaMessage | None = None) -> bytes | None:
     """Encode a response that contains only an error.
 
-    Returns None if the schema has no error field, or has them only per element and ``request`` gives no elements.
+    Returns None if there is no place for the error: no top-level error field, and none for an element of ``request``.
     """
     from kio.index import load_response_schema
 
@@ -61,7 +61,7 @@ def refused_element(
 
 
 def _each_refused(schema: Any, requested: KafkaMessage, error: ErrorCode) -> ResponseFields | None:
-    """Return the response's array with the error for each element of ``requested``, or None if there is none."""
+    """Return {array name: one refusal per element of ``requested``}, or None if no array can carry the error."""
     for name, inner in _arrays(schema):
         if not _can_have_errors(inner):
             continue

@@ -36,9 +36,9 @@ class HttpRequestDetected(Malformed):
 class RequestFrameReader:
     """Splits the bytes of one connection into requests.
 
-    All readers use the buffer ``shared``, but only between ``buffer`` and ``received``. No other reader may be called
-    between these two calls. They may share ``spare`` too. If ``memory`` is set, each large request has a reservation
-    until it is complete.
+    All readers use the buffer ``shared``, from a call of ``buffer`` to that of ``received``; no other reader may be
+    called in between. Readers may also share ``spare``, which recycles a large buffer. If ``memory`` is set, each large
+    request has a reservation until it is complete.
     """
 
     def __init__(self, shared: bytearray, bytes_max: int, spare: SpareBuffer | None = None) -> None:

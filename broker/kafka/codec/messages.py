@@ -54,7 +54,7 @@ BYTES_PER_PARTITION = 320
 
 
 def elements_max_of(key: ApiKey, partitions: int) -> int:
-    """Return the limit of a request's elements in a cluster with so many partitions."""
+    """Return how many array elements a request of type ``key`` may have, given the cluster's partition count."""
     return (GROUP_ELEMENTS_MAX if key in OF_WHOLE_GROUPS else ELEMENTS_MAX) + ELEMENTS_PER_PARTITION * partitions
 
 
@@ -418,7 +418,7 @@ def encode(key: ApiKey, version: int, response: ResponseFields) -> bytes:
 
 
 def field(entity: KafkaMessage, name: str, default: Any = None) -> Any:
-    """Return a field that only some versions of the request have."""
+    """Return a field that only some versions of the request have, or ``default`` if this version lacks it."""
     return getattr(entity, name, default)
 
 

@@ -101,7 +101,7 @@ class IssuerKeys:
         return self._found
 
     async def renewed(self) -> KeySet:
-        """Return the keys for a token whose key is not among the current ones. Raises NoKeys."""
+        """Read the keys again, at most once in UNKNOWN_S, for a token with an unknown key. Raises NoKeys."""
         now_s = self._now_s()
         if self._reading is not None or now_s >= self._next_unknown_s:
             self._next_unknown_s = now_s + UNKNOWN_S
@@ -113,7 +113,7 @@ class IssuerKeys:
             self._reading.cancel()
 
     def _begin(self) -> asyncio.Task[None]:
-        """Read the keys, unless that has begun already. A client that leaves meanwhile does not end it."""
+        """Return the task that reads the keys, and start it if none runs. It outlives a client that disconnects."""
         if self._reading is None:
             self._reading = asyncio.create_task(self._renew(), name="issuer-keys")
             self._reading.add_done_callback(self._ended)

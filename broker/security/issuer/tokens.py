@@ -89,7 +89,7 @@ class IssuedTokens:
         return login
 
     async def _verified(self, token: str, keys: KeySet) -> "Verified":
-        """Check the token, with newer keys if that may help. Raises LoginFailed or TooManyLogins."""
+        """Verify a token, and retry with renewed keys if its key is unknown. Raises LoginFailed or TooManyLogins."""
         try:
             return await self._run(partial(_verify, token, keys, self._issuer, self._audience))
         except UnknownKey:
