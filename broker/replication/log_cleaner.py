@@ -185,7 +185,7 @@ class LogCleaner:
         return space.free_bytes < (1 - OFFLOAD_SHARE) * space.total_bytes
 
     def _offloaded_count(self, partition_log: PartitionLog, is_disk_full: bool) -> int:
-        """Return how many local segments a tiered log may delete. The producer snapshot after them must be written."""
+        """Return how many local segments may go. Unless the disk is full, they wait for their producer snapshot."""
         remote, now_ms, segments = partition_log.remote, self._clock.now_ms(), partition_log.segments
         end = Offset(0)
         if remote is not None and not remote.pointer.is_unverified:
