@@ -34,6 +34,7 @@ for _variable in (
     "AZURITE",
     "KUBERNETES",
     "PORCUPINE",
+    "POSTGRES",
 ):  # nodes and commands refuse unknown variables that begin with OTTLA_
     if f"OTTLA_{_variable}" in os.environ:
         os.environ[f"TESTS_{_variable}"] = os.environ.pop(f"OTTLA_{_variable}")

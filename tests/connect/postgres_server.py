@@ -16,7 +16,7 @@ from tests.ports import free_ports
 
 def binaries() -> Path | None:
     """Return the directory of the server's programs, which Debian does not add to the path."""
-    if chosen := os.environ.get("OTTLA_POSTGRES"):  # the prefix of another installation
+    if chosen := os.environ.get("TESTS_POSTGRES") or os.environ.get("OTTLA_POSTGRES"):  # another installation
         return Path(chosen, "bin")
     places = [*sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True), *map(Path, os.get_exec_path())]
     return next((place for place in places if (place / "initdb").exists() and (place / "pg_isready").exists()), None)
