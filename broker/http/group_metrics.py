@@ -70,9 +70,9 @@ async def metrics_of(
 ) -> dict[str, GroupLagSample]:
     """Return the metrics of these groups by name.
 
-    The lag is the number of records between the committed offset and the high watermark that were not deleted. Without
-    a commit, all records of an assigned partition count. Only for groups that are behind, the log start offset is also
-    fetched.
+    The lag is the high watermark minus the committed offset, or minus the log start offset if that is higher or an
+    assigned partition has no commit. The log start offset is fetched only for partitions in which a group is behind.
+    ``repartition_lags`` corrects the lag in repartition topics.
     """
     uncommitted = [
         await _uncommitted(group, image) async for some in in_turns(groups, GROUPS_AT_ONCE) for group in some

@@ -1,7 +1,7 @@
 """Loads the SDK, and the handlers that need it (records, groups and transactions), at the first request for them.
 
-The SDK takes 5 MB and a tenth of a second to load. A node that serves only programs and other nodes does not need it.
-It is loaded in an executor.
+The SDK takes 5 MB and a tenth of a second to load, so it is loaded in an executor. A node that serves only SDK
+clients, Kafka clients and other nodes does not need it.
 
 If the cluster checks permissions, each user has handlers of its own, with a client that sends requests in the user's
 name. The nodes then check them as if the user had sent them.

@@ -1,7 +1,7 @@
-"""Begins the requests of the data path without a task: Produce, Fetch and OffsetCommit.
+"""Begins Produce, Fetch and OffsetCommit requests (the data path) without creating an asyncio task.
 
-Every request of a connection comes here first, when its turn has come. So this is the one place that checks its login,
-and it charges its CPU time, and the bytes of a Produce, to the client's quotas. Handlers check ACLs.
+Every request comes here first, when it is next on its connection. So only this module checks that the client is logged
+in. It also charges the CPU time spent here, and the bytes of a Produce, to the client's quotas. Handlers check ACLs.
 
 docs/internals/data-path.md follows a batch from here to its consumer.
 """

@@ -732,7 +732,7 @@ class ReplicaManager:
                 self._remove(key, replica)
 
     def _remove_offline(self, key: TopicIdPartition, topic: Topic) -> None:
-        """Forget an offline replica. If a full disk was the reason, its files are set aside, which frees space."""
+        """Forget an offline replica. If a full disk was the reason, rename its directory for later deletion."""
         if isinstance(self.offline.pop(key, None), StorageFull):
             name = TopicPartition(topic.name, key.partition)
             self._queue(name, lambda: self._set_aside(name, key.topic_id))

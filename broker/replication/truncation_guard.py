@@ -1,13 +1,13 @@
 """Keeps a leader that has lost committed records from removing them on its followers, too.
 
-A disk can return to a snapshot of the node's last run without a trace: the node then seems to have been killed, and
-stays in the ELR. Only a follower notices it, when it is told to truncate below its high watermark.
+If a disk is rolled back to a disk snapshot taken during the node's last run, the node only seems to have crashed, and
+stays in the ELR. The loss shows only when it leads, and tells a follower to truncate below its high watermark.
 
-That is also the intended result of an unclean election. But such an election empties the ELR. So a follower objects
-only while the ELR has another candidate, and the leader has committed nothing in place of these records. The leader
-then gives up its replica, as after a scrub. Each objection uses up a member of the ELR, so they cannot repeat forever.
+An unclean election causes such a truncation on purpose, but empties the ELR. So a follower refuses only while the ELR
+has another candidate, and the leader has committed nothing at these offsets. The leader then takes its replica out of
+service, as when a scrub finds damage. Each refusal uses up a member of the ELR, so refusals cannot repeat for ever.
 
-A follower that does not object truncates, but first copies the affected segments: they may be the last copy.
+A follower that does not refuse truncates, but first copies the affected segments: they may be the last copy.
 """
 
 from collections.abc import Callable, Iterable

@@ -602,7 +602,7 @@ class TransactionalEngine:
         return has_changed and not any(task.steps.is_busy for task in tasks)
 
     async def _has_prefetched(self) -> bool:
-        """Return whether a read completes without waiting. Each read returns the records of only one partition."""
+        """Begin a read unless one is pending, and return whether it completes at once, from fetched records."""
         self._begin_read()
         await asyncio.sleep(0)
         return self._reading is None or self._reading.done()

@@ -66,7 +66,7 @@ def _with_open_decimals(declared: FieldType) -> FieldType:
 
 
 def with_keys(layout: TableLayout, keys: Sequence[Any], declared: FieldType) -> TableLayout:
-    """Return a layout whose ``_key`` column also holds these keys, or the same layout if no such type exists."""
+    """Return the layout with its ``_key`` type widened to hold these keys, or unchanged if no type can hold them."""
     return replace(layout, key_type=_evolved(layout.key_type, keys, declared, _Level(0)) or layout.key_type)
 
 

@@ -439,7 +439,7 @@ class ChangeDecoder:
             self._obsolete.pop((entry.writer.name, entry.writer.rows.key(entry.change.new)), None)
 
     def expire_obsolete(self, end: int) -> None:
-        """Forget the obsolete rows (found gone by a read) whose deletes have arrived. ``end`` is the WAL's end now."""
+        """Forget possibly obsolete rows once the stream is past any delete of them. ``end`` is the WAL's end now."""
         if not any(isinstance(each, Incomplete) for each in self.produced):
             ends = {key: until or end for key, until in self._obsolete.items()}
             self._obsolete = {key: until for key, until in ends.items() if until > self.committed}
