@@ -34,7 +34,7 @@ def run_node(
     """Run a node and return the exit code.
 
     SIGTERM, SIGINT or SIGHUP drains and stops the node; a second SIGTERM or SIGINT ends the process at once. If the
-    settings name a certificate and there is no terminal, SIGHUP reloads it instead. ``announce`` is called
+    settings name a certificate and there is no terminal, SIGHUP reloads the certificate instead. ``announce`` is called
     when the node is ready. ``lifeline`` is the reading end of a pipe: the node also stops when its other end is closed.
     Raises OttlaError if the node cannot start, or must stop by itself.
     """

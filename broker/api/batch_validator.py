@@ -1,8 +1,8 @@
 """Validates the records of produced batches, and encodes them as their topic demands, before they are appended.
 
-Every batch is validated if it must be recompressed, or if its topic has a rule for records: compaction needs keys, and
-some topics a schema, recent timestamps, or keys in the right partition. The compiled build also validates every batch
-that is not compressed, since that costs little. RecordSampler selects among the other batches.
+A batch is always validated if it must be recompressed, or if its topic has a rule for records: keys for compaction, a
+schema, recent timestamps, or keys in the right partition. The compiled build also validates every uncompressed batch,
+since that costs little. Other batches are validated if their header is suspect, or if RecordSampler selects them.
 
 A large batch would block the event loop, so it is handled in an executor, one at a time for each partition. Later
 batches of the partition wait behind it, because a partition's batches are appended in the order in which they arrive.
@@ -178,7 +178,7 @@ class _QueuedBatch(NamedTuple):
 class BatchValidator:
     """Validates the produced batches of one node. ``counts`` has the number of batches by result, for the metrics.
 
-    No stored batch has more than ``batch_bytes_max``, because followers could not fetch it.
+    No stored batch is larger than ``batch_bytes_max``, because followers could not fetch a larger one.
     """
 
     def __init__(

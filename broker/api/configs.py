@@ -82,8 +82,8 @@ BOOLEANS = ("true", "false")
 def normalized_value(value: str, level: int) -> str:
     """Return a config value with a boolean in lower case. Kafka accepts ``False``, which Python and Ansible write.
 
-    Only feature level 2 needs this. At level 1 the quorum responds like the first release, and from level 3 on it
-    parses values.
+    The value is changed only at feature level 2. At level 1 the quorum must treat values as the first release did, and
+    from level 3 on the quorum parses them itself.
     """
     plain = value.strip().lower()
     return plain if level == CONFIG_TABLES_LEVEL and plain in BOOLEANS else value

@@ -72,7 +72,7 @@ class FeatureLevelsApi:
     async def set_level(self, request: SetLevelRequest) -> ConfigsAltered:
         """Raise the cluster's feature level. The controller decides whether all members support it.
 
-        Only the node that runs the controller can handle this, because an older one would not understand the command.
+        The request is not forwarded to a controller on another node, whose release may be too old for the command.
         Raises ApiError: NOT_CONTROLLER, UNSUPPORTED_VERSION, INVALID_REQUEST, REQUEST_TIMED_OUT.
         """
         submitted = await self._controller.submit(Command(0, None, SetLevel(request.level, request.without)))

@@ -280,8 +280,8 @@ class LongPolls:
 class LongPoll:
     """Runs the fetches of a session, one at a time. If ``is_done`` is false after ``begin``, set ``on_done``.
 
-    ``on_done`` is called with this object, and must not raise. For the metrics, ``local_s`` is the time of a fetch's
-    reads after the first, and ``queue_s`` the time that they waited for the pacer. No fetch may follow ``forget``.
+    ``on_done`` is called with this object, and must not raise. For the metrics, ``local_s`` is the time spent in reads
+    after a fetch's first one, and ``queue_s`` their wait for the FetchPacer. Do not call ``begin`` after ``forget``.
     """
 
     __slots__ = (

@@ -1,16 +1,16 @@
 """Fetch sessions of consumers (KIP-227): a session remembers a consumer's partitions, and which of them have changed.
 
-This corresponds to Kafka's FetchSession and FetchSessionCache. Every fetch reads through a session. That of a client
-without sessions ends with the request, or stays with its connection as a cache (kafka/apis/fetch.py). Followers have
-sessions of their own (replication/replica_session.py).
+This corresponds to Kafka's FetchSession and FetchSessionCache. Every fetch reads through a session. If the client opens
+none, it gets one that ends with the request, or stays with the connection as a cache (kafka/apis/fetch.py). Followers
+have sessions of their own (replication/replica_session.py).
 
 A partition of a session is *dirty* or *clean*, and only dirty ones are read:
 
     dirty   it is new, its position or its replica has changed, or its last read had records or an error
     clean   another read would return no records, and the same offsets as the last one
 
-A consumer that has got everything continues at the end of what it got. If the replica has not changed meanwhile, that
-position makes the partition clean without a read.
+If a read has returned all readable records, the consumer's next fetch offset is their end. Unless the replica has
+changed meanwhile, the partition then becomes clean without another read.
 
 Invariants:
 

@@ -265,7 +265,7 @@ class GroupsApi:
     async def progress(self, groups_max: int, offsets_max: int, of_group_max: int) -> Iterable[list[GroupProgress]]:
         """Return the offsets and assignments of this broker's groups; see ``progress_in_pieces``. Raises ApiError.
 
-        The quorum first confirms that this broker is their coordinator. Each list is read when the caller takes it.
+        The quorum first confirms that this broker is their coordinator. The lists are computed as the caller iterates.
         """
         if not any(shard.state.groups or len(shard.state.offsets) for shard in self._coordinator.shards()):
             return []

@@ -1,13 +1,13 @@
 """The requests about single keys: linearizable reads, and appends under a condition.
 
-A leader may have been replaced without knowing it, and the end of its log may never be committed. So before it reports
-what it has found, it waits for two things:
+A partition's leader may have been replaced without knowing it, and the last records in its log may never be committed.
+So before the leader reports a key's record or a failed condition, it waits for two things:
 
 * The record on which the result rests is committed.
-* The quorum confirms that it was still the leader at some time after the request arrived (Raft's ReadIndex).
+* The quorum confirms that this broker was still the leader at some time after the request arrived (Raft's ReadIndex).
 
-A successful append needs only the first, since its own commit proves the rest. A condition is checked and its batch is
-appended without an await in between. A retry is recognized in that same step, by the producer's sequence.
+A successful append waits only for its own commit, which also proves the leadership. A condition is checked and its
+batch is appended without an await in between. A retry is recognized in that same step, by the producer's sequence.
 """
 
 import asyncio
@@ -55,7 +55,7 @@ REFUSED_RETRIES_MAX = 10_000
 class ReadBarrier:
     """Lets requests wait until this node has all metadata that was committed before they came.
 
-    ``catch_up`` does that once, and raises ApiError. All requests that arrive during one call share the next.
+    ``catch_up`` applies the committed metadata, or raises ApiError. Requests that arrive during a call share the next.
     """
 
     def __init__(self, catch_up: Callable[[], Awaitable[None]], tasks: BackgroundTasks) -> None:

@@ -100,7 +100,7 @@ async def _largest_time_left(replica: Replica, limit: Offset, run_blocking: RunB
     """Return the largest timestamp from the log start offset on, or -1.
 
     A segment's time index may name a record that a trim, compaction or a restore has removed. Such a segment is read if
-    it may contain the maximum. In tiered storage only the first block is read, since it may be partly trimmed.
+    it may contain the maximum. Of the remote records only the first block is read, as a trim may end inside it.
     """
     log = replica.log
 

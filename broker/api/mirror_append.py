@@ -1,7 +1,7 @@
 """The request MirrorAppend: a mirror's counterpart of Produce with acks=all.
 
-Each partition succeeds or fails alone. Its batches are appended in pieces, between which other tasks run. So a failed
-partition may have got the first ones; its result says where the log ends.
+Each partition succeeds or fails alone. Its batches are appended in pieces, between which other tasks run. So the first
+batches of a failed partition may have been appended. The partition's result says where the log ends.
 """
 
 import asyncio

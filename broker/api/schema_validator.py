@@ -1,7 +1,7 @@
 """Finds records without a registered schema, in topics that require one (``confluent.value.schema.validation``).
 
-Only the id is checked, not the data behind it. An id that was found counts for a minute, so a schema that was just
-deleted may pass for so long. An unknown id is looked up each time.
+Only a record's schema id is checked, not whether its data fits the schema. A valid id is cached for a minute, so a
+deleted schema may still be accepted for that long. An unknown id is looked up in the registry each time.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator

@@ -217,7 +217,7 @@ class QueueDefaults:
     async def prepare(self, request: OpenQueueRequest, is_for_kafka: bool) -> bool:
         """Set the queue defaults of a new group, keeping configs that an operator has set. Raises ApiError.
 
-        A Kafka client's group gets them only if it has a config in NOT_IN_KAFKA. Returns whether dead letters are on.
+        A Kafka client's group gets them only if a config of NOT_IN_KAFKA is set. Returns whether dead letters are on.
         """
         group = request.group_id
         known = self._manager.image.group_configs.get(group, {})

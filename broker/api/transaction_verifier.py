@@ -1,7 +1,7 @@
 """Admits transactional batches once the coordinator has their partition in the transaction (KIP-890).
 
-At most one request goes to the coordinator for each partition of a transaction. Later batches of the producer wait
-behind the first one, and those of other producers do not.
+For each producer and partition, at most one request to the coordinator is in flight. The producer's later batches for
+that partition wait behind the batch that is being verified. Batches of other producers do not wait.
 """
 
 from collections import deque

@@ -22,8 +22,8 @@ replicated, the flush may be delayed by ``linger_s``. Invariants:
   everything that was decided before it. A deposed coordinator acknowledges no write: it cannot commit in its epoch.
 * Nothing is rolled back. If a flush fails, the context is closed. A new context gets a new shard and replays the log.
 * A decision that the log may refuse is appended alone, after a flush and before its replay, so that a refusal changes
-  nothing. This applies to a decision in a transaction, a large one, one without enough in-sync replicas, and all
-  until the context's first append has succeeded. So a full disk causes one reload, not one for each request.
+  nothing. This applies to transactional or large decisions, and to all while the ISR is too small or the context has
+  not yet appended successfully. So a full disk causes one reload, not one for each request.
 
 A response that is not committed in time becomes COORDINATOR_NOT_AVAILABLE; its records may still be committed later.
 """
@@ -683,8 +683,8 @@ def read_records(
 ) -> tuple[list[tuple[T, Offset, int]], Offset]:
     """Return the records of whole batches with their offsets and timestamps, and the offset of the next batch.
 
-    ``parse`` returns None for records of later releases, which are skipped. A bad record is logged as the event ``bad``
-    and skipped, too: a coordinator that did not start because of it would fail all keys of the partition.
+    ``parse`` returns None for records of later releases, which are skipped. An unreadable record is skipped too, and
+    logged with the event name ``bad``. If it stopped the load, all keys of the partition would be unavailable.
     """
     records: list[tuple[T, Offset, int]] = []
     end = Offset(0)
@@ -710,8 +710,8 @@ KEEP_S_MAX, COMMITS_S_MAX = 300.0, 10.0
 class BackupHold:
     """Two holds for a backup: one postpones transaction commits, the other compaction and trimming.
 
-    While ``keeps`` is true, compaction and the trimming of the share state log must not begin. They could replace
-    records that the backup has not copied yet by newer ones, which do not belong to it.
+    While ``keeps`` is true, compaction and the trimming of the share state log must not begin. They could remove
+    records that the backup has not copied yet, in favour of newer records that are not part of the backup.
     """
 
     def __init__(self, clock: Clock) -> None:

@@ -75,8 +75,8 @@ K = TypeVar("K", bound=Hashable)
 class Timers(Generic[K]):
     """One timeout for each key.
 
-    A timeout that only moves later, like that of a session with every heartbeat, costs one dictionary entry. The heap
-    is corrected when the earlier time comes.
+    Postponing a timeout, as every heartbeat does for its session, only updates a dictionary. The heap keeps the old
+    time, and the key is pushed again with the new time when the old one is due.
     """
 
     def __init__(self) -> None:

@@ -111,7 +111,7 @@ class EventStream:
     async def _reposition(self, error: OttlaError) -> None:
         """If ``error`` is caused by deleted records, send a ``gap`` event and continue after them. Otherwise raise.
 
-        If the log has lost records that the reader has seen, the position moves back, and the error is LogTruncated.
+        If the log has lost records that the reader has seen, this moves the position back, and raises LogTruncated.
         """
         consumer = self._consumer
         number = next((each for each in consumer.partitions if consumer.failure(each) is error), None)

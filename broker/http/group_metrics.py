@@ -70,8 +70,8 @@ async def metrics_of(
 ) -> dict[str, GroupLagSample]:
     """Return the metrics of these groups by name.
 
-    The lag is the high watermark minus the committed offset, or minus the log start offset if that is higher or an
-    assigned partition has no commit. The log start offset is fetched only for partitions in which a group is behind.
+    The lag is the high watermark minus the committed offset. The log start offset replaces a committed offset that is
+    lower, or that an assigned partition lacks. It is fetched only for partitions in which a group is behind.
     ``repartition_lags`` corrects the lag in repartition topics.
     """
     uncommitted = [

@@ -86,7 +86,7 @@ class RequestMemory:
     def grow(self, size: int) -> None:
         """Enlarge the reservation to ``size`` within ``read``.
 
-        If the memory is not free now, this raises an exception, on which ``read`` waits and restarts the work.
+        If the memory is not free now, this raises _NeedsMore. ``read`` then waits for the memory and restarts its work.
         """
         if size > self.handler.size and not self.handler.try_resize(size):
             raise _NeedsMore(size)

@@ -266,7 +266,7 @@ class TransactionWriter:
 def _first_failure(results: Sequence[RecordMetadata | BaseException]) -> tuple[int, BaseException] | None:
     """Return the index of the record that made the transaction fail, and its error.
 
-    Afterwards, all others that were not stored yet fail with TransactionAborted.
+    One failure makes all unstored records fail with TransactionAborted, so any other error is preferred as the cause.
     """
     failed = [(number, result) for number, result in enumerate(results) if isinstance(result, BaseException)]
     return min(failed, key=lambda each: isinstance(each[1], TransactionAborted), default=None)

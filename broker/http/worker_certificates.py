@@ -1,14 +1,14 @@
 """Issues certificates of the cluster's CA for the ports of Connect's workers and of streams applications.
 
-Whoever may read a group gets a certificate for the workers of this group. It must not let its holder pose as a node:
+Whoever may read a group can get a certificate for its workers. The certificate must not let its holder pose as a node:
 
-* Nodes and the SDK refuse it by its URI, which is that of a worker.
-* Other clients compare only host names. So it has no name of a node's certificate, except those of the loopback
-  interface, which never lead to another machine.
+* Nodes and the SDK do not accept it from a node, because its URI names a worker.
+* Other clients compare only host names. So it shares no host name with a node's certificate, except the loopback names,
+  which never lead to another machine.
 * It is for servers only, so it cannot be used to log in.
 
-Other names must resolve to the address from which the request comes, unless the caller may alter the cluster. A
-certificate cannot be revoked, so it lasts one day. The private key stays with the worker.
+Its other host names must resolve to the address from which the request comes, unless the caller may alter the cluster.
+A certificate cannot be revoked, so it lasts one day. The private key stays with the worker.
 """
 
 import asyncio

@@ -42,7 +42,7 @@ async def handle_authorized(
     """Authorize the request as the security mode demands, and pass it to ``handler``. Raises ApiError.
 
     A request that loses a permission while it waits is restarted, and so gets the response that a new one would get.
-    ShareFetch cannot be repeated within its session, so its handler does this itself.
+    Requests in CHANGES are not restarted. Nor is ShareFetch, as its session forbids that: its handler checks again.
     """
     key, handle = header.key, partial(handler, view, caller, header)
     if caller.access is None or key in CHANGES or key is ApiKey.SHARE_FETCH:

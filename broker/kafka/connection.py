@@ -17,9 +17,9 @@ task. The connection itself has three states:
 Reading pauses while the queue is at its limit of requests or bytes, while the node lacks memory or its disk is behind,
 and while the client is throttled.
 
-A Produce that is over its quota waits, and blocks later requests. If it would outlast its client's timeout, or there is
-no room for it, it is dropped with all later ones, and the connection finishes. The client then sends them again in
-their order. After an error response it would not: requests that it has sent meanwhile would overtake the refused one.
+A Produce that is over its quota waits, and blocks later requests. If the wait would outlast the client's timeout, or
+memory is short, the Produce and all later requests are dropped, and the connection finishes. The client then sends them
+again in order. An error response would break the order: requests sent meanwhile would overtake the refused one.
 
 Invariants:
 
@@ -415,7 +415,7 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
     def _begin(self, request: _Request) -> None:
         """Start a request on the data path, or else in a task, or let a Produce wait for its quota.
 
-        An append may commit earlier batches. Their responses wait until the queue is consistent again.
+        An append may commit batches of earlier requests. No response is sent during this call, while the queue changes.
         """
         caller, started_s = self.caller, self._now_s()
         self._begun += 1

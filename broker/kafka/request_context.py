@@ -367,9 +367,9 @@ KafkaHandler = Callable[[BrokerView, KafkaClient, RequestHeader, KafkaMessage], 
 def advertised_host(caller: KafkaClient, local: BrokerId, broker_id: BrokerId, advertised: str, http_host: str) -> str:
     """Return the host at which this client reaches the Kafka listener of a broker, fenced or not.
 
-    ``advertised`` is "" if the listener is bound to a wildcard address. The broker ``local`` is then found where this
-    client reached it, and another one at the host of its HTTP address. If that is a loopback address, both brokers are
-    on one machine, and the first rule applies.
+    ``advertised`` is "" if the listener is bound to a wildcard address. For this broker (``local``), the result is then
+    the address to which the client has connected. For another broker it is ``http_host``. But if that is a loopback
+    address, both brokers are on one machine, and the result is the same as for ``local``.
     """
     if advertised:
         return advertised
@@ -379,8 +379,8 @@ def advertised_host(caller: KafkaClient, local: BrokerId, broker_id: BrokerId, a
 def advertised_controller(response: MetadataResponse, addresses: Mapping[BrokerId, AdvertisedAddress]) -> int:
     """Return the broker that is advertised to Kafka clients as controller.
 
-    That is the quorum's leader if they can reach it. Otherwise it is this node or any other one, because every node
-    accepts admin requests, and clients wait with these until they know a controller.
+    That is the quorum's leader if it is in ``addresses``. Otherwise it is this node or any other one, because clients
+    send no admin request until they know a controller, and every node accepts admin requests.
     """
     for candidate in (response.quorum_leader, response.node_id):
         if candidate is not None and candidate in addresses:
@@ -420,8 +420,8 @@ def failed(refused: ApiError) -> tuple[ErrorCode, str | None]:
 class ConnectionLimits:
     """Limits of one connection. ``http_port`` is the port to suggest to a client that sends HTTP, or 0 if unknown.
 
-    The connection is not read while ``requests`` or ``request_bytes`` are in flight. ``first_s`` is the time limit for
-    the first request. ``frame_timeout_s`` limits the arrival of a request, and a client's pause in reading a response.
+    Reading pauses when the requests in flight reach ``requests`` or ``request_bytes``. ``first_s`` is the time limit
+    for the first request. ``frame_timeout_s`` limits the time to receive a request, and a pause in reading a response.
     """
 
     requests: int

@@ -163,8 +163,8 @@ class KafkaServer:
     async def bind(self, host: str, port: int, listener: str = KAFKA) -> int:
         """Listen on a port. Returns its number, which the system chooses if ``port`` is 0. Raises OSError.
 
-        Clients of this port get the addresses that the nodes have registered under the name ``listener``.
-        It must listen at once: two processes that only bind a port do not notice each other.
+        Clients of this port get the addresses that the nodes have registered under the name ``listener``. The socket
+        listens even before ``serve``, because two processes that only bind one port get no error.
         """
         opened = port_of(self._settings, partial(self._connection, listener), self._port_limits)
         number = await opened.open(host, port)

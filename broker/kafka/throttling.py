@@ -1,8 +1,8 @@
 """Applies quotas to Kafka clients.
 
-As in Kafka, the response is sent at once and contains the throttle time. The connection is then muted for that time,
-since most clients only log it. That does not limit a client with many connections. So bytes are also reserved first, by
-a ``QuotaGate`` (security/quota_gates.py): a Produce over the quota waits, and such a fetch gets no records.
+As in Kafka, the response is sent at once and contains the throttle time. Most clients only log that time, so the
+connection is muted for it. Muting does not limit a client with many connections. So a ``QuotaGate``
+(security/quota_gates.py) also reserves bytes in advance: over the quota, a Produce waits and a fetch gets no records.
 """
 
 import asyncio
@@ -111,8 +111,8 @@ class ProduceWait:
     ``on_end`` is called with whether the quota admits the request. ``is_kept`` is false if ``size`` more bytes do not
     fit into the memory for waiting requests.
 
-    The wait ends before the client's timeout. The node does not read the connection meanwhile, so it would not notice
-    that the client has left, and would store both the batches and their retry.
+    The wait must end before the client's timeout, because the node does not read the connection meanwhile. After a
+    longer wait it would not notice that the client has left, and would store both the batches and their retry.
     """
 
     def __init__(

@@ -1,7 +1,7 @@
 """The served requests of Kafka's protocol, with their versions and the first flexible version (KIP-482).
 
-The advertised versions are the served ones, except for Produce. They fit one Kafka release, because clients derive "the
-broker's release" from single maxima. The oldest versions are those of Kafka 4 (KIP-896).
+The advertised versions are the served ones, except for Produce. They match one Kafka release, because clients infer the
+broker's release from the newest version of single requests. The oldest versions are those of Kafka 4 (KIP-896).
 """
 
 from enum import IntEnum
@@ -103,7 +103,7 @@ OF_LOGINS = frozenset({ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE})
 class VersionRange(NamedTuple):
     """The served versions of a request. ``flexible`` is the first version with compact lengths and tagged fields.
 
-    It is larger than ``newest`` if no served version has them.
+    ``flexible`` is larger than ``newest`` if no served version is flexible.
     """
 
     oldest: int

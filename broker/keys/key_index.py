@@ -2,10 +2,10 @@
 
 It is a log-structured merge tree. The entries of the newest records are in memory, in the *tail*. A full tail is
 written as a run (log/segment/key_runs.py), and runs of similar sizes are merged in the background. Every replica builds
-its own from its log, up to the log end offset, so a new leader has little left to read.
+its own index from its log, up to the log end offset, so a new leader has little left to read.
 
-The index only names candidates, and the log has the truth: a record may be uncommitted or aborted, or compaction may
-have removed it. ``lookups.py`` checks that.
+An entry is only a candidate: its record may be uncommitted or aborted, or compaction may have removed it. So
+``lookups.py`` checks each entry against the log.
 
 | event                               | effect                                                                   |
 |-------------------------------------|--------------------------------------------------------------------------|
@@ -508,8 +508,8 @@ class KeyIndex:
     def _mergeable(self) -> list[KeyRun]:
         """Return the longest suffix of MERGED_MIN or more runs whose first has at most a third of their entries.
 
-        So the number of runs, and how often an entry is written, grow with the logarithm of the entries. Uncommitted
-        records are left out, since their truncation would invalidate the whole merged run.
+        With this rule, the number of runs and the rewrites of an entry grow with the logarithm of the entries. Runs
+        with uncommitted records are left out, since a truncation would invalidate the whole merged run.
         """
         runs = [run for run in self._runs if run.extent.end <= self.replica.high_watermark]
         sizes = [run.extent.entries + 1 for run in runs]

@@ -1,9 +1,9 @@
 """Finds the records of one key on a partition's leader: the candidates of the index, checked against the log.
 
-A candidate is *visible* if the log still has its record, and that is neither aborted nor part of an open transaction.
-A transaction counts as committed from the moment when its producer may have been told so, which is before its marker
-arrives here. So for an open one the coordinator is asked, and a lookup fails with a retriable error while only the
-marker is missing.
+A candidate is *visible* if the log still has its record, and the record is neither aborted nor in an open transaction.
+But a producer may be told that its transaction is committed before the marker arrives here. So a lookup asks the
+coordinator about each transaction that is open in the log. If the transaction is decided and only its marker is
+missing, the lookup fails with a retriable error.
 
 Results may be above the high watermark. The caller waits for their commit, and confirms that this broker still leads.
 """
@@ -105,8 +105,8 @@ class KeyFinder:
     async def last(self) -> IndexEntry | None:
         """Return the key's last entry that is not aborted, for a conditional append. Valid until the next await.
 
-        While a transaction with the key is open, its outcome could make each decision wrong, so this raises a retriable
-        error.
+        If an open transaction has written the key, the last entry depends on whether that transaction commits. So this
+        raises a retriable error.
         """
         own = self._replica.log
         top = await self._index.before(self.digest, None, self._until_s)

@@ -196,7 +196,7 @@ class ApiMetrics:
     def count_errors(self, errors: Iterable[int | str]) -> None:
         """Count error codes or their names.
 
-        Errors of the protocol ``node`` are not counted: the sending node reports the result to its own client.
+        Errors in responses to another node are not counted, because that node reports the result to its own client.
         """
         if self.protocol != "node":
             for error, count in Counter(errors).items():

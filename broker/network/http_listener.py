@@ -94,9 +94,9 @@ def _refusal(reason: str) -> bytes:
 class ConnectionLimiter:
     """Wraps the protocol factory of aiohttp's server to limit connections.
 
-    A connection that has not sent a whole request head within ``handshake_s`` seconds is closed. A client above
-    ``connections_max`` gets an error and is closed, and so does one for whose address ``over_quota_s`` returns that it
-    must wait, or for which ``files`` has no capacity. ``on_kafka`` is called with the address of a client that speaks
+    A connection that has not sent a whole request head within ``handshake_s`` seconds is closed. A new client gets an
+    error and is disconnected if there are ``connections_max`` clients already, if ``files`` has no capacity, or if
+    ``over_quota_s`` returns a delay for its address. ``on_kafka`` is called with the address of a client that speaks
     Kafka's protocol.
     """
 
@@ -138,8 +138,8 @@ class ConnectionLimiter:
     def _ensure_capacity(self) -> bool:
         """Return whether there is room for another connection, after evicting some that are not yet admitted.
 
-        A full port closes the oldest such connections of the address with the most of them. So a client that opens many
-        disturbs no node at another address, and a node at the same address has time to authenticate.
+        A full port finds the address with the most unadmitted connections, and closes its oldest ones. So a client that
+        opens many disturbs no node at another address, and a node at the same address has time to authenticate.
         """
         connections = self._forget_closed()
         if len(connections) - len(self._nodes) < self._connections_max + RESERVED_FOR_NODES:

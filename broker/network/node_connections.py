@@ -322,7 +322,7 @@ class InternalStreams:
     async def _serve_coordinator(self, stream: WebSocketStream, broker: BrokerId) -> None:
         """Serve this stream, and close the broker's older one, whose requests the broker has abandoned or sends again.
 
-        Without KIP-890, a marker that arrived after its retry would end the producer's next transaction.
+        Without KIP-890, a marker on the old stream could arrive after its retry, and end the next transaction.
         """
         served = CoordinatorStream(stream, self._handle_coordinator_request, broker)
         before, self._coordinator_streams[broker] = self._coordinator_streams.get(broker), served

@@ -19,7 +19,7 @@ A Produce that is over its quota waits in ``sdk_quotas``, while the stream is re
 Invariants:
 
 * A request that gets a response counts against the StreamBudget until that is sent and the stream is writable.
-* The stream of another node never waits for the memory budget: its HTTP requests already hold a part of a budget.
+* Another node's stream never waits for the memory budget: it serves HTTP requests that already hold memory there.
 * Each request is authorized by the security mode and the ACLs at its start, not by those at the login.
 * A client that reads nothing of a pending response for ``stream.send.timeout.ms`` is disconnected.
 """
@@ -158,7 +158,7 @@ def _respond_completed(
 class SdkConnection:
     """Serves the stream of one SDK client.
 
-    The stream of a node never waits for the memory budget. It serves HTTP requests, which hold a part of a budget.
+    If the client is a node, the stream never waits for memory: it serves HTTP requests that already hold a reservation.
     """
 
     def __init__(

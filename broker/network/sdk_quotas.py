@@ -182,7 +182,7 @@ class _Waiting(NamedTuple):
 class WaitingProduces:
     """The Produce requests of one stream that wait for the quota, in their order.
 
-    They are refused together, since the sequence numbers of each one follow those of the ones before. A request that
+    If one is refused, all are, since each request continues the sequence numbers of the earlier ones. A request that
     does not fit in memory is refused only once the quota would admit its retry, which avoids repeated retries.
     """
 

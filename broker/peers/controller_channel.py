@@ -335,8 +335,8 @@ class ControllerChannel:
     async def _connected(self) -> ControllerLink | None:
         """Return the connection to the quorum's leader, and connect if needed. Returns None if there is none.
 
-        While this node knows no leader, the existing connection is kept. The leader sends nothing to a voter that it
-        has removed, which must learn of its removal from the responses to its heartbeats.
+        While this node knows no leader, the existing connection is kept. A voter that was removed gets no more Raft
+        messages, so it can learn of its removal only from the heartbeat responses on this connection.
         """
         leader = self._leader()
         if self._link is not None and leader in (None, self._linked_to):

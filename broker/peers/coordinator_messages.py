@@ -35,9 +35,9 @@ class StoredState(IntEnum):
 class StateBatch(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """Adjacent jobs with the same state.
 
-    ``taking`` is the number of times that they were acquired, of which ``uncounted`` do not count as attempts.
-    Available ones may be ``held`` by a worker, or not be available before ``not_before_ms`` (ms since 1970).
-    Archiving ones have the ``reason`` for their dead letters.
+    ``taking`` is the number of times that they were acquired, of which ``uncounted`` do not count as attempts. The
+    stored state AVAILABLE includes jobs that are ``held`` by a worker, and jobs that are delayed until
+    ``not_before_ms`` (ms since 1970). Jobs in the state ARCHIVING have the ``reason`` for their dead letters.
     """
 
     first: Offset
@@ -131,9 +131,9 @@ StateOperation = InitializeState | ReadState | WriteState | DeleteState | ReadSt
 class StateResult(msgspec.Struct, frozen=True, array_like=True):
     """The response to one operation, sent once it is committed. Only ReadState gets ``jobs``.
 
-    ``written_epoch`` is the epoch of the leader whose log the jobs describe. ``number`` is that of the last write.
-    ``leader_epoch`` is the epoch of the last leader that has loaded the state, or an earlier state of the partition; it
-    is -1 if there is none.
+    ``written_epoch`` is the epoch of the leader whose log the jobs describe. ``number`` is the sequence number of the
+    last write. ``leader_epoch`` is the epoch of the last leader that has loaded this state or one that it has replaced,
+    or -1 if no leader has.
 
     Errors: GROUP_ID_NOT_FOUND (there is no state), FENCED_LEADER_EPOCH, FENCED_STATE_EPOCH, NOT_COORDINATOR,
     COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
@@ -276,7 +276,7 @@ class FindTransactionsRequest(msgspec.Struct, frozen=True, tag="find"):
 class KnownTransaction(msgspec.Struct, frozen=True, array_like=True):
     """A transaction that its coordinator knows. It is either still open, or committed.
 
-    An open one ``is_decided`` while only its markers are missing.
+    ``is_decided`` is true for an open transaction whose commit or abort is decided, so that only markers are missing.
     """
 
     transactional_id: str

@@ -1,15 +1,15 @@
 """Delayed deletions from the remote store: of deleted topics, leftovers of failed uploads, and the like.
 
-Only retention and trims delete parts without this module.
+A *part* is an object with a range of a partition's batches. Only retention and trims delete parts without this module.
 
 A node that no longer needs objects writes a deletion note into the store (log/remote/deletion_notes.py). The note is
-due after a grace period. Each node reads all notes at its start, daily, and when one that it knows is due. It carries
-out the due notes of its own cluster. If any note names objects that its cluster still uses, it writes an objection
-beside the note. Carrying out a note twice, or on two nodes at once, does no harm.
+due after a grace period. Each node reads all notes at its start, daily, and when a known note is due. The node carries
+out the due notes of its own cluster. If a note of any cluster names objects that the node's cluster still uses, the
+node writes an objection beside that note. Carrying out a note twice, or on two nodes at once, does no harm.
 
 A note that is due is held, and reported, while anything suggests that its objects are not garbage:
 
-* a topic of this cluster uses one of them, or another cluster has said so within OBJECTION_MS
+* a topic of this cluster uses one of them, or another cluster has written an objection within the last OBJECTION_MS
 * a leader has found that the topic has diverged from the store
 * a deleted topic has more parts beyond its pointer than a failed upload can leave
 """
@@ -107,7 +107,7 @@ class DelayedDeletions:
     def _grace_for(self, configs: Mapping[str, str]) -> int:
         """Return the grace period of a topic with these configs.
 
-        The topic's own ``file.delete.delay.ms`` can only extend it, because a short delay is meant for local segments.
+        The topic's ``file.delete.delay.ms`` can only extend the period, as a short delay is meant for local segments.
         """
         delay = default_setting(self._manager.image, self._manager.local, DELAY)
         explicit = None if delay.source == "default" else int(delay.value)
@@ -157,7 +157,7 @@ class DelayedDeletions:
         """Return a predicate for the names of objects that a topic's leaders must not delete. Raises StoreError.
 
         These are the objects in the topic's deletion notes. With ``spares_taken``, they also include all objects in
-        folders that it has taken over from another topic, until the grace period of the take-over ends.
+        folders that the topic has taken over from another one, until the grace period of the take-over ends.
         """
         own = self._folder(topic_id)
         notes = [each.note for each in await read_notes(self._store, own)]

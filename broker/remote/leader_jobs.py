@@ -1,21 +1,21 @@
 """What the leader of a tiered partition does in the store: it uploads, expires, deletes, and adopts parts.
 
-A partition has one deletion and one other job at a time (manager.py), and a job ends only when the outcome of its
-updates is known. Each job raises StoreError or LogError, and is then repeated later.
+A partition runs at most one deletion and one other job at a time (manager.py). A job ends only when the outcome of its
+pointer updates is known. A job that fails raises StoreError or LogError, and is repeated later.
 
-A leader may be a node that was rolled back, or a copy of the cluster. So it does not trust its pointer alone. A sweep
-lists the partition's folder, and examines each object that is not in the index of parts:
+The leader's node may have been rolled back, or belong to a copy of the cluster, so its ``RemotePointer`` may not know
+all parts. A *sweep* lists the partition's folder, and examines each object that is not in the index of parts:
 
-    it continues the pointer, and the log has its batches   the pointer takes it
+    it continues the pointer, and the log has its batches   the pointer is advanced over it
     the log has its batches, or they have expired           a leftover: it is noted for deletion (deletions.py)
     it has other records                                    the partition has diverged, and nothing is deleted
 
 Invariants:
 
 * A part is written before the pointer names it, and the pointer has passed a part before it is deleted.
-* Only checked batches below the last stable offset are uploaded, and of a mirrored log only those below its fork.
+* Only checked batches below the last stable offset are uploaded, and none that a mirror may still truncate.
 * Only the owner of a folder deletes parts there, or commits new ones (log/remote/ownership.py).
-* Uploads and deletions begin with a listing, and wait for a sweep if that has unknown parts.
+* Uploads and deletions first list the folder. If they find unknown parts, they wait for a sweep.
 * After an error nothing is deleted that a pointer may name.
 """
 

@@ -1,7 +1,7 @@
 """Tiered storage on one node, as Kafka's RemoteLogManager. It exists once the node has a store, or the cluster has one.
 
-The pointers in the metadata image are the only truth about remote records. ``attach`` gives each log its pointer. A
-periodic pass then starts the job that is due for each partition, one at a time:
+A partition's ``RemotePointer`` in the metadata image alone defines its *parts*, the store's objects with its records.
+``attach`` gives each log its pointer. A periodic pass then starts each partition's due job, one at a time:
 
     any replica   rebuild   it drops its log and begins at the remote end: a follower that is far behind, or a replica
                             that was elected although its log does not continue the store
@@ -11,11 +11,11 @@ periodic pass then starts the job that is due for each partition, one at a time:
                   expire, upload
                   give up   the parts of a topic whose tiering was turned off
 
-Only the deletion of expired parts runs beside these, so that a store which refuses it stops no upload. All other
-objects leave the store after a grace period (deletions.py).
+Only the deletion of expired parts runs concurrently with these jobs, so that uploads continue if the store refuses
+deletions. All other objects are deleted after a grace period (deletions.py).
 
-Each replica deletes its own segments once they are uploaded (replication/log_cleaner.py). Trims, and the retention of
-records that need no footer, do not wait for a job or for the store.
+Each replica deletes its own segments once they are uploaded (replication/log_cleaner.py). Trims do not wait for a job
+or for the store. Nor does retention, if it can decide without reading the footer of a part.
 
 Invariants:
 
@@ -130,7 +130,7 @@ class _Leadership:
 def _lacks_epochs(replica: Replica) -> bool:
     """Return whether a log has lost the leader epochs of its remote records, and can read them from the store.
 
-    It cannot while its pointer is so old that it ends before the local segments begin.
+    The epochs cannot be read while the log's pointer is so old that it ends before the local segments begin.
     """
     return replica.log.lacks_remote_epochs and replica.log.local_start_offset <= replica.pointer.end_offset
 

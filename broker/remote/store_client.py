@@ -1,11 +1,11 @@
 """A node's access to the remote store: timeouts, rate limits, the store's identity, and what fails.
 
 The object ``store-id`` identifies a store. It is created once, and tiering begins when all nodes have read the same id.
-A node uses no store with another id, or without one: that is a directory that is not shared or not mounted, or a wrong
-bucket. After a failed request the id is read again, and no background work begins until that succeeds.
+From then on, a node refuses a store with another id or without one, such as a wrong bucket or an unshared or unmounted
+directory. After a failed request the id is read again, and no background work begins until that succeeds.
 
-A store may also refuse only one kind of request, or only some objects. A failed read or listing is repeated here until
-it succeeds, since its reader may have left. Jobs repeat their own writes and deletions.
+A store may also refuse only one kind of request, or only some objects. To notice a recovery, this module repeats a
+failed read or listing until it succeeds: the caller may have left. Jobs repeat their own writes and deletions.
 """
 
 import asyncio

@@ -1,12 +1,12 @@
 """Keeps compaction from outrunning a replica: a removed tombstone or marker must not leave its records behind.
 
-A follower that has a value, but never gets its tombstone, serves a deleted key once it leads. Without a marker it has
-an open transaction, which the producer's next marker ends in its own way. Kafka has this fault. Here two rules apply.
+A follower that misses a key's tombstone serves the deleted key once it leads. One that misses a marker keeps the
+transaction open, until the producer's next marker ends it, maybe wrongly. Kafka has this fault. Here two rules apply.
 
 **The leader checks each read.** Its log knows below which offset tombstones and markers may be gone (``Removals``). A
-follower that fetches below that offset gets a ``RemovalNotice`` instead of records. It stores the offset, since it may
-lead later, and acknowledges the notice in its next fetch. Before that it drops its log, unless the log is empty or
-``may_keep`` proves it unaffected. Each further removal and each new leader epoch needs a new acknowledgement.
+follower that fetches below that offset gets a ``RemovalNotice`` instead of records. The follower stores the offset,
+since it may lead later. It drops its log, unless that is empty or ``may_keep`` proves it unaffected, and acknowledges
+the notice in its next fetch. Each further removal and each new leader epoch needs a new acknowledgement.
 
 **Every replica postpones removals while another one catches up.** Otherwise a copy that takes longer than
 ``delete.retention.ms`` would never end. A replica whose node is down postpones nothing, since the first rule covers it.
@@ -82,7 +82,7 @@ class AbsentReplicas:
 def may_keep(replica: Replica, notice: RemovalNotice) -> bool:
     """Return whether no record of a follower's log can depend on what its leader has removed.
 
-    That is so if the follower has copied only from logs that were compacted up to ``notice.below``, and has no open
-    transaction. So a long copy need not begin again after a change of the leader.
+    None can if the follower has copied only from logs that were compacted up to ``notice.below``, and has no open
+    transaction. The follower then keeps its log, so that a long copy need not begin again after a leader change.
     """
     return replica.copied_clean_below >= notice.below and not replica.log.open_transactions()

@@ -8,11 +8,11 @@ that the broker follows again. Then an empty log takes its place, and gets every
 | offline here and in the metadata, and another one leads | set its log aside, and propose ReplicasReturn |
 | not offline in the metadata any more | open the empty log, which follows the leader |
 
-A replica whose first segments were missing at the start is *incomplete*. The registration has taken it out of ISR and
-ELR, and it does not fetch. It keeps its records until a leader responds, because they may be the last ones: an operator
-can still elect it. Then it fetches everything again, unless the leader's log starts no earlier. Its old files are
-deleted, since a full disk is the usual reason for missing ones. So are those of an offline replica whose first
-segment the scrub has found missing.
+A replica whose first segments were missing at the start is *incomplete*. The broker's registration takes it out of ISR
+and ELR, and it does not fetch. It keeps its records until a leader responds: they may be the last copy, which an
+operator can still elect. If the leader's log starts earlier, the replica then fetches everything again. Its old files
+are deleted, not set aside, since segments are usually missing because the disk was full. The files of an offline
+replica are deleted too if the scrub has found its first segment missing.
 """
 
 from collections import defaultdict

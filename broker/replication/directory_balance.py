@@ -48,9 +48,9 @@ def next_directory_move(
 ) -> tuple[R, Path] | None:
     """Return a replica to move out of a directory that is fuller than the fraction ``limit``, and its target, or None.
 
-    ``sizes`` has the replicas that may move, by directory. The smallest one that brings its directory down to
-    ``limit`` moves, or else the largest one that fits. Directories of one file system are equally full, so nothing
-    moves between them.
+    ``sizes`` has the replicas that may move, by directory. The result is the smallest one whose move brings its
+    directory down to ``limit``, or else the largest one that fits a target. Directories of one file system are equally
+    full, so nothing moves between them.
     """
     room = {path: min(space.room_bytes, -space.bytes_above(limit - DISK_MARGIN)) for path, space in spaces.items()}
     most = max(room.values(), default=0)

@@ -1,8 +1,8 @@
 """Background tasks of the replica manager: opening and removing logs, and checkpointing log start offsets.
 
-Logs are opened in an executor, several with each call and few calls at a time. The executor also loads groups and
-checks large batches, which must not wait until thousands of new logs are open. And each new log needs three syncs: too
-many at once would delay those of the quorum, so that it loses its leader.
+Logs are opened in an executor, several with each call and few calls at a time. The calls are limited because the
+executor also loads groups and validates large batches, which must not wait for thousands of new logs. Also, each new
+log needs three syncs, and too many at once would delay the quorum's syncs until the quorum loses its leader.
 """
 
 import asyncio

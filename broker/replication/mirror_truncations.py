@@ -2,8 +2,8 @@
 
 Replication never removes committed records, so no leader can order this. Instead, one command of the quorum begins a
 new leader epoch, and stores in the metadata from which offset on the records of all earlier epochs are void. Each
-replica applies that by itself, before it takes a role in that epoch or a later one. So it does not matter how long it
-was away, or whether it is then elected. Its leader and truncation_guard.py find no divergence.
+replica truncates by itself, before it takes a role in that epoch or a later one. So it does not matter how long the
+replica was offline, or whether it is then elected. Neither its leader nor truncation_guard.py finds a divergence.
 
 A replica without a role goes through these steps. After a crash it repeats them, unless the last one is complete.
 
@@ -11,10 +11,10 @@ A replica without a role goes through these steps. After a crash it repeats them
 2. The log is truncated as a follower's is, with its epochs, producers and transaction indexes, and is synced.
 3. The checkpoints are written. An old high watermark would commit later records at the same offsets, an old log start
    offset would hide them, and an old first dirty offset would keep them from compaction.
-4. A mark in the log's directory says that it is done (log/partition/truncation_mark.py).
+4. A mark in the log's directory records that the truncation is done (log/partition/truncation_mark.py).
 
-Invariant: a log that has a truncation's epoch or a later one has applied it. So no record of these epochs is removed,
-even if the mark is lost.
+Invariant: a log that contains a truncation's leader epoch, or a later one, has already applied that truncation. So no
+record of these epochs is removed, even if the mark is lost.
 """
 
 import asyncio

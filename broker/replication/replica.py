@@ -435,8 +435,8 @@ class Replica:
     def delete_below(self, offset: Offset | None, *, validate_only: bool = False) -> Offset:
         """Raise the log start offset for a DeleteRecords request, to ``offset`` or (None) to the high watermark.
 
-        Returns the new offset. Raises ApiError. The followers learn it with their next response. The start of a tiered
-        log rises only when the quorum has committed it.
+        Returns the new offset, which the followers learn from their next fetch response. The start of a tiered log
+        rises only when the quorum has committed the new offset. Raises ApiError.
         """
         leader = self.require_leader()
         if self.log.config.mirror_writer:
@@ -683,8 +683,8 @@ def is_in_newest_epoch(log: PartitionLog, offset: int, last_epoch: LeaderEpoch |
 def check_position(replica: Replica, fetch: FetchPartition) -> DivergingEpoch | None:
     """Return where the reader's log diverges from this one, or None if it does not.
 
-    It diverges if it has records of an epoch that ended earlier here, or never existed here. Raises ApiError if the
-    reader's offset is outside of this log, or if the end of its epoch is not known yet.
+    The logs diverge if the reader has records of a leader epoch that ended earlier in this log, or that this log never
+    had. Raises ApiError if the reader's offset is outside this log, or the end of its epoch is not known yet.
     """
     log = replica.log
     epoch, offset, end_offset = fetch.last_fetched_epoch, fetch.fetch_offset, log.log_end_offset

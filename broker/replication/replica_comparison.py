@@ -10,12 +10,12 @@ has every in-sync replica compute digests of what consumers would read there (sc
 | batches, keys            | reads from the highest local start to the highest high watermark, and ends its hold |
 | sound, differs, condemn  | learns the verdict                                                                  |
 
-Replicas compact independently, but only below their own high watermarks, which the hold freezes. So all have the same
-newest record of each key in that range. A log that is not compacted has the same batches. Besides, a replica must not
-await a marker that another one has got, nor lack old records that retention does not explain.
+Replicas compact independently, but only below their own high watermarks, which the hold freezes. So all must have the
+same newest record of each key in the range read, and without compaction the same batches. Besides, no replica may have
+an open transaction that has ended on another one, or lack old records that retention would keep.
 
-A replica is marked corrupt only if a majority of all replicas agree against it, and are still in the ISR. All steps
-belong to one leader epoch, in which no committed record changes.
+A replica is marked corrupt only if it differs from a majority of all replicas, which agree and are still in the ISR.
+All steps belong to one leader epoch, in which no committed record changes.
 """
 
 import asyncio

@@ -21,7 +21,7 @@ Invariants:
 * At most two requests are outstanding, and responses come in order.
 * The fetch offset is the log's end. With ``flush=ack`` it is sent only when the log is durable up to there.
 * A response is applied in one step, so no role changes in between. Data of another leader epoch is dropped.
-* Damaged batches are not appended. The first time, the stream is replaced; the next fetch reports the damage.
+* Damaged batches are not appended. The first time, the stream is replaced. The second time, the leader is told.
 """
 
 import asyncio
@@ -513,7 +513,7 @@ class ReplicaFetcher:
     def _postpones(self, key: TopicIdPartition, replica: Replica, truncate_to: Offset | None) -> bool:
         """Return whether a truncation must be postponed, because it would wait for the disk. Raises LogError.
 
-        Then that work is done in a thread, and the partition is fetched again, so that the leader repeats its response.
+        If so, the disk work runs in a thread. Then the partition is fetched again, and the leader repeats its response.
         """
         run_blocking = replica.run_blocking
         if run_blocking is None or replica in self._preparing:
@@ -649,7 +649,7 @@ def _is_below_segments(replica: Replica, batches: Buffer) -> bool:
 def _is_empty_ahead(replica: Replica, result: FetchResult) -> bool:
     """Return whether the log is empty, and begins above the leader's log end. No leader epoch can reveal this.
 
-    That happens if an earlier leader had moved the start of its empty log, and the present one had not learned it.
+    That happens if an earlier leader raised the start offset of its empty log, and the present leader missed that.
     """
     own, start = replica.log, result.log_start_offset
     is_refused = result.error is ErrorCode.OFFSET_OUT_OF_RANGE and result.leader_epoch == replica.leader_epoch
@@ -660,7 +660,7 @@ def _is_empty_ahead(replica: Replica, result: FetchResult) -> bool:
 def _cuts_into_compacted(replica: Replica, offset: Offset) -> bool:
     """Return whether a truncation may remove records for whose keys compaction has removed the older ones.
 
-    Only an unclean election truncates committed records. The new leader still has the older records of these keys.
+    This happens only after an unclean election. The new leader still has the older records, so the log is copied again.
     """
     own = replica.log
     committed = max(replica.high_watermark, own.first_dirty_offset)

@@ -13,9 +13,9 @@ Unlike Kafka's, it does not serve produce and fetch requests: their handlers loo
 A replica that the image no longer assigns to this broker is removed. Its directory is only renamed here;
 removed_replicas.py deletes it later.
 
-A newer image is applied in one step, unless it changes more than ``ROLES_AT_ONCE`` partitions. The rest of these follow
-in the next turns of the event loop, each in the newest state. Until then, a leader that the image deposes acknowledges
-nothing, and a new leader refuses requests.
+A newer image is applied in one step, unless it changes more than ``ROLES_AT_ONCE`` partitions. Those beyond this limit
+follow in the next turns of the event loop, each from the newest image. Until then, a leader that the image deposes
+acknowledges nothing, and a new leader refuses requests.
 
 Invariants:
 
@@ -506,7 +506,7 @@ class ReplicaManager:
     def _throttle(self, replica: Replica, topic: Topic, state: Partition) -> None:
         """Apply the topic's lists of throttled replicas. Without them, a reassignment's new replicas are throttled.
 
-        The new replicas of an automatic move are always throttled, because an earlier list cannot name them.
+        The new replicas of an automatic move are always throttled: a list from before the move cannot name them.
         """
         follower_list = throttled_partitions(topic.configs, FOLLOWER_REPLICAS, self.local)
         is_listed = follower_list is not None and replica.partition in follower_list
@@ -804,8 +804,8 @@ class ReplicaManager:
 def _as_ours(error: LogError | OSError, *, is_registered: bool) -> LogError:
     """Convert an error of opening a log to a LogError. After StorageFull, the log is opened again later.
 
-    A lack of file descriptors counts as StorageFull only once the broker is registered, since the registration would
-    report the unchecked log as damaged. Before that it is StorageFailed: the log stays offline until the next start.
+    A lack of file descriptors is StorageFull once the broker is registered. Before that it is StorageFailed, so the log
+    stays offline until the next start: with StorageFull, the registration would report the unchecked log as damaged.
     """
     if isinstance(error, LogError):
         return error

@@ -4,8 +4,8 @@ The counterparts in Kafka are Partition (ISR and high watermark) and the truncat
 leader epoch has a new object, so that nothing learned in an older epoch is used in a newer one.
 
 A follower's fetch at an offset acknowledges everything below it. ``PartitionLeader`` derives the high watermark from
-these offsets, and proposes ISR changes, which only the quorum can commit. Until it knows the outcome, either set may be
-valid. So it waits for the *maximal* ISR: the committed members and those that it has proposed to add (KIP-497).
+these offsets, and proposes ISR changes, which only the quorum can commit. While one is pending, the old or the new ISR
+may be valid. So the high watermark waits for the *maximal* ISR, which is the union of both (KIP-497).
 
 | follower    | in the maximal ISR | next state                                                                 |
 |-------------|--------------------|----------------------------------------------------------------------------|
@@ -61,8 +61,8 @@ class InSyncReplicas:
     def commit(self, members: frozenset[BrokerId], partition_epoch: PartitionEpoch) -> None:
         """Apply ``members``, which the quorum committed at ``partition_epoch``.
 
-        The pending set stays, since only its own response shows its outcome. The image may come before or after that
-        response: the quorum refuses a pending change whose partition epoch is no longer the newest (compare-and-set).
+        ``pending`` is kept, since only the proposal's response shows its outcome. This call may come before or after
+        that response: the quorum refuses a proposal whose partition epoch is no longer the newest (compare-and-set).
         """
         assert partition_epoch >= self.partition_epoch
         self.committed = members
@@ -360,8 +360,8 @@ class PartitionFollower:
     ) -> FetchPartition:
         """Return the next fetch of this partition.
 
-        It acknowledges everything below ``log_end``, and reports that deleted records below ``log_start`` never
-        come back. ``damaged`` reports that the last response was damaged.
+        The fetch acknowledges everything below ``log_end``, and confirms that this replica has deleted the records
+        below ``log_start`` for good. ``damaged`` reports that the last response was damaged.
         """
         self.reported_log_start = log_start
         self.note_position(log_end)

@@ -7,8 +7,8 @@ response contains only partitions with new data, offsets or errors. So idle part
     ready   the next response reads it
     sent    its batches are in flight; the follower's next fetch offset acknowledges them, and makes it idle or ready
 
-A new high watermark makes no partition ready. It goes with the next response, whatever that is for. An error removes
-the partition from the session, and the follower names it again.
+A new high watermark makes no partition ready. It is sent with the next response, even one for another partition. An
+error removes the partition from the session, and the follower names it again.
 
 Responses have the short form (protocol/frames.py), unless they have errors or the follower cannot read it.
 """

@@ -1,7 +1,7 @@
 """Keeps a leader that has lost committed records from removing them on its followers, too.
 
 If a disk is rolled back to a disk snapshot taken during the node's last run, the node only seems to have crashed, and
-stays in the ELR. The loss shows only when it leads, and tells a follower to truncate below its high watermark.
+stays in the ELR. The loss shows only when the node leads, and tells a follower to truncate committed records.
 
 An unclean election causes such a truncation on purpose, but empties the ELR. So a follower refuses only while the ELR
 has another candidate, and the leader has committed nothing at these offsets. The leader then takes its replica out of

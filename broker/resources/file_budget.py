@@ -1,15 +1,15 @@
 """One budget for the open files of a node, under the limit of its process (RLIMIT_NOFILE).
 
-A node needs a file for each segment and each connection. It refuses both before the limit is reached, so that neither
-logs nor clients can take the files of the other, or those that the quorum and checkpoints need.
+A node needs a file for each segment and each connection. It refuses new ones before the limit is reached, so that logs
+and clients cannot take each other's files, or the files that the quorum and checkpoints need.
 
-The system gives each new file the lowest free descriptor. So a descriptor shows how many files are in use, whoever has
-opened them. The descriptors are divided like this:
+The system gives each new file the lowest free descriptor. So a new descriptor's number shows that at least so many
+files are open, whoever has opened them. The descriptors are divided like this:
 
     0                         clients_end       logs_end                  limit
     | anything                | logs and nodes  | nodes and short uses    |
 
-Besides, the number of files of logs is limited, which leaves some of the first range to clients.
+Besides, logs may have at most ``segments_max`` files, which leaves some descriptors below ``clients_end`` to clients.
 """
 
 import errno

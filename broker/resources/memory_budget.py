@@ -9,8 +9,8 @@ Memory is counted in two ways.
   of an HTTP handler, and decompressed records. Reservations wait in turn, in one queue for each purpose and size class.
 
 A queue gets at most a quarter of the budget, and the last eighth is kept for small reservations. So one kind of client
-cannot stop the others. A queue that holds nothing always grants its first reservation. This prevents deadlocks, since a
-holder only waits for a later purpose: requests, then handlers, then decompression.
+cannot stop the others. A queue that holds no memory always grants its first reservation. This prevents deadlocks, since
+whoever holds memory waits only in the queue of a later purpose: requests, then handlers, then decompression.
 
 A slow client could keep its memory for long. While others wait for that memory, such a client is disconnected.
 

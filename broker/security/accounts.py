@@ -31,7 +31,7 @@ NO_ROLES: frozenset[str] = frozenset()
 class Authentication(NamedTuple):
     """A successful login.
 
-    A change of the user gives it a new ``version``, which ends the login, unless the change keeps the old password
+    ``version`` is the user's version at the login. A change of the user ends the login, unless the old password stays
     valid. A login with a token also ends when the token is removed or expires.
     """
 
@@ -90,8 +90,8 @@ class Accounts:
     def credential(self, name: str, mechanism: Mechanism | None = None) -> Credential:
         """Return the user's SCRAM credential for ``mechanism``, or for any mechanism if that is None.
 
-        Unknown users have a credential that no password fits. It is always the same, so that it does not show that
-        there is no such user.
+        An unknown user gets a decoy credential that no password fits. The same name always gets the same decoy, so that
+        repeated logins do not reveal that there is no such user.
         """
         user = self.security.users.get(name)
         if user is not None:

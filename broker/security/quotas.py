@@ -19,8 +19,8 @@ class Allowance:
     Kafka's throttle time is (rate - quota) / quota x window: the time that the quota needs to repay the excess. The
     throttle time here is the same, but Kafka forgets an excess when its windows have passed, and this bucket does not.
 
-    An amount that is larger than burst and debt together could never be paid. It passes when the bucket is full. What
-    it overdraws beyond DEBT_S delays only the next such amount, so that one large request does not stop small ones.
+    An amount above BURST_S plus DEBT_S seconds of the quota could never be paid, so it passes when the bucket is full.
+    Its debt beyond DEBT_S delays only the next amount of that size, so that one large request does not stop small ones.
     """
 
     __slots__ = ("_left", "_usable", "seen_s")

@@ -20,7 +20,7 @@ class RememberedMode:
     """The security mode as stored on disk.
 
     ``newest`` returns the metadata's security state, or None until this node has applied what was committed. Until
-    then, ``presumed``, if set, overrides the stored mode, which a new node lacks.
+    then, the stored mode applies. ``presumed`` overrides it if set, because a new node has not stored a mode yet.
     """
 
     presumed: Mode | None = None

@@ -75,7 +75,7 @@ class Trial:
     def note(self, sender: TrialSender, lack: tuple[str, str, str], roles: frozenset[str] = NO_ROLES) -> None:
         """Count a request that mode ``on`` would refuse to a client with these roles.
 
-        ``lack`` has a MissingPermission's fields.
+        ``lack`` is the missing permission: its operation, resource type and resource name.
         """
         source = (sender.principal, sender.program, sender.host)
         times = self._seen.get(source, _NOTHING).get(lack)

@@ -336,8 +336,8 @@ class QuorumComponents(ABC):
     def _addresses_of(self, leader: int) -> list[tuple[str, int]]:
         """Return the addresses to try for the quorum's leader: as a voter, and as a broker. Raises LinkLost.
 
-        Either may be missing or old: a lagging node may not know it as a voter yet, and if the leader has moved, its
-        voter record keeps the old address until another voter leads.
+        Either address may be missing or old. A lagging node may not know yet that the leader is a voter. And if the
+        leader has moved, its voter record keeps the old address until another voter leads.
         """
         known = self.quorum.address_of(leader) or self.voters.get(leader)
         broker = self.machine.image.brokers.get(BrokerId(leader))
@@ -367,7 +367,7 @@ class QuorumComponents(ABC):
     def _restore(self, image: MetadataImage, replicas: ReplicaIndex) -> None:
         """Install a snapshot.
 
-        It replaces many commands at once, so roles depend on the image alone, never on single events.
+        A snapshot skips many commands, so replicas must derive their roles from the image, never from single commands.
         """
         self.machine.restore(image, replicas)
         self.downgrade_guard.follow(image.feature_level)
@@ -380,7 +380,7 @@ class QuorumComponents(ABC):
     async def _apply_new_entry(self) -> None:
         """Have the quorum commit an entry, and wait until this node has applied it, without a time limit.
 
-        Catching up hides that Raft's files were an old copy, so a marker file records that until the node registers.
+        Once caught up, Raft's files no longer look like an old copy. A marker file keeps that fact until registration.
         """
         while True:
             with contextlib.suppress(ControllerUnavailable, OSError):

@@ -1,19 +1,19 @@
 """Decides whether a node that serves clients is isolated, and whether it is settled (``/health/settled``).
 
-A node is *isolated* if no controller has accepted its heartbeats for two session timeouts. If the others have a
-majority, they have fenced it and elected other leaders. It cannot tell this from a quorum that is down, so it keeps
-serving reads, but fails its readiness.
+A node is *isolated* if no controller has accepted its heartbeats for two session timeouts. If the other nodes have a
+majority, they have fenced it and elected other leaders. The node cannot tell this from a quorum that is down, so it
+keeps serving reads, but reports that it is not ready.
 
 A node is *settled* if an operator who has just started it may stop the next one:
 
 - It is not isolated or fenced, and the quorum has a leader.
 - Each of its replicas has been in sync since the node was last unfenced, and since that replica was last offline.
-- Its predecessors have neither replicas nor a vote any more.
-- It has the vote that the quorum is about to give it.
-- If it is new, the internal topics of a cluster that has grown to three machines no longer depend on one node.
+- The brokers that it has replaced at the same address have neither replicas nor a vote any more.
+- The quorum is not about to make it a voter. If it is a voter, it has the quorum's log.
+- If it is new and the cluster has three machines or more, the internal topics no longer have just one replica.
 
-The signal is also Kubernetes' readiness probe, so no single event may withdraw it from all nodes while the cluster
-works. That is why it ignores other nodes that are down, repairs that copy onto this node, and followers that only lag.
+This check is also Kubernetes' readiness probe, so no single event may make all nodes fail it while the cluster works.
+That is why the check ignores other nodes that are down, repairs that copy onto this node, and followers that only lag.
 """
 
 import math

@@ -133,7 +133,7 @@ class RunRegistration:
     def _returned_replicas(self) -> list[TopicIdPartition]:
         """Return the replicas on disks that were missing in the last run. They may lack committed records.
 
-        A log that was never used counts only while a directory is lost, since an interrupted start may have created it.
+        An unused log is included only if a log directory is lost, since an interrupted start may have created the log.
         """
         logs = self._components.logs
         paths = {manager.path for manager in logs.returned}

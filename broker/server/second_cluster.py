@@ -57,7 +57,7 @@ async def watch_for_original(
 ) -> None:
     """Wait until this node turns out to be in a second cluster, then stop or restart the node.
 
-    ``knows_its_data`` is false while its metadata may still lack members or topics that its disk has.
+    ``knows_its_data`` returns False while the node's metadata image may still lack members or topics that are on disk.
     """
     original = None
     while original is None:

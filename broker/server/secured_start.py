@@ -1,8 +1,8 @@
 """Founds a cluster in security mode ``on``, if one of its founders has the setting ``admin.password.file``.
 
-The founders agree on this while they form the cluster, and every member stores it in its identity. The metadata of
-such a cluster begin in mode ``on`` with TLS and without users. So there is no moment at which it is open, whichever
-node is first and whenever one restarts. A founder with the password adds the super user before it registers.
+The founders agree on the mode while they form the cluster, and every member stores it in its identity. The metadata of
+such a cluster begin in mode ``on`` with TLS and without users. So the cluster is never in mode ``open``, whichever node
+is first and whenever one restarts. A founder with the password adds the super user before it registers.
 
 The setting has no effect on an existing cluster. Generated installations always have it, also on nodes with a new disk
 that join an open cluster. So a missing password is an error only once it is certain that the node is a founder.

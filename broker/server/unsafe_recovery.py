@@ -42,7 +42,7 @@ TAG_BYTES = 4
 class UnsafeRecovery:
     """Describes this node's metadata, and makes it the only voter of a new quorum.
 
-    ``restart`` is called when the node must start again. After a failed attempt it follows the old quorum as before.
+    ``restart`` is called when the node must start again. If the recovery has failed, the node then uses the old quorum.
     """
 
     def __init__(

@@ -1,8 +1,8 @@
 """Limits the rate at which the records (jobs) of a share group are delivered, by all partition leaders together.
 
 One broker has a group's ``RateSchedule``: the leader of a partition of `__share_group_state`, chosen by the group's
-name. A leader that has a job and a worker for it reserves the next free time slot there, waits for its beginning, and
-may then deliver that slot's jobs. So leaders take turns, and one that is busy alone gets the whole rate.
+name. A partition leader with a job and a waiting worker reserves the schedule's next free time slot, waits until the
+slot begins, and may then deliver its jobs. So leaders take turns, and if only one is busy, it gets the whole rate.
 
 Nothing is stored. After a failover of that broker, the next slot begins at once. While it is unreachable, the group
 gets no jobs.

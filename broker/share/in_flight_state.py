@@ -661,8 +661,8 @@ class InFlightRecords:
     def expire(self, now_s: float, now_ms: int, delays_max: float = inf) -> None:
         """End the locks, and up to ``delays_max`` of the delays, that are over.
 
-        An expiry is written only after a last attempt, or if the job had overtaken another one with its key. Otherwise
-        the write of the next acquisition implies it.
+        A lock's expiry is written to the share coordinator only after a job's last attempt, or if the job had overtaken
+        another one with its key. Otherwise the write of the next acquisition implies the expiry.
         """
         while self._locks and self._locks[0][0] <= now_s:
             for offset in map(Offset, heappop(self._locks)[2]):
@@ -737,8 +737,8 @@ def _job_of(run: AcquiredRun) -> InFlightRecord:
 def _together_after_expiries(job: InFlightRecord, attempts_max: int) -> int:
     """Return the most jobs that a worker may hold together with the next attempt of ``job``, or 0 for no limit.
 
-    A worker that dies loses all its jobs, so each of them is suspected. One crash is ordinary. After the second, the
-    number halves with each attempt. The last attempt is alone, so only the job that crashes its worker ends as dead.
+    If a worker dies, all its locks expire, and any of its jobs may be the cause. From a job's second expiry on, the
+    limit halves with each attempt. After any expiry the last attempt runs alone, so only the culprit ends as dead.
     """
     left = attempts_max - job.attempts - 1
     if not job.expiries or (job.expiries == 1 and left):

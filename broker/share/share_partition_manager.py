@@ -402,7 +402,7 @@ class SharePartitionManager:
     def unload(self, request: UnloadPartitionRequest) -> None:
         """Unload a share partition whose state was deleted or reset. The next request loads it again.
 
-        Raises ApiError if another broker has replaced this leader, and may have loaded it too.
+        Raises ApiError if another broker has replaced this leader, because the new leader may have the old state too.
         """
         replica = self._manager.require(request.key.topic_id, request.key.partition)
         replica.require_leader()

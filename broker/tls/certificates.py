@@ -79,7 +79,7 @@ def _file_state(path: Path) -> tuple[int, int, int] | None:
 class OwnCertificate:
     """A certificate that a short-lived process issues with the CA of the cluster's ``secret``.
 
-    The file's first line is an HMAC of the names under the secret, so a change of either leads to a new certificate.
+    The file's first line is an HMAC of the names, keyed by the secret. If either changes, a new certificate is issued.
     """
 
     def __init__(

@@ -91,8 +91,8 @@ class RequestAuthorizer:
     def handles(self, request: Request) -> bool:
         """Return whether the request must go through ``begin``, as all must in security mode ``on``.
 
-        In mode ``trial``, two kinds must. For a schema request, only the registry knows what would be refused. And
-        ConnectAccessRequest is answered here, from the ACLs.
+        In mode ``trial``, it is true for two kinds: SchemasRequest, because only the registry knows what mode ``on``
+        would refuse, and ConnectAccessRequest, because this class answers it from the ACLs.
         """
         mode = self.caller.mode
         return mode == "on" or (mode == "trial" and isinstance(request, SchemasRequest | ConnectAccessRequest))
@@ -168,8 +168,8 @@ class RequestAuthorizer:
     def _is_own_password(self, request: AlterUsersRequest) -> bool:
         """Return whether the request changes only the caller's own password, and the caller has proved the old one.
 
-        A node that forwards the request for an HTTP client has checked the old password. Earlier releases did not, so
-        that case needs OWN_PASSWORD_LEVEL.
+        A node that forwards the request for an HTTP client has checked the old password. Nodes of earlier releases did
+        not check it, so a forwarded request is accepted only from the feature level OWN_PASSWORD_LEVEL on.
         """
         if len(request.changes) != 1 or self.caller.principal != f"User:{(change := request.changes[0]).name}":
             return False

@@ -1,6 +1,6 @@
 """Removes the topics that a client may not see from the descriptions of groups.
 
-A group may have members of several users, and may be described by yet another one.
+A group's members may be different users, and the user who describes the group may not be allowed to see their topics.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Authorizes the requests to the schema registry.
 
-A subject has the permissions of a topic: ``orders-value`` and ``orders-key`` those of ``orders``, and any other subject
-those of a topic of its own name, so that a team's prefix covers it. ``__schemas`` stands for the whole registry.
+Topic ACLs apply to subjects. ``orders-value`` and ``orders-key`` count as the topic ``orders``. Any other subject
+counts as a topic of its own name, so that a team's prefixed ACL covers it. ``__schemas`` stands for the whole registry.
 
 These rules apply to requests that name a subject. But consumers request a schema by its id, and then the
 versions that it refers to. Such a request is allowed if the client may use one of the schema's *owners*: a subject
@@ -237,7 +237,7 @@ class SchemaAccess:
     ) -> tuple[list[SchemaOwner], bool]:
         """Return the owners of the requested schema, and whether ``fits`` accepts one of them. Raises _Unavailable.
 
-        Nodes cache owners. So before a refusal, the current ones are read from the registry's leader.
+        The first lookup may return cached owners. If none fits, the current owners are read from the registry's leader.
         """
         if level_to_use(self._image()) < SCHEMA_OWNERS_LEVEL:
             owners = await self._direct_owners(schema)

@@ -94,9 +94,9 @@ def uniform(
 def _level(pools: list[_Pool], stacks: Mapping[str, dict[int, list[_Partition]]], loads: dict[str, int]) -> bool:
     """Move single partitions from members with many to members with at least two fewer. Returns whether any was moved.
 
-    Each move reduces the sum of the squared loads, so this ends. Taking from the member with the most partitions keeps
-    the number of moves low. A giver tries its pools in the order of their lowest subscriber load at the last try, since
-    an exact order would cost a step for each pool and move. A pass without a move has seen only exact loads.
+    Each move reduces the sum of the squared loads, so the loop ends. The member with the most partitions gives first,
+    which keeps the moves few. It tries first the pool with the least loaded subscriber, by loads that may be outdated:
+    an exact order would cost a step for each pool and move. If a call moves nothing, no load was outdated.
     """
     for pool in pools:
         pool.count(loads)

@@ -539,7 +539,7 @@ class ClassicProtocol:
     ) -> None:
         """Raise ApiError unless a commit belongs to the group's current generation.
 
-        A transaction may commit before the generation has an assignment.
+        A transactional offset commit is accepted even if the generation has no assignment yet.
         """
         if not group.members and generation is None:
             return  # a consumer that assigns its own partitions; with KIP-1082 it has a member id all the same

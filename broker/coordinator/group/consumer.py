@@ -4,8 +4,8 @@ The counterparts in Kafka are GroupMetadataManager, TargetAssignmentBuilder and 
 rebalance barrier: each member converges by its own heartbeats. Three epochs follow each other:
 
 * The *group epoch* rises when members, subscriptions or subscribed topics change.
-* The *target epoch* is the group epoch for which the target assignment was computed. The next heartbeat updates it,
-  or has that done in the background; see ``targets``.
+* The *target epoch* is the group epoch for which the target assignment was computed. If it is behind, the next
+  heartbeat computes a new target, or starts that computation in the background; see targets.py.
 * A *member epoch* is the target epoch that the member has reached. It fences the member's heartbeats and commits.
 
 | member     | meaning                                                   | ends when                                   |
@@ -18,8 +18,8 @@ The group's state (Empty, Assigning, Reconciling, Stable) is derived from these;
 member whose session expires, or that stays UNREVOKED beyond its rebalance timeout. A static member that leaves with
 epoch -2 keeps its partitions for its successor until its session expires.
 
-A pattern matches only the topics that its member may describe (KAFKA-18813). Kafka resolves all patterns of a group
-for whoever sent the last heartbeat. Here each member's record has its own identity, so members may be different users.
+A pattern matches only the topics that its member may describe (KAFKA-18813). Kafka resolves all patterns of a group as
+the sender of the last heartbeat. Here each member's record stores its identity, so members may be different users.
 
 Invariants:
 

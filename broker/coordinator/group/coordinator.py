@@ -223,8 +223,8 @@ def decode_batches(
 ) -> tuple[list[tuple[GroupRecord | Marker, int]], Offset]:
     """Return the records and markers of whole batches with their timestamps, and the offset of the next batch.
 
-    With ``skips_superseded``, an offset is not decoded if a later record outside of a transaction has the same key.
-    Compaction would remove it, too, so a replay gives the same state. To find these, the records are read backwards.
+    With ``skips_superseded``, an offset commit is skipped if a later, non-transactional one has the same key; so the
+    records are read backwards. Compaction would remove the earlier commit too, so a replay gives the same state.
     """
     decoded: list[tuple[GroupRecord | Marker, int]] = []
     superseded: set[bytes | None] = set()
@@ -256,8 +256,7 @@ def _decode_any(
 ) -> GroupRecord | None:
     """Decode a record of any type.
 
-    An unreadable one is logged and skipped: a coordinator that did not start because of it would take down all its
-    groups.
+    An unreadable record is logged and skipped. If it stopped the load, all groups of the partition would be down.
     """
     try:
         record = decode_record(key or b"", value)

@@ -183,9 +183,9 @@ class GroupTable:
         """Return tombstones for expired data of a group.
 
         These are offsets of deleted topics, and old offsets of topics that no member reads. The group itself expires
-        when it has neither members nor offsets. During an open transaction, only the offsets of deleted topics
-        are removed. A share group keeps its share state in all topics that exist. With ``among``, only the offsets of
-        these partitions can expire.
+        when it has neither members nor offsets. While a transaction has pending offsets of the group, only offsets of
+        deleted topics are removed. A share group keeps its share state in all topics that exist. With ``among``, only
+        the offsets of these partitions can expire.
         """
         group, committed = self.groups.get(group_id), self.offsets.of(group_id)
         if isinstance(group, ShareGroupState):

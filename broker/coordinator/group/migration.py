@@ -193,8 +193,8 @@ def ids_of(topics: ByTopic, find_topic: FindTopic) -> AssignedPartitions:
 def may_downgrade(group: ConsumerGroupState, limits: GroupLimits) -> bool:
     """Return whether the group can become a classic one: all of its members use the classic protocol.
 
-    Before that, all members must be in one epoch with their full assignment. Otherwise the generation of a slower
-    member would be refused, and its work would be lost.
+    All members must also have reached the group epoch and their full assignment. Otherwise the classic group would
+    refuse the generation of a member that is behind, and that member's work would be lost.
     """
     return (
         limits.downgrade

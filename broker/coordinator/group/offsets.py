@@ -210,8 +210,8 @@ def _fetched(
 def _is_of_current(where: TopicPartitionKey, value: CommittedOffset, find_topic: FindTopic) -> bool:
     """Return whether the offset belongs to the topic that has this name now.
 
-    A topic that the image lacks was deleted. The image cannot be too old, because this node's election as coordinator
-    follows, in the metadata log, the creation of every topic with earlier commits.
+    A topic that the image lacks was deleted. The image cannot be too old to know the topic: it has this node's election
+    as coordinator, which comes later in the metadata log than the creation of any topic with earlier commits.
     """
     found = find_topic(where[0])
     return found is not None and value.topic_id in (None, found[0])

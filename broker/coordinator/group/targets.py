@@ -152,8 +152,8 @@ def _is_large(group: AssignedGroup[Any], topics: TopicLookup) -> bool:
 def write_target(decision: TargetDecision, computed: ComputedTarget) -> bool:
     """Add the records of a computed target. Returns whether it is the target of the group's present epoch.
 
-    Nothing is written if, since the input was taken, another target was written or a static member was replaced without
-    a new group epoch. Nor is it if the group epoch has risen, and the input's epoch already had a target.
+    Nothing is written if one of these has happened during the computation: another target was written; a static member
+    was replaced without a new group epoch; or the group epoch rose, and the input's epoch already had a target.
     """
     group, given = decision.group, computed.input
     is_newest = group.epoch == given.epoch

@@ -20,8 +20,8 @@ Invariants:
 * A state belongs to the leader that read it last, so a deposed leader can neither deliver nor acknowledge.
 * Writes are numbered, and a repeated one changes nothing. So all operations can be retried.
 * A successful result is sent only when the records on which it is based are committed.
-* Records are deleted only when the snapshots and tombstones that replace them are committed. A new leader may lack
-  uncommitted ones, but would adopt the log start offset.
+* Records are deleted only when the snapshots and tombstones that replace them are committed. Otherwise a new
+  coordinator could lack the replacements, but still adopt the raised log start offset.
 """
 
 from collections.abc import Callable, Coroutine, Iterable, Iterator

@@ -74,7 +74,7 @@ class ShareSnapshot(NamedTuple):
 class ShareUpdate(NamedTuple):
     """The changes of a share partition since its last record. ``start`` is None if it is unchanged.
 
-    ``number`` counts the writes. If it equals that of the record before, a leader has only loaded the state.
+    ``number`` counts the writes. If the previous record has the same number, this one only records a leader's load.
     """
 
     snapshot_epoch: int

@@ -277,8 +277,8 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
     ) -> TransactionResponse:
         """Return ``refusal`` if the quorum confirms that the shard still leads, and otherwise a retriable error.
 
-        A deposed coordinator does not know the transactions and epochs that its successor has begun, and a refusal
-        writes no record, so no failed commit would reveal that it is deposed.
+        A deposed coordinator may refuse wrongly, since it does not know its successor's transactions and epochs. A
+        refusal writes no record, so there is no failed write that would show the coordinator that it is deposed.
         """
         try:
             await self._confirm()

@@ -1,8 +1,8 @@
 """Finds and aborts hanging transactions: open in a partition that this broker leads, but unknown to all coordinators.
 
-A coordinator adds a partition to a transaction before the partition gets its first record, and forgets it only after
-the partition has committed the marker. So if a transaction was open before the requests and still is after the
-responses, and no coordinator knows it, it will never end.
+A coordinator adds a partition to a transaction before the partition gets its first record, and forgets the transaction
+only after the partition has committed the marker. This broker queries all coordinators. If none knows a transaction
+that is open in the partition both before and after the query, that transaction will never end.
 """
 
 import asyncio
@@ -48,7 +48,7 @@ class OpenPartitionTransaction(NamedTuple):
     def is_unchanged(self) -> bool:
         """Return whether the transaction is still open in the same leader epoch, and has got no further records.
 
-        Kafka clients may begin the next transaction with the same epoch, and its records would look like this one's.
+        Further records may be of the next transaction, which Kafka clients can begin with the same producer epoch.
         """
         replica = self.replica
         leads = replica.leader is not None and replica.leader_epoch == self.leader_epoch
@@ -237,7 +237,7 @@ class HangingTransactionMonitor:
     async def check(self) -> None:
         """End those transactions due for a check that are hanging. Raises ApiError if a coordinator is unavailable.
 
-        A transaction that its coordinator knows as committed has only lost its marker, and gets it again.
+        If the coordinator knows a transaction as committed, only its commit marker was lost, and is written again.
         """
         due = await self._due()
         found = list(zip(due, await self._hanging.known(due), strict=True))

@@ -124,7 +124,7 @@ class MarkerSender:
     async def _deleted(self, partitions: Iterable[TopicPartition]) -> set[TopicPartition]:
         """Return the partitions that were deleted with their topic, which may exist again with fewer partitions.
 
-        A partition may be missing from this node's metadata only because that lags, so the quorum is queried.
+        This node's metadata may lag, so the quorum is asked about each topic with a partition that is missing here.
         """
         image = self._image()
         missing = [target for target in partitions if not _exists(image, target)]

@@ -23,7 +23,7 @@ Invariants:
 * A decision is final: a PREPARE state leads only to its COMPLETE state, also after a failover. The producer's next
   transaction cannot begin before that.
 * Only the current producer id and epoch change a transaction. Older ones are fenced, except that a retry after a lost
-  response gets that response again. An init without an identity takes the transactional id over.
+  response gets that response again. An init without a producer id and epoch takes the transactional id over.
 """
 
 from collections.abc import Collection, Iterable
@@ -67,9 +67,9 @@ class ProducerIdentity(NamedTuple):
 class Transition(NamedTuple):
     """The next state of a transactional id, or None if nothing must be written, and the producer's identity to return.
 
-    Adding partitions that are in the transaction, or repeating an end that raises no epoch, writes the unchanged state
-    again. A deposed coordinator cannot commit that record. Otherwise it could confirm a request about the current
-    transaction from its outdated state of the previous one.
+    Adding partitions that are already in the transaction, or repeating a commit or abort that raises no epoch, writes
+    the unchanged state again, because a deposed coordinator cannot commit that record. Without the write, it could
+    confirm a request about the current transaction from its outdated state of the previous one.
 
     If ``identity`` is None, the request must be decided again once the transaction has ended.
     """

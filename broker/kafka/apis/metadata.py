@@ -398,7 +398,7 @@ def _nameless_topic(version: int, topic_id: bytes, error: ErrorCode) -> bytes:
 def _encode_refusal(version: int, refused: ApiError) -> bytes:
     """Encode an error.
 
-    Versions below 13 have no field for it: they get no brokers, and clients try again or elsewhere.
+    Versions below 13 have no error field. The response lists no brokers, so clients retry here or at another broker.
     """
     empty = MetadataResponse("", 0, BrokerId(0), None, 0, (), ())
     body = encode_metadata(version, empty, {}, [], AuthorizedOperations(False, False))

@@ -119,7 +119,7 @@ async def elect_leaders(
 ) -> responses.ElectLeaders:
     """Handle ElectLeaders (KIP-460).
 
-    Null means all partitions. Those that need no election are then left out of the response.
+    If ``topic_partitions`` is null, all partitions are meant, and the response omits those that need no election.
     """
     everything = request.topic_partitions is None
     topic_partitions = (

@@ -1,7 +1,7 @@
 """Encodes responses that refuse a request.
 
-The error is in a field for the whole request. If Kafka's schema has none, it is in one for each topic, partition, group
-or other thing that the request names.
+The error goes into the response's top-level error field. If Kafka's schema has no such field, the response repeats the
+error for each topic, partition, group or other thing that the request names.
 """
 
 from collections.abc import Iterable, Iterator

@@ -36,8 +36,8 @@ class HttpRequestDetected(Malformed):
 class RequestFrameReader:
     """Splits the bytes of one connection into requests.
 
-    All readers use the buffer ``shared``, from a call of ``buffer`` to that of ``received``; no other reader may be
-    called in between. Readers may also share ``spare``, which recycles a large buffer. If ``memory`` is set, each large
+    All readers use the buffer ``shared``, so no other reader may be called between one reader's calls of ``buffer`` and
+    ``received``. Readers may also share ``spare``, which recycles a large buffer. If ``memory`` is set, each large
     request has a reservation until it is complete.
     """
 

@@ -1,7 +1,7 @@
 """The share state that a group needs, and the requests that describe, alter and delete its offsets. No I/O.
 
 A decision only records which state must be initialized or deleted. ``ShareStateInitializer`` does that, and a second
-decision records the completion. So a crash in between causes a repetition, never a gap.
+decision records the completion. So after a crash in between, the work is repeated, and never skipped.
 """
 
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,7 @@
 """Assigns the tasks of an application to its members: evenly, and with few moves. Deterministic, no I/O.
 
-Each process gets tasks in proportion to its members, because they share its machine and the state on its disk. Within a
-process, the members get equally many. A standby task goes to a process that does not have the task in another role.
+Members of a process share its machine and state. So each process gets tasks in proportion to its members, and splits
+them evenly among its members. A standby task goes to a process that does not have the task in another role.
 """
 
 import heapq

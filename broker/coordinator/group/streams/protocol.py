@@ -331,7 +331,7 @@ def retarget(decision: StreamsGroupDecision, plan: ConfiguredTopology, limits: G
 def _note_topology(decision: StreamsGroupDecision, request: StreamsGroupHeartbeatRequest) -> bool:
     """Write a record if the group gets a topology, and return whether it did.
 
-    As in Kafka, all members have the same topology. It can change when no other member is left.
+    As in Kafka, all members have the same topology. A member can replace it only if the group has no other member.
     """
     group, new = decision.group, request.topology
     if new is None or group.topology == new:
