@@ -109,8 +109,8 @@ class NodeDescription:
     """A node of the cluster. If it did not respond, ``details`` is None and ``problem`` has the reason.
 
     The same holds if a different node responds at its address. If that node belongs to another cluster,
-    ``other_cluster`` has that cluster's id. ``refused`` is true if the node responded, but the client may not describe
-    it. ``unreachable`` is true if no connection to its address could be opened.
+    ``other_cluster`` has that cluster's id. ``refused`` is true if the node responded, but the client lacks the
+    permission to describe it. ``unreachable`` is true if no connection to its address could be opened.
     """
 
     endpoint: BrokerEndpoint

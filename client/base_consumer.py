@@ -101,12 +101,12 @@ class BaseConsumer(ABC, Generic[K, V]):
         that is no coroutine function runs in a thread. ``around`` wraps each call, as for ``Queue.run``.
 
         A record is finished when its handler returns, or calls a group consumer's ``commit()``. If the handler or a
-        read fails, ``run`` logs the error, waits for the handlers of other partitions, and raises it. An unfinished
-        record is then the next to be read. The same holds after a cancellation, such as that of Ctrl-C, which cancels
-        all handlers.
+        read fails, ``run`` logs the error, waits for the handlers of other partitions, and raises the error. An
+        unfinished record is then the next to be read. The same holds after a cancellation, such as that of Ctrl-C,
+        which cancels all handlers.
 
-        SIGTERM calls ``stop``, and a second one raises SystemExit. By default that applies unless the program, or its
-        web server, has a handler of its own for the signal.
+        SIGTERM calls ``stop``, and a second SIGTERM raises SystemExit. With the default ``stop_on_sigterm``, that
+        applies unless the program, or its web server, has a handler of its own for the signal.
 
         Example:
 

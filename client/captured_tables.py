@@ -1,8 +1,8 @@
 """The topic ``connect-tables``, in which sources describe the tables that they capture.
 
 The records of a table cannot describe it while it is empty, and do not name its database. So each source writes a
-``CapturedTable`` for each table and topic, before the first row and whenever the definition changes or a copy
-ends. The topic is compacted. Its single partition orders the sources that claim a topic at the same time.
+``CapturedTable`` for each table and topic, before the first row and whenever the definition changes or a snapshot ends.
+``connect-tables`` is compacted. It has one partition, which orders concurrent claims of sources to a topic.
 """
 
 from collections.abc import Iterable, Iterator

@@ -88,10 +88,10 @@ def connect(
     tokens that expire soon. Without credentials, the client uses the environment variables OTTLA_USER and
     OTTLA_PASSWORD_FILE, or OTTLA_TOKEN_FILE, if they are set. It reads these files again for each login.
 
-    With ``ca``, all connections use TLS. It is a file with the certificate of the cluster's CA, the certificate itself
-    as PEM, or "system" for the CAs that this machine trusts. ``cert`` and ``key`` are files of a client certificate;
-    one file may have both. The variables are OTTLA_CA, OTTLA_CERT and OTTLA_CERT_KEY. Without these arguments and
-    variables, the client uses the login that `ottla login` has saved.
+    With ``ca``, all connections use TLS. ``ca`` is a file with the certificate of the cluster's CA, the certificate
+    itself as PEM, or "system" for the CAs that this machine trusts. ``cert`` and ``key`` are files of a client
+    certificate; one file may have both. Their environment variables are OTTLA_CA, OTTLA_CERT and OTTLA_CERT_KEY.
+    Without these arguments and variables, the client uses the login that `ottla login` has saved.
 
     Tests may replace the time with ``clock``, and the random numbers with ``random_source`` (formerly ``chance``).
 
@@ -212,10 +212,10 @@ class Client:
     ) -> Transaction[K, V]:
         """Create a transaction, whose records readers get all together or not at all.
 
-        The ``transactional_id`` belongs to one process and stays the same when that restarts. Its first transaction in
-        this client aborts what a former process left open, and fences that process. The cluster aborts a transaction
-        that is open for longer than ``timeout_s``. The other arguments are those of ``producer``; ``acks`` is always
-        "all". Raises ConfigError.
+        The ``transactional_id`` belongs to one process and stays the same when the process restarts. This client's
+        first transaction with the id aborts what a former process left open, and fences that process. The cluster
+        aborts a transaction that is open for longer than ``timeout_s``. The other arguments are those of ``producer``;
+        ``acks`` is always "all". Raises ConfigError.
 
         A group ``consumer`` commits its positions together with the records, and from then on only in transactions.
         After an abort it returns the same records again.
@@ -461,9 +461,9 @@ class Client:
     ) -> ConsumerRecord[K, V] | None:
         """Return the newest record of a key, or None if it has none or was deleted. The topic needs ``key.index``.
 
-        It sees every write that was acknowledged before the call. If there is no value, it waits ``wait_s`` for one.
-        ``value`` is a type or a codec (see ``serializers``). So is ``key_type``, which a structured key needs.
-        Failures of nodes are retried for ``timeout_s``. Raises UndecodableRecord, TopicNotFound or another OttlaError.
+        The lookup sees every write acknowledged before the call. If there is no value, it waits ``wait_s`` for one.
+        ``value`` is a type or a codec (see ``serializers``). So is ``key_type``, which a structured key needs. Failures
+        of nodes are retried for ``timeout_s``. Raises UndecodableRecord, TopicNotFound or another OttlaError.
 
         Example:
 

@@ -1,8 +1,8 @@
 """Reads the dead letters of queues, Streams applications and connectors, and retries those of queues.
 
 A dead letter is a record in a dead-letter topic, whose headers say where it came from and why it failed. A retry
-deletes none. It commits offsets of a *retry group* in that topic instead, and later dead letters count as not retried.
-A queue needs that too: below its start offset, a share partition cannot tell a job that is done from a dead one.
+deletes none. It commits offsets of a *retry group* in that topic instead: dead letters below them count as retried. A
+queue needs a retry group too, since a share partition cannot tell done jobs from dead ones below its start offset.
 
 An application's dead letters are retried by its own steps, and a connector's by the rules of ``connect.dead_letters``.
 """

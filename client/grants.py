@@ -25,7 +25,7 @@ class Need(NamedTuple):
     """A permission that some work needs.
 
     ``granted_as`` replaces ``name`` in the suggested grant, such as ``sales-*`` for names that differ between runs.
-    Work goes on without a permission that ``is_optional``, but the hint for another refusal suggests it, too.
+    With ``is_optional``, the work runs without the permission, but the hint for any other refusal suggests it too.
     """
 
     operation: Operation
@@ -54,9 +54,8 @@ def refused_need(error: NotAuthorized) -> Need:
 def advise_grants(error: E, needs: Iterable[Need]) -> E:
     """Return the error. If it is NotAuthorized, first set its hint to the commands that grant ``needs``.
 
-    The permission that was refused is included.
-
-    A node names only the first permission that a request lacks, and that is often ``describe``, which never suffices.
+    The hint also grants the permission that was refused. That one alone may not be enough: a node names only the first
+    permission that a request lacks, and that is often ``describe``, which never suffices.
     """
     if isinstance(error, NotAuthorized) and error.operation and not error.hint:
         refused = refused_need(error)

@@ -245,9 +245,9 @@ class GroupConsumer(BaseConsumer[K, V]):
         """Commit all records returned so far, including the current one, or the given offsets.
 
         ``offsets`` has the offset of the next record by (topic, partition). In a rebalance callback, the current record
-        is not committed, since the handler may still be working on it; nor is one whose task was interrupted, or one of
-        another handler of a concurrent ``run``. Raises CommitFailed if the group has continued without this member, or
-        OttlaError if the coordinator is not reachable within ``commit_timeout_s``.
+        is not committed, since the handler may still be working on it. A record is also left out if its task was
+        interrupted, or if another handler of a concurrent ``run`` has it. Raises CommitFailed if the group has
+        continued without this member, or OttlaError if the coordinator is not reachable within ``commit_timeout_s``.
         """
         await self._commits.commit(self._offsets_to_commit(offsets), timeout_s=self._group_options.commit_timeout_s)
 

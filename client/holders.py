@@ -2,8 +2,8 @@
 
 A loop finishes a record by requesting the next one, or by leaving the consumer's block normally. But the block and the
 loop may be in different tasks: a web service opens the consumer at its start, reads in a background task, and cancels
-that at shutdown. So each record has a *holder*, and is finished only if its holder was not interrupted, and either is
-the caller or has returned.
+that task at shutdown. So each record has a *holder*: the task or thread that got it. The record is finished only if its
+holder was not interrupted, and either has ended or is itself the one that requests more or leaves the block.
 
 An exception that the holder itself catches around its loop looks like ``break``. ``run`` sees how its handler ends,
 and uses nothing of this module.

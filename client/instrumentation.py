@@ -4,7 +4,7 @@ client = instrument(ottla.connect("127.0.0.1:7080"))     # spans `send orders` a
 with processing(record, group="billing"):                # the span `process orders`, in the trace of the sender
     ...
 
-It serves clients of both SDKs. The names follow OpenTelemetry's conventions for messaging, which may still change.
+It works with asyncio and blocking clients. The names follow OpenTelemetry's messaging conventions, which may change.
 """
 
 import functools

@@ -3,8 +3,8 @@
 The calls that are made for one leader in one turn of the event loop share a request, and each is retried by itself.
 
 A conditional append is one idempotent batch. The leader may refuse it without using up its sequence, so a producer id
-has at most one append in flight. So a client keeps as many producer ids as it had concurrent appends. After an attempt
-whose outcome is unknown, the id is not used for another append: that attempt may still arrive.
+has at most one append in flight, and a client keeps one producer id for each concurrent append. After an attempt whose
+outcome is unknown, the id is not used for another append: that attempt may still arrive.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
 """Threads of the operating system, also in a program that gevent has patched.
 
-There ``threading.Thread`` is a greenlet in the caller's thread. asyncio knows one running loop for each thread, so an
-event loop in a greenlet would make all other greenlets look like coroutines, and Django would refuse their queries.
-Heartbeats would also stop while another greenlet computes. So the SDK uses the unpatched originals.
+Under gevent, ``threading.Thread`` is a greenlet in the caller's thread. asyncio knows one running loop for each thread,
+so an event loop in a greenlet would make all other greenlets look like coroutines, and Django would refuse their
+queries. Heartbeats would also stop while another greenlet computes. So the SDK uses the unpatched originals.
 """
 
 import _queue
@@ -67,8 +67,8 @@ def in_callers_thread(finish: Callable[[T], object]) -> Callable[[T], object]:
 
     Without gevent, this returns ``finish`` itself.
 
-    Under gevent the waiter is a greenlet, which only its own thread can wake. The timer tells that thread's hub that
-    it has something to wait for; it would raise LoopExit otherwise.
+    Under gevent the waiter is a greenlet, which only its own thread can wake. A dummy timer gives that thread's hub
+    something to wait for. Without one, the hub would raise LoopExit.
     """
     if "gevent.monkey" not in sys.modules or _original("allocate_lock") is None:
         return finish

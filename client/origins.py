@@ -1,10 +1,10 @@
 """Decides whether an offset that was stored for a topic is valid in a copy of it: a restore or a promoted mirror.
 
-Such a copy has a new id and the offsets of its origin. In each partition, the two have the same committed records
-below the fork offset. From there on, the copy lacks the origin's records, or has others at their offsets. So whoever
-has read the origin up to the fork offset, or less, continues exactly there. Whoever has read further cannot.
+Such a copy has a new id and the offsets of its origin. In each partition, the two have the same committed records below
+the fork offset. From there on, the copy lacks the origin's records, or has others at their offsets. So a reader that
+has not passed the fork offset in the origin continues at its offset in the copy. One that has passed it cannot.
 
-With the fork offset 100, a sink at offset 90 continues at 90. One at 120 has written 20 offsets that are used again.
+With the fork offset 100, a sink at offset 90 continues at 90. One at 120 has written 20 offsets that the copy reuses.
 """
 
 import asyncio

@@ -64,9 +64,9 @@ class SendsColumns(ABC, Generic[K, V]):
     ) -> None:
         """Send records to one topic, given as one list for each field, and wait until all are acknowledged.
 
-        This takes a fraction of the time of single records. The lists have one item for each record, as ``send`` takes
-        it. If the buffer is full, this waits for space first. If a record is invalid, none is sent. After another error
-        or a cancellation, some may be stored.
+        This is much faster than sending the records one by one. Each list has one item for each record, in the form
+        that ``send`` takes. If the buffer is full, this waits for space first. If a record is invalid, none is sent.
+        After another error or a cancellation, some may be stored.
 
         Raises ValueError if the lists differ in length, and the errors of ``send``.
         """
@@ -94,8 +94,8 @@ class SendsColumns(ABC, Generic[K, V]):
         """Send each row of a data frame as a record, in order, and return their number once all are acknowledged.
 
         ``frame`` is a data frame of pandas or Polars, a ``Table``, or anything with Arrow's C stream interface. ``key``
-        names one column or several, and ``timestamp`` one with times in a zone or with milliseconds since 1970. Without
-        a codec a value is a JSON object, and a key is text. This needs the extra ``tables``.
+        names one column or several. ``timestamp`` names a column of datetimes with a time zone, or of milliseconds
+        since 1970. Without a codec a value is a JSON object, and a key is text. This needs the extra ``tables``.
 
         Raises ConfigError, UnencodableRecord for a row that cannot be written without a change, and the errors of
         ``send``. Once sending has begun, an error's ``rows_sent`` is the number of leading rows that are acknowledged.

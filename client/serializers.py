@@ -9,8 +9,8 @@ A type selects its codec:
 * ``int``, ``float``: eight bytes, big-endian, as Kafka's Long and Double serializers.
 * ``uuid.UUID``: its text.
 * ``dict``, ``list``, ``tuple``, ``bool``: JSON.
-* msgspec structs, dataclasses, pydantic models and unions of them: JSON of that shape. A producer reads what it has
-  written, and never sends a value that consumers of the type would refuse or get changed (see ``typed.round_trip``).
+* msgspec structs, dataclasses, pydantic models and unions of them: JSON of that shape. A producer decodes each value
+  again, and never sends one that consumers of the type would refuse or misread (see ``typed.round_trip``).
 
 Any object with ``encode`` and ``decode`` is also a codec. None, for a missing key or a tombstone, is never encoded.
 """

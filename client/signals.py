@@ -147,7 +147,7 @@ def stopping_on_sigterm(
 ) -> AbstractContextManager[None]:
     """Return a context in which the first SIGTERM calls ``stop``, and the second ``exit_with``.
 
-    If ``wanted`` is False it does nothing. If it is None, it applies only if the program has no handler of its own.
+    The context does nothing if ``wanted`` is False, or if it is None and the program has its own SIGTERM handler.
     """
 
     def on_signal(grace_s: float | None) -> None:

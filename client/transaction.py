@@ -11,8 +11,8 @@ transactions and talks to the coordinator. Each transaction has a ``Producer`` o
 
 Delivering commits the positions of ``consumer`` within the transaction, waits for the sends of other tasks, and
 flushes. The first error makes the transaction abort-only, even if the program catches it: unacknowledged records fail,
-and later calls raise. BufferFull from a ``_nowait`` method does not, since its records never joined the transaction. A
-transaction that has sent nothing ends without a request.
+and later calls raise. BufferFull from a ``_nowait`` method leaves the transaction open, since the refused records never
+joined it. A transaction that has sent nothing ends without a request.
 
 Invariants: A client has at most one open transaction for each transactional id. The commit is requested only after all
 records and offsets are acknowledged. After an abort, ``consumer`` is rewound, and returns the same records again. If
@@ -61,7 +61,7 @@ class Transaction(SendsColumns[K, V]):
     share it. After a failed ``send`` it can only be aborted, even if the program ignores the error.
 
     Entering waits while another task or thread has an open transaction with this id. It raises OTTLA-TXN-BUSY after
-    ``timeout_s`` and in a nested block, and Fenced if another producer has taken over the id. Leaving raises
+    ``timeout_s``, or at once in a nested block, and Fenced if another producer has taken over the id. Leaving raises
     TransactionAborted, Fenced or CommitUnknown.
     """
 
@@ -409,8 +409,8 @@ class Transaction(SendsColumns[K, V]):
     async def commit_offsets(self, offsets: Mapping[tuple[str, int], int], group: str) -> None:
         """Commit a group's offsets together with the transaction's records.
 
-        ``offsets`` has the offset of the next record to read by (topic, partition). Raises ConfigError,
-        TopicNotFound, and TransactionAborted if the group refuses them for another reason.
+        ``offsets`` has the offset of the next record to read by (topic, partition). Raises ConfigError or
+        TopicNotFound. If the group refuses the offsets for any other reason, raises TransactionAborted.
         """
         opened, _ = self._running()
         check_name("group", group, GROUP_MAX)

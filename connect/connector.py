@@ -154,7 +154,7 @@ class Sink(Connector):
     def identity_fields(self, record: Record) -> Sequence[str] | None:
         """Return the fields of the value by which a record replaces earlier ones, or None if they are not known.
 
-        With no fields, the key decides. A retry of a dead letter uses them to find newer records. It must not block.
+        A dead letter's retry finds newer records by these fields, or by the key if there are none. This must not block.
         """
         return ()
 

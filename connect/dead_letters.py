@@ -1,9 +1,9 @@
 """Lists and retries the dead letters of a connector. A retry writes them into their topics again.
 
-A retry appends a record, which would override every newer record of the same key. So the topic is read first. The
-dead letter of a sink names the offset of its record, and newer records come after that. The record of a source's dead
-letter was never written, so timestamps decide. A dead letter is skipped if it is superseded, or if that cannot be ruled
-out.
+A retry appends a record, which would override every newer record of the same key. So the topic is first searched for
+newer records. For the dead letter of a sink, these are the records after the offset that it names. The record of a
+source's dead letter was never written and has no offset, so timestamps decide. A dead letter is skipped if it is
+superseded, or if that cannot be ruled out.
 
 A sink may identify a row by fields of the value. Its dead letter then names them, and they are compared like keys. If
 a source's record failed before or in its transforms or its serialization, a retry first applies these steps.

@@ -115,8 +115,8 @@ class Waiting:
 class Batch(Sequence[Record]):
     """Records for a sink, in the order of each partition.
 
-    ``read`` has the records from which transforms have derived these. ``columns`` has the same records as lists of
-    their fields. It takes a fraction of the time, since no object is created for each record.
+    ``read`` has the records as they were before the transforms. ``columns`` has the batch's records as one list for
+    each field. Using ``columns`` is much faster than iterating, since no object is created for each record.
     """
 
     def __init__(self, records: Iterable[Record] = ()) -> None:

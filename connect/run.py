@@ -35,8 +35,8 @@ async def run(
 ) -> None:
     """Run connectors until cancelled. A ConfigError stops only its connector, and is raised once all have stopped.
 
-    ``metrics`` is the address, HOST:PORT, at which /metrics is served. The positions are those of the workers'
-    ``group``. Raises NotAuthorized if all connectors lack permissions.
+    ``metrics`` is the address, HOST:PORT, at which /metrics is served. The connectors use the positions stored for the
+    worker group ``group``. Raises NotAuthorized if all connectors lack permissions.
     """
     async with connect(servers) as client, AsyncExitStack() as stack:
         runs = [_Run(client, each, group) for each in connectors]

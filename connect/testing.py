@@ -297,15 +297,15 @@ async def check_sink(
 ) -> Any:
     """Check that a sink stores all records if it is killed at any await, or at every tenth with ``every=10``.
 
-    ``read`` returns what the destination has, and empties it. The result must be the same each time; for a destination
-    in which records may come twice, return a set. It is also called once before ``close``, which a killed process never
-    reaches. Returns that result. Raises AssertionError.
+    ``read`` returns what the destination has, and empties it. Its result must be the same after each run; if the
+    destination may get records twice, let it return a set. ``read`` is also called once before the sink's ``close``,
+    which a killed process never reaches. Returns the result of ``read``. Raises AssertionError.
 
     * ``dead_letters``: those of ``records`` that must become dead letters. No other may.
     * ``fault``: a context in which the destination refuses all writes. That must cause no dead letter, and lose
       nothing.
     * ``recreated``: the records of the topics after they were created again. All must be written, unless the framework
-      stops this kind of sink. A sink with ``checks_topic_ids`` is checked for that without them, too.
+      stops this kind of sink. A sink with ``checks_topic_ids`` must report no old offsets, even without ``recreated``.
     """
     numbered = _numbered(records)
     expected_dead_letters = {(_topic_partition(each), each.offset) for each in dead_letters}

@@ -64,8 +64,8 @@ class App(Queries):
 
     A window closes when the watermark passes its end. If an input partition with live data is silent for ten seconds,
     its watermark follows the wall clock. The watermark of one with historical data stands still. With ``idle``, any
-    partition that is silent for that long follows the wall clock. With ``wall_clock=False`` no partition does; after
-    ``idle``, a silent partition then follows the newest event time of the others.
+    partition that is silent for that long follows the wall clock. With ``wall_clock=False`` no partition does; if
+    ``idle`` is also given, a partition that is silent for that long follows the newest event time of the others.
 
     After a crash, the last records may be handled again if the application has no stores. The ``guarantee``
     "exactly_once" prevents that: outputs and read positions are then committed in transactions, as with stores.
@@ -190,8 +190,8 @@ class App(Queries):
 
         With ``history``, such as "1d", the table is versioned: a join finds the value as of each stream record's time.
         With ``global_table``, each worker reads all partitions, as for a GlobalKTable, so that a record can be joined
-        by any key. ``everywhere`` is an alias of it. With ``ttl``, a key is removed so long after its last record, in
-        event time.
+        by any key. ``everywhere`` is an alias of ``global_table``. With ``ttl``, a key is removed once that much event
+        time has passed since its last record.
 
         Example:
 
@@ -215,8 +215,8 @@ class App(Queries):
     ) -> "StoreOf[K, V]":
         """Declare a state store for ``process``: a dictionary that survives its worker. Raises ConfigError.
 
-        With ``ttl``, such as "1d", an entry expires so long after its last write, in event time: later records do not
-        see it, and it is deleted once the watermark has passed.
+        With ``ttl``, such as "1d", an entry expires that long after its last write, in event time: later records do not
+        see the entry, and it is deleted once the watermark has passed its expiry time.
         """
         return StoreOf(
             self.graph.add_store(name, store_codec(key, "key"), store_codec(value), tracks_mutations=True, ttl=ttl)

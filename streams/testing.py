@@ -54,8 +54,8 @@ SETTINGS = {
 class World:
     """A test driver for an application, as Kafka Streams' TopologyTestDriver.
 
-    Use it as a context manager, or call ``close``, as across the cells of a notebook. ``seed`` decides in which order
-    things happen.
+    Use it as a context manager. Where that is impossible, as across the cells of a notebook, call ``close`` at the end.
+    ``seed`` decides in which order things happen.
 
     Each topic has ``partitions`` partitions, and ``workers`` share the tasks. One read returns up to ``batch`` records.
     The clock begins at ``start``. ``topics`` has configs by topic, which must be in SETTINGS; other configs have a
@@ -123,8 +123,8 @@ class World:
     ) -> None:
         """Write a record to a topic. The types of key and value choose their codecs. The default time is now.
 
-        Raises what a producer on a cluster raises. Only a world without ``start`` and ``topics`` accepts a time that
-        is too far ahead of its clock, with a warning.
+        Raises what a producer on a cluster raises, with one exception: if the world was created without ``start`` and
+        ``topics``, a time that is too far ahead of its clock only causes a warning.
         """
         time_ms = self.now_ms if timestamp_ms is None else timestamp_ms
         key = encode(encoded_for_test(self._app.graph.codecs, topic, "key", key))

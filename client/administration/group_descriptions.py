@@ -28,8 +28,8 @@ class GroupPartition:
       unfinished record.
     * ``end``: the high watermark, or None if the leader did not respond.
     * ``lag``: the number of retained records from ``committed`` to ``end``; without a commit, all retained records.
-      None if the leader did not respond. In a share group, finished ones do not count. In a repartition topic of
-      Streams, it begins at the first record that is not a watermark.
+      None if the leader did not respond. In a share group, finished records do not count. In a repartition topic of
+      Streams, the count begins at the first record that is not a watermark.
     * ``member``: the id of the member that the partition is assigned to, or None.
     * ``pending``: a newer offset that counts once its transaction is committed, or None.
     """

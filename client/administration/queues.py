@@ -47,8 +47,8 @@ class QueuePartition(NamedTuple):
     given up but have no dead letter yet. ``oldest_ms`` is the timestamp of the first unfinished job (ms since 1970).
     ``error`` is the reason if the other fields are unknown.
 
-    In an ordered queue, ``blocked`` of the waiting and delayed jobs are known to wait for an earlier one with their
-    key. The partition ``is_stalled`` if so many jobs are blocked that its leader stops looking for deliverable ones.
+    In an ordered queue, ``blocked`` counts the waiting and delayed jobs that are known to be behind an earlier job with
+    their key. ``is_stalled`` means that so many are blocked that the leader stops looking for deliverable jobs.
     """
 
     partition: int
@@ -262,9 +262,9 @@ class QueueAdmin:
 
         A job is tried up to ``attempts`` times. A worker's lock lasts ``lock_s``; the SDK renews it. After a failure
         the job is delayed: ``retry_s`` has the first and the longest delay. Jobs that are given up go to the topic
-        ``dead_letters``, which needs the permission to write it. With "dlq.*" they go to ``dlq.TOPIC`` for their own
-        topic, and with an empty name they are dropped. In a topic that it has not read yet, the group begins at
-        ``start``, as with ``Client.queue``.
+        ``dead_letters``; the caller needs the permission to write to that topic. With "dlq.*" a job goes to
+        ``dlq.TOPIC``, where TOPIC is its own topic, and with an empty name it is dropped. The group begins at ``start``
+        in topics that it has not read yet, as with ``Client.queue``.
 
         In an ``ordered`` queue, jobs with equal keys run one at a time, in the order in which they were sent. ``rate``
         limits the jobs per second of all workers together; 0 removes the limit. Raises ConfigError.

@@ -1,11 +1,11 @@
 """Plans replica moves that balance replicas and leaders over brokers, and spread replicas over racks. Pure functions.
 
-Two replicas of a partition are never on one machine, also if that has several brokers.
+Two replicas of a partition are never on one machine, even if that machine runs several brokers.
 
 The algorithm is greedy: it moves one replica at a time from a broker with too many to one with too few. A balanced
 cluster gives an empty plan, and no move is undone by a later one. Then leaders are balanced by reordering replicas,
-which moves no data. This can take a path of several brokers: one passes a partition to a second, which passes another
-to a third.
+which moves no data. This may involve a chain of brokers: one passes the leadership of a partition to a second, which
+passes that of another partition to a third.
 """
 
 from collections import Counter, deque
@@ -74,8 +74,8 @@ def vacate(
 ) -> list[Move]:
     """Return only the moves that remove all replicas from the broker ``leaving``, or from several.
 
-    A replica goes to ``by``, if given, unless that broker has its partition. Other brokers that are not in
-    ``racks`` keep their replicas, but get no new ones. Raises DoesNotFit.
+    A replica goes to ``by``, if given, unless that broker already has a replica of the partition. Other brokers that
+    are not in ``racks`` keep their replicas, but get no new ones. Raises DoesNotFit.
     """
     after = _Layout(partitions, racks, machines, by)
     after.vacate(leaving if isinstance(leaving, Collection) else (leaving,))

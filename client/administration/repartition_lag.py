@@ -1,7 +1,7 @@
 """The lag of a Streams application in its repartition topics, which begins at the first record with data.
 
-An idle application commits watermark records each second, and reads them a moment later. Offsets alone would count
-them and their transaction markers as lag, and those of a stopped application for ever.
+An idle application commits watermark records each second, and reads them a moment later. A difference of offsets would
+count these records and their transaction markers as lag, which in a stopped application never ends.
 """
 
 import asyncio

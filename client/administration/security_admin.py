@@ -291,8 +291,8 @@ class SecurityAdmin:
     ) -> None:
         """Limit what a user, a client id, both, or an IP address may use of each node. None removes a limit.
 
-        See ``Quota`` for the names and units of the ``limits``, such as ``{"produce": 10e6}``. Those that are not named
-        stay. As a user, client or IP, "*" sets the default quota. Raises ConfigError, RequestFailed.
+        See ``Quota`` for the names and units of the ``limits``, such as ``{"produce": 10e6}``. Other limits stay
+        unchanged. "*" as ``user``, ``client`` or ``ip`` sets the default quota. Raises ConfigError, RequestFailed.
         """
         altered = await change(self._cluster, change_of(self._cluster, limits, user, client, ip), QuotasAltered)
         for failure in altered.failed:
@@ -316,10 +316,10 @@ class SecurityAdmin:
     ) -> tuple[AclEntry, ...]:
         """Allow or deny operations to a user, and return the ACL entries. It is no error if they exist already.
 
-        ``operations`` is "produce", "consume" or "manage" for ``resources`` that are topics, and ``groups``. Or it has
-        single operations, such as "read,describe", for resources such as "topic:orders" or "cluster". A name that ends
-        with a star is a prefix. With "team", ``resources`` are prefixes such as "pay.*": the user may do everything
-        with the topics, groups, transactional ids, subjects, applications and connectors whose names begin so.
+        If ``operations`` is "produce", "consume" or "manage", ``resources`` names topics and ``groups`` names groups.
+        Single operations, such as "read,describe", apply to resources such as "topic:orders" or "cluster". A name that
+        ends with a star is a prefix. With "team", ``resources`` are prefixes such as "pay.*": the user may do
+        everything with the topics, groups, transactional ids, subjects, applications and connectors that match.
 
         ``who`` is a user's name, or "*" for everybody. ``host`` is the IP address or the
         network, such as "10.0.0.0/8", of the clients to which this applies.

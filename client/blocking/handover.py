@@ -1,8 +1,8 @@
 """Passes the records of the blocking SDK from the callers' threads to the event loop, and their outcomes back.
 
-A caller appends its record to a deque, and wakes the loop only if no call of ``Handover._take_all`` is due. That call
-passes all records to the producer at once. Every other call of the blocking SDK runs after the due ones, so ``flush``
-and the end of a transaction cover all earlier records, of all threads.
+A caller appends its record to a deque, and wakes the loop only if no call of ``Handover._take_all`` is scheduled. That
+method passes all records to the producer at once. Every other call of the blocking SDK runs after the scheduled calls
+of ``_take_all``, so ``flush`` and the end of a transaction cover all earlier records, of all threads.
 
 No lock is needed: an operation on a deque or a dict is atomic. So a signal handler or a fork may come at any point.
 """
@@ -147,9 +147,9 @@ class Handover:
     def check_backlog(self) -> None:
         """Apply backpressure: wait while the buffer is full, or too many records are unacknowledged.
 
-        If the brokers acknowledge nothing for STALLED_S, it stops waiting and accepts records up to a hard limit.
-
-        A caller that only sends is faster than the event loop, however fast the brokers are. Raises BufferFull.
+        If the brokers acknowledge nothing for STALLED_S, this stops waiting and accepts records up to a hard limit,
+        beyond which it raises BufferFull. Backpressure is needed even with fast brokers, because a caller that does
+        nothing but send is faster than the event loop.
         """
         if not self.next_check:
             flush_if_terminated()
@@ -225,9 +225,9 @@ class _LazyAttribute:
 class SendFuture(Future[T], LazyWaiter):
     """A ``concurrent.futures.Future`` whose condition and lists exist only once somebody uses them.
 
-    They cost several times as much as the rest of a send, and most futures are never looked at. The event loop stores
-    ``_outcome`` or ``_receipt``, and then reads ``_notify``. An observer stores ``_notify``, and then reads the other
-    two. So at least one of them publishes the outcome in the attributes of ``Future``, under its condition.
+    Creating them costs several times as much as the rest of a send, and most futures are never used. The event loop
+    stores ``_outcome`` or ``_receipt``, and then reads ``_notify``. An observer stores ``_notify``, and then reads the
+    other two. So at least one of the two threads publishes the outcome in the ``Future``, holding its condition.
     """
 
     _outcome: Any = _UNRESOLVED  # the result or the exception

@@ -1,7 +1,7 @@
 """Support for the parts of the SDK that are imported at their first use: administration, queues, group protocols.
 
-That may happen in any thread, in a forked process, or in an exit handler. So these parts import only modules of Ottla
-that start nothing, and a producer needs none of them.
+Such an import may happen in any thread, in a forked process, or in an exit handler. So these parts import only modules
+of Ottla that start nothing, and a producer needs none of these parts.
 """
 
 import os

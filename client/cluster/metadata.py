@@ -474,8 +474,8 @@ class Cluster:
         """Send a request to one node after another until one gives a final response, which may be an ErrorResponse.
 
         Raises ConnectFailed, or the last retriable error, after ``timeout_s``. If no node was ever reached, it raises
-        ConnectFailed after the first round. ``attempt_s`` limits the time for one node. Use a longer one for writes: a
-        node may still apply an abandoned request, and then undo what other clients changed meanwhile.
+        ConnectFailed after the first round. ``attempt_s`` limits the time for one node. Make it longer for writes: a
+        node may still apply an abandoned request, and thereby undo what other clients changed meanwhile.
         """
         self.check_loop()
         deadline_s = self.clock.monotonic() + timeout_s

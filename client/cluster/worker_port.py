@@ -203,7 +203,7 @@ async def while_authorized(
 
     If the caller loses its permission, the handler is cancelled and the refusal is raised.
 
-    While no node responds, the last decision stands: no new records reach the worker then.
+    While no node responds, the last decision stands. That is safe, since the worker then gets no new records either.
     """
     refusals: list[OttlaError] = []
 

@@ -188,8 +188,8 @@ class PartitionState:
     """The read state of one partition.
 
     ``fetch_offset`` is the next offset to fetch. The records from ``position`` up to it are buffered. ``generation``
-    rises with every jump; responses to requests of an older generation are ignored. ``handout`` is the batch whose
-    records are being returned. While it is set, it determines the position.
+    rises with every seek, pause, failure or removal; responses to requests of an older generation are ignored.
+    ``handout`` is the batch whose records are being returned. While it is set, it determines the position.
     """
 
     __slots__ = (

@@ -2,11 +2,11 @@
 
 It has ``concurrency`` workers, which are tasks or threads. Each takes a ``Delivery`` and calls the handler with its
 records, one after the other. So the fetcher and the event loop are involved once for each delivery, and not for each
-record. With several workers, a delivery has records of one partition, whose later batches the fetch buffer defers
-until the worker comes back.
+record. With several workers, a delivery has records of one partition, and the fetch buffer defers that partition's
+later batches until the worker asks for its next delivery.
 
-``stop`` and the first error let each worker finish its current record. Whatever is unfinished at the end of a delivery
-is fetched again.
+After ``stop`` or the first error, each worker only finishes its current record. Whatever is unfinished at the end of a
+delivery is fetched again.
 """
 
 import asyncio

@@ -64,8 +64,8 @@ class StartOffsets:
     async def check_offsets(self, *, in_group: bool) -> None:
         """Warn of start offsets beyond the end of their partitions.
 
-        In a group, such partitions start at their ends, because the group would commit the offsets. If all are beyond
-        the end, the number was probably meant as a time, and a group raises ConfigError.
+        In a group, such partitions start at their ends, so that the invalid offsets are not committed. If all offsets
+        are beyond the end, ``start`` was probably meant as a time, and a group consumer raises ConfigError.
         """
         if not isinstance(self._start, int | dict) or not any(self._found.values()):
             return

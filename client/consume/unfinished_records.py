@@ -1,8 +1,8 @@
 """The state of each record of a consumer, from its fetch until the application has finished it.
 
 Kafka's consumer keeps one position for each partition, and counts all that ``poll`` has returned as processed at the
-next ``poll``. This one commits in the background and hands records to other threads, so it has two states between the
-fetch buffer and the committable offset. ``UnfinishedRecords`` alone changes them:
+next ``poll``. Ottla's consumer commits in the background and hands records to other threads, so a record has two states
+between the fetch buffer and the committable offset. Only ``UnfinishedRecords`` changes the states:
 
     state      the record is                                   position   commit     a revocation
     FETCHED    in the log, the fetch buffer or the open batch  before it  before it  drops it

@@ -19,9 +19,9 @@ _Readers = tuple[str, ...]
 class Assignor(Protocol):
     """The interface of a partition assignor.
 
-    It may also have a method ``user_data()``. The bytes that it returns reach the leader's assignor in the member's
-    subscription. The member joins the group again, with new bytes, once its method ``wants_rebalance()`` returns True.
-    A static member that closes leaves the group if ``leaves()`` returns True.
+    An assignor may have three more methods. ``user_data()`` returns bytes that reach the leader's assignor in the
+    member's subscription. Once ``wants_rebalance()`` returns True, the member joins the group again, with new bytes. If
+    ``leaves()`` returns True, a static member leaves the group when it closes.
     """
 
     @property

@@ -224,8 +224,8 @@ class MemberStateMachine:
     def leave(self) -> ConsumerGroupHeartbeatRequest | None:
         """Return the last heartbeat, to send after all partitions are released.
 
-        The result is None if the member never sent a heartbeat. Even an unanswered heartbeat may have added the member
-        to the group, so it must leave then.
+        The result is None if the member never sent a heartbeat. Any other member must leave, because even an unanswered
+        heartbeat may have added it to the group.
         """
         self._left = True
         self.due_s = None

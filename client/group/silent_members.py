@@ -1,7 +1,7 @@
 """Tells the user why a new member of a group gets no records: it waits for a member that was probably killed.
 
-The coordinator cannot tell a killed member from a slow network, so that member keeps its partitions until its session
-times out. A member checks this once, a few seconds after it has begun to join.
+The coordinator cannot tell a killed member from a slow network, so a killed member keeps its partitions until its
+session times out. A new member looks for such silent members once, a few seconds after it has begun to join.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """One interface to the connections of database libraries.
 
-A library is looked up in ``sys.modules``, and never imported: a caller that has one of its connections has imported it.
-No statement returns rows that are read, so the row factory of a connection does not matter.
+A library is looked up in ``sys.modules``, and never imported: a caller with a connection has already imported it. The
+outbox never reads the rows that a statement returns, so the row factory of a connection does not matter.
 """
 
 import sys

@@ -29,8 +29,8 @@ Statements = Iterator[tuple[str, Sequence[Any]]]
 class Outbox(Generic[K, V]):
     """Sends records if and only if a transaction of PostgreSQL or SQLite commits.
 
-    It writes them to a table, from which the connector ``outbox-source`` relays them to their topics. It needs no
-    cluster and keeps no connection, so threads, tasks and forked processes may share it.
+    The records are written to a table, from which the connector ``outbox-source`` relays them to their topics. An
+    Outbox needs no cluster and keeps no connection, so threads, tasks and forked processes may share it.
 
     ``key`` and ``value`` are types or codecs, as for a producer, but none with a schema. ``max_message_bytes`` is the
     ``max.message.bytes`` of the topics. Raises ConfigError.

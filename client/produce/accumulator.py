@@ -16,14 +16,14 @@ These rules preserve order and exactly-once delivery:
 
 - Failed batches are retried only when nothing else of their partition is in flight: the oldest first, one at a time,
   and before any new batch.
-- A broker remembers the last five batches of a producer. No new batch is sent that would displace the oldest
-  unresolved one. A former leader may respond to that one late, while the new leader already accepts later batches.
+- A broker remembers the last five batches of a producer. No new batch is sent that would displace the oldest unresolved
+  one, since a former leader may respond to it late, while the new leader already accepts later batches.
 - An abandoned batch leaves a gap in the sequence of its producer id. The partition then needs a new id before it sends
   new batches, and changes to it once all batches with the old id are resolved.
 - A batch that is refused because of that gap returns to ``waiting``, for the new id, only if none of its attempts may
   have been stored.
-- If a topic was deleted and recreated, its batches move to the new one under the same condition. Batches that were
-  created for the new one wait until the old ones have moved or are resolved.
+- If a topic was deleted and recreated, its batches move to the new topic, unless they may have been stored. Batches
+  that were created for the new topic wait until the old ones have moved or are resolved.
 - A transaction has one producer id. After a gap it cannot be committed, so its batches get no new id.
 """
 
@@ -432,8 +432,8 @@ class Accumulator:
     def refused_for_gap(self, batch: PendingBatch, *, until_s: float) -> bool:
         """Handle OUT_OF_ORDER_SEQUENCE_NUMBER or UNKNOWN_PRODUCER_ID. Returns whether the batch will be sent again.
 
-        If an earlier batch is unresolved, the batch is retried after it, otherwise with a new producer id. The result
-        is False if the caller must give the batch up, because one of its attempts may have been stored.
+        The batch is retried after the earlier unresolved batches, if there are any. Otherwise it gets a new producer
+        id, unless it is transactional or an attempt may have been stored: then the caller must give it up.
         """
         if batch.number not in self._unresolved:
             return True

@@ -123,9 +123,8 @@ class FailureReporter:
     def check(self, flushed_before: int) -> None:
         """Raise DeliveryFailed if there are more unraised failures than ``flushed_before``.
 
-        The caller reads that number from ``flushed`` when its flush begins.
-
-        So all tasks that flush at the same time learn of a failure, and not only the first.
+        The caller reads that number from ``flushed`` when its flush begins. That way, all tasks that flush at the same
+        time learn of a failure, and not only the first task whose flush ends.
         """
         self.flushed = self._unraised
         if self._last is not None and (count := self._unraised - flushed_before):

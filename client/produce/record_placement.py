@@ -240,8 +240,8 @@ class Placement:
     def successor(self, target: TopicIdPartition) -> TopicIdPartition | None:
         """Return the partition that should receive the records of ``target``, whose topic may have been recreated.
 
-        That is the partition itself, or the one in a topic that was created again with its name. The result is None if
-        there is no such topic, or one with another number of partitions, over which keys are spread differently.
+        That is ``target`` itself, or the partition with the same number in the recreated topic. The result is None if
+        the topic is unknown, or was recreated with another number of partitions, which would place keys differently.
         """
         name = self.names[target.topic_id]
         known = self._cluster.known_topic(name)

@@ -1,9 +1,9 @@
 """The objects that get the outcome of a record, other than a plain asyncio future.
 
-Most programs drop the future of ``send_nowait`` at once. Creating, keeping and resolving it would cost as much as the
-rest of the record. So a record that joins an open batch gets a *lazy* future. The batch has only UNOBSERVED as its
-waiter, and the future refers to the batch's ``Receipt``. At its first use, the future reads its outcome from there,
-or takes its place among the batch's waiters.
+Most programs drop the future of ``send_nowait`` at once. Creating, keeping and resolving it would cost as much as all
+other work for the record. So a record that joins an open batch gets a *lazy* future. The batch has only UNOBSERVED as
+its waiter, and the future refers to the batch's ``Receipt``. At its first use, the future reads its outcome from the
+receipt, or becomes one of the batch's waiters if there is no outcome yet.
 
 The first use may come in any thread. The event loop completes the receipt, and then reads the waiters. The future
 becomes a waiter, and then reads the receipt. So at least one of them sees the other, and possibly both do.

@@ -434,7 +434,7 @@ class JobFetcher:
     def pending_renewals(self, rank: int) -> list[tuple[BrokerId, SettleJobsRequest]]:
         """Return a request for each broker with a fetch in flight, which renews the locks of the jobs in its response.
 
-        While the event loop is blocked, the worker has not read that response and does not know these locks.
+        This is for a blocked event loop: the worker cannot read the response then, and so does not know those jobs.
         """
         topic_id = self._topics[rank].topic_id
         return [

@@ -1,8 +1,8 @@
 """Makes a worker a member of its share group, so that it is listed, and the group cannot be deleted or reset meanwhile.
 
-Jobs do not depend on this: a worker fetches from all partitions whatever its assignment, and goes on if the coordinator
-is unavailable or the group is full. So it keeps no member epoch. Each heartbeat is a join, for which the coordinator
-writes nothing if it knows the member, and any thread or node can send the next one.
+Jobs do not depend on the membership: a worker fetches from all partitions whatever its assignment, and goes on if the
+coordinator is unavailable or the group is full. So the worker keeps no member epoch. Each heartbeat is a join, which
+any thread or node can send, and for which the coordinator writes nothing if it already knows the member.
 """
 
 import asyncio

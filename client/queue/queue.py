@@ -298,10 +298,10 @@ class Queue(Generic[K, V]):
     def _isolate(self) -> None:
         """Limit the jobs that run beside a suspect, so that few others are interrupted if it kills this worker.
 
-        A suspect is a job that may have killed an earlier worker. Its ``together`` is the limit.
-
-        A suspect that cannot begin because other jobs run is given back, since one of these might kill the worker. The
-        worker then takes nothing until enough have ended. If that takes too long, it lets the suspect wait instead.
+        A suspect is a job that may have killed an earlier worker. Its ``together`` is the most jobs that may run at
+        once, itself included. A suspect that cannot begin because other jobs run is given back, since one of these
+        might kill the worker. The worker then takes no jobs until enough running ones have ended. After DRAIN_S it
+        takes jobs again, and for another DRAIN_S it keeps a suspect waiting instead of giving it back.
         """
         now_s, ready = self._cluster.clock.monotonic(), sorted(self._ready, key=lambda job: job.together or inf)
         running = [job.together for job in self._suspects if job in self._in_progress]
@@ -583,17 +583,17 @@ class Queue(Generic[K, V]):
         """Call ``handler`` with each job, for up to ``concurrency`` jobs at a time, until stopped or cancelled.
 
         If the handler returns, the job is done. If it raises an exception, the job is tried again later, and after the
-        last attempt it goes to the dead letters. Retry and Reject decide that explicitly. A handler that is no
-        coroutine function runs in a thread. One that takes longer than ``timeout_s`` fails; it is cancelled unless it
-        is in a thread. At most ``rate`` jobs begin per second, and the call returns after ``limit`` jobs.
+        last attempt it goes to the dead letters. Raising Retry or Reject chooses the outcome. A handler that is no
+        coroutine function runs in a thread. Any handler that exceeds ``timeout_s`` fails, and is cancelled unless it is
+        in a thread. At most ``rate`` jobs begin per second, and ``run`` returns after ``limit`` jobs.
 
-        After ``stop``, running jobs have ``grace_s`` to end. SIGTERM calls ``stop``, and a second one ends the
-        grace period. By default this applies only if the program has no handler of its own, and the process then ends
-        5 s after its workers have returned. With ``stop_on_sigterm=True`` it always applies, and the program continues.
-        With False, the signal is not handled.
+        After ``stop``, running jobs have ``grace_s`` to end. SIGTERM calls ``stop``, and a second one ends the grace
+        period. By default, SIGTERM is handled only if the program has no signal handler for it, and the process then
+        ends 5 s after its workers have returned. With ``stop_on_sigterm=True`` SIGTERM is always handled, and the
+        program continues after ``run``. With False, the signal is not handled.
 
-        ``around`` is called with each job, and returns a context manager. The handler runs in its block, in the same
-        thread or task. An exception of the hook fails the job.
+        ``around`` is called with each job, and returns a context manager. The handler runs inside that context, in the
+        same thread or task. An exception from ``around`` or its context manager fails the job.
 
         Example:
 

@@ -65,8 +65,8 @@ class HeldLocks(NamedTuple):
 class LockRenewalThread(threading.Thread):
     """Watches the running event loop until ``ended`` is set.
 
-    While the loop is blocked, it renews the locks that ``held`` returns. ``held`` is called in this thread.
-    ``connect`` returns a new Cluster with its own connections, for this thread's event loop.
+    While the loop is blocked, this thread calls ``held``, and renews the locks that ``held`` returns. ``connect``
+    returns a new Cluster with its own connections, for this thread's event loop.
     """
 
     def __init__(self, held: Callable[[], Iterable[HeldLocks]], connect: Callable[[], Cluster]) -> None:

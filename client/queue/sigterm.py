@@ -1,8 +1,8 @@
 """The default handling of SIGTERM in ``Queue.run``, when ``stop_on_sigterm`` is None.
 
-Without a handler, the signal would end the process in the middle of its jobs. Here it stops the workers first, and
-``run`` returns. But the program was not written for that: it may call ``run`` in a loop, or have other tasks or threads
-that never end. So the process still ends:
+Without a handler, the signal would end the process in the middle of its jobs. This module's handler stops the workers
+first, and ``run`` returns. But the program may not expect that: it may call ``run`` in a loop, or have other tasks or
+threads that never end. So two mechanisms make sure that the process still ends:
 
 * A later ``run`` raises SystemExit, once the other workers have finished.
 * A thread ends the process EXIT_S after the last worker has finished, or if a ``run`` overstays its grace period, as

@@ -1,8 +1,8 @@
 """The codec of a producer or consumer whose records have schemas.
 
-A producer encodes each record at once, so that errors come at once. The record of a subject whose id is not known yet
-then waits, keeping its order, until the registry has given one. A consumer learns the schemas of a batch before it
-decodes it.
+A producer encodes each record at once, so that errors are raised at once. If the schema id for the record's subject is
+not known yet, the record then waits, keeping its order, until the registry has returned the id. A consumer fetches the
+schemas of a batch before it decodes the batch.
 """
 
 import asyncio
@@ -52,8 +52,8 @@ class Reference(NamedTuple):
 class SchemaCache:
     """A cache of the registry's schemas. An id is immutable, so each is fetched once. "Not found" is never cached.
 
-    Only an id that collides, with different schemas in several contexts, is fetched for each topic. If two topics
-    disagree about it, it has no schema here, since records are decoded by their id alone.
+    The exception is an id that has different schemas in several of the registry's contexts: it is fetched for each
+    topic. If two topics get different schemas, the cache has none for the id, since decoding goes by the id alone.
     """
 
     def __init__(self, cluster: Cluster) -> None:

@@ -15,7 +15,7 @@ class Avro(SchemaKind[T]):
 
     Without a class, a producer writes dictionaries by the newest schema of the subject, and a consumer reads each
     record by the schema with which it was written. With ``register=False``, the schema must be in the registry already.
-    ``name`` is that of the record, such as "shop.Order"; by default it is that of the class.
+    ``name`` is the name of the Avro record, such as "shop.Order". The default is the name of the class.
     """
 
     @overload

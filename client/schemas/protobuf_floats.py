@@ -1,7 +1,7 @@
 """Applies the range of Protobuf's ``float`` to JSON, before Protobuf parses it.
 
-Protobuf prints the largest float as 3.4028235e+38, which is slightly larger, and its parser refuses that. It does not
-check integers and quoted numbers at all, and stores an infinity for those that are too large.
+Protobuf prints the largest float as 3.4028235e+38, which is slightly above the exact value, so its own parser refuses
+that text. The parser does not check integers and quoted numbers, and stores an infinity if they are too large.
 """
 
 import json

@@ -142,8 +142,8 @@ def _scalar_parsers(kind: FieldType, coerces: bool) -> dict[type, Convert]:
 def parser(kind: FieldType, *, coerces: bool) -> Convert | None:
     """Return the function that converts JSON to values of a declared type, or None if none is needed.
 
-    The function returns a value that it cannot convert as it is. If it ``coerces``, it also converts between text and
-    numbers.
+    If that function cannot convert a value, it returns the value unchanged. With ``coerces``, it also converts between
+    text and numbers.
     """
     if kind.kind == "struct":
         fields = {name: parse for name, each in kind.fields if (parse := parser(each, coerces=coerces))}

@@ -5,8 +5,8 @@ The general path decodes each value to Python, and fits each field into its colu
 
 The fast path is for plain JSON objects. It gives the joined values to pyarrow's JSON reader, and must have the same
 result as the general path. That reader ignores the bounds of records, so msgspec first checks that each value is one
-object. It rounds a large integer in a column of floats, so a batch with a float of at least 2**53 is converted again.
-Whatever else it refuses, such as an unknown field, also sends the batch to the general path.
+object. The reader also rounds large integers in a column of floats, so a batch with a float of at least 2**53 takes the
+general path. So does a batch that the reader refuses, for example because of an unknown field.
 """
 
 from collections import defaultdict, deque

@@ -4,8 +4,8 @@ A frame is sent in chunks, each with one call of ``send_columns``. A chunk is ac
 converted. So memory is bounded, a slow broker slows the reading, and after an error the acknowledged rows are the first
 ones of the frame.
 
-A frame with ``_deleted`` and another of ``RECORD_COLUMNS`` was read from a topic. These columns are then no fields:
-``_key`` is the default key, a ``_deleted`` row is a tombstone, and the entries of ``_rest`` return to their fields.
+A frame with ``_deleted`` and another of ``RECORD_COLUMNS`` counts as read from a topic, and these columns are not sent
+as fields: ``_key`` is the default key, a ``_deleted`` row is a tombstone, and each entry of ``_rest`` becomes a field.
 """
 
 import asyncio

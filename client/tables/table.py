@@ -54,8 +54,8 @@ Chunk = RecordColumns[bytes, bytes]
 class Table:
     """The committed records of a topic between fixed offsets, as rows. ``Client.table`` creates it.
 
-    Awaiting the table fixes its offsets and columns; its first read does that otherwise. Each read returns the rows in
-    the order of their partitions and offsets. Its methods raise UndecodableRecord as ``on_error`` says, and another
+    Awaiting the table fixes its offsets and columns; otherwise the first read fixes them. Each read returns the rows in
+    the order of their partitions and offsets. The methods raise UndecodableRecord as ``on_error`` says, and another
     OttlaError if the topic cannot be read, or has lost records since the offsets were fixed.
     """
 

@@ -1,8 +1,8 @@
 """Warns if the offsets of a table differ from its time range, because timestamps are out of order.
 
 A time stands for the offset of the first record at or after it, as in Kafka. So successive tables get each record once,
-also one that arrives late. But records of the range may follow the offset of ``until``, and records from before the
-range may follow that of ``since``. The time index has only maximum timestamps, so finding the former takes a scan.
+even a late one. But a table may have records from before ``since``, and may lack records of its time range that follow
+the offset of ``until``. The time index has only maximum timestamps, so finding the missing records takes a scan.
 """
 
 import logging

@@ -1,8 +1,8 @@
 """Finds the class of a JSON object among those of a union, such as ``Created | Paid``.
 
-Nothing is added to the JSON, so each class is written as it is alone. A tag decides if the classes have one: a Literal
-field with different values, or msgspec's ``tag``. Otherwise the keys must identify one class. A key that no class has
-is then an error, because the object may be of a class that this reader does not know.
+Nothing is added to the JSON, so a class is written as it would be outside a union. If the classes have a tag (a Literal
+field with different values, or msgspec's ``tag``), the tag decides. Otherwise the keys must identify one class. A key
+that no class has is then an error, because the object may be of a class unknown to this reader.
 """
 
 from collections.abc import Sequence

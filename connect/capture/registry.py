@@ -29,8 +29,8 @@ class TableRegistry:
     """An in-memory copy of the topic ``connect-tables``, which has the descriptions of all captured tables.
 
     If the user has no permission on that topic, a node reads and writes it on the user's behalf. The copy then has only
-    the tables of topics that the user may read, or with ``claims`` (for a source), may write. If the node's release
-    cannot do that either, the registry logs the warning ``consequence``, and sends no more requests.
+    the tables of topics that the user may read, or with ``claims`` (for a source), may write. If the node is too old to
+    do that, the registry logs a warning with the text ``consequence``, and sends no more requests.
     """
 
     def __init__(self, client: Client, consequence: str = "", *, claims: bool = False) -> None:

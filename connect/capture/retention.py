@@ -1,8 +1,8 @@
 """Computes the topic configs that keep retention from deleting the rows of a table captured by CDC. Pure functions.
 
-Compaction keeps the newest record of each key, and its lag keeps all changes for the time of the retention. Tombstones
-must not expire: a slow sink would miss deletes without noticing, and the rows before a TRUNCATE would be current again
-once the last record of the next generation is gone.
+Compaction keeps the newest record of each key, and ``min.compaction.lag.ms`` keeps all changes for the retention time.
+Tombstones must not expire: a slow sink would miss deletes without noticing, and the rows before a TRUNCATE would be
+current again once the last record of the next generation is gone.
 """
 
 from collections.abc import Mapping, Sequence

@@ -1,10 +1,10 @@
 """Prepares the topics of a source's tables: it creates them, claims them, and reports those that lose rows.
 
-A source declares each table before it yields its rows. Without transforms, the topic is prepared at once, so an empty
-table has one. Transforms may change topics, keys and columns, so with them the first record for a topic prepares it.
+A source declares each table before it yields its rows. Without transforms, the topic is prepared at once, even for an
+empty table. Transforms may change topics, keys and columns, so with them a topic is prepared at its first record.
 
-A topic belongs to the table that has claimed it first. Another source may write the same table to it, as after a
-rename. A source that wrote to it before there were claims continues, with a warning.
+A topic belongs to the table that has claimed it first. Another source may write the same table to the topic, as after a
+rename. A source that already wrote to the topic in a release without claims continues, with a warning.
 """
 
 import asyncio

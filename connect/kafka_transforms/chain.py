@@ -1,7 +1,7 @@
 """Finds the transforms that the settings of a connector name, as Kafka Connect has them.
 
-``transforms=a,b``, ``transforms.a.type=org.apache.kafka.connect.transforms.InsertField$Value``, and further settings of
-``a``. With ``transforms.a.predicate=p`` it changes only records for which the predicate ``p`` is true.
+``transforms=a,b`` lists them. Settings such as ``transforms.a.type=org.apache.kafka.connect.transforms.Filter``
+configure ``a``. With ``transforms.a.predicate=p``, ``a`` applies only to records for which the predicate ``p`` is true.
 """
 
 import re

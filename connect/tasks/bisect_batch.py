@@ -2,10 +2,10 @@
 
 A batch that fails is bisected. A record for which the sink raises Bad is bad. A record that fails alone with another
 error is a *suspect*, since the destination may be at fault. It is bad only once a *witness* was written: a later record
-of the same topic that has all its fields. A delete, or a row without the new column, proves nothing.
+of the same topic with all the suspect's fields. A tombstone, or a record that lacks one of them, proves nothing.
 
 Where records may be written twice, suspects are tried once more after their witnesses, because the destination may have
-recovered in between. A sink that stores its offsets cannot go back, so it gets later records only with a witness.
+recovered in between. A sink that stores its offsets cannot go back, so a write past a suspect must include a witness.
 """
 
 import asyncio

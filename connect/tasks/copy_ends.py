@@ -2,11 +2,11 @@
 
 A source stores the end offsets of a copy in the table's description, after the copy's last transaction (see
 ``CaptureTopics.report_copy``). A sink has the copy if it has passed these offsets in all partitions. Its destination
-has only the offset after the last written record, which may stay below the end. The group's commit then shows whether
-the rest are dead letters or dropped records, and a read whether they are markers, or aborted or compacted records.
+has only the offset after the last written record, which may stay below the end. The gap needs no write if the group's
+commit covers it (dead letters, dropped records), or if a read finds nothing (markers, aborted or compacted records).
 
 A table is described before its first record. So if there is a description, a source will report the end, or begin a
-later generation, and the sink waits. Without one, nobody will: the sink then takes a pause in the topic for the end.
+later generation, and the sink waits. Without one, it assumes that the copy has ended once the topic stops growing.
 """
 
 import logging

@@ -1,18 +1,18 @@
 """Handles the offsets (*positions*) that a sink stored for an *origin*: a topic that was since restored or promoted.
 
 The *fork offset* is where the topic's history leaves that of its origin: see ``client/origins.py``. A position up to
-that offset is still valid. A later one stops the sink, until the user has
-dealt with what it wrote beyond the fork. How that ends depends on the destination:
+that offset is still valid. A later position stops the sink, until the user has dealt with the records that the sink
+wrote beyond the fork. What the user must do depends on the destination:
 
-* One that stores the topic's id with each position is an ``AdoptsPositions``. The user confirms with
-  ``ottla group seek`` to the fork offset, and the sink then moves its position there.
-* In one that recognizes records by their offsets, the user removes those records. The topic's id is in the offset
-  store (``sink_positions.TopicIds``). The sink finds its last offsets with ``Sink.offsets``, or as a ``WritesFiles``.
-* If the sink cannot find them, it continues only after a planned promotion, or after the user has reset the stored id.
+* If the destination stores the topic's id with each position (``AdoptsPositions``), the user confirms with
+  ``ottla group seek`` to the fork offset, and the sink then moves its position to that offset.
+* If it recognizes records by offset, the user removes those beyond the fork. The topic's id is in the offset store
+  (``sink_positions.TopicIds``). The sink finds its last offsets with ``Sink.offsets``, or as a ``WritesFiles``.
+* A sink that cannot find its last offsets continues only after a planned promotion, or a reset of the stored id.
 
 A failback or resync replaces records of a topic that keeps its id. A position in the destination is then compared with
-the group's commit (``replaced_conflict``). Any other sink that recognizes records by their offsets is checked once for
-each replacement (``find_replaced``), which it then stores beside the topic's id, before it writes.
+the group's commit (``replaced_conflict``). Any other sink that recognizes records by offset is checked once for each
+replacement (``find_replaced``). Before it writes, it stores that replacement beside the topic's id.
 
 Invariants:
 
@@ -163,7 +163,7 @@ def former_id(origin: TopicOrigin, foreign: Mapping[str, Offsets], commits: Mapp
     """Return the topic id whose stored positions this topic continues, or None if all belong to a deleted topic.
 
     That is the origin's id, if the destination has it. Another id counts only if the group's commits show that the sink
-    has written this topic. It is then that of an earlier restore of the same backup, or of the origin's origin.
+    has written this topic. Such an id belongs to an earlier restore of the same backup, or to the origin's origin.
     """
     if origin.topic_id in foreign:
         return origin.topic_id
@@ -237,8 +237,8 @@ async def find_replaced(
 ) -> ForkConflict | None:
     """Return a conflict if the destination has replaced records, or if that cannot be ruled out.
 
-    ``ranges`` has the replaced offsets of partitions that the sink has not written since. ``has_run`` means that
-    it has stored the topic's id, and the user has not reset that.
+    ``ranges`` has the replaced offsets of the partitions that the sink has not written since the replacement.
+    ``has_run`` means that the sink has stored the topic's id, and the user has not reset that id.
     """
     if isinstance(sink, WritesFiles) and not may_route:
         try:

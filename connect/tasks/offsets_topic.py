@@ -2,14 +2,14 @@
 
 A worker group has an offsets topic. The default one, ``connect-offsets``, is shared by the connectors of all teams. So
 a connector whose user may not read and write it gets a topic of its own, ``connect-offsets.NAME``, like one with
-``offsets.storage.topic`` in Kafka Connect. Its first writer *moves* the positions: it has a node read them in the
-shared topic, and writes them to the own one, followed by the record MOVED.
+``offsets.storage.topic`` in Kafka Connect. The first writer to that topic *moves* the positions: it asks a node to read
+them from the shared topic, and writes them to the connector's topic, followed by the record MOVED.
 
 Invariants:
 
-* Once the own topic exists, nothing is written to the shared one for this connector, whoever runs it. A user without a
-  permission on the own topic is refused.
-* Until the own topic has MOVED, the positions are those of the shared topic. Afterwards those are never read again.
+* Once the connector's topic exists, nothing is written to the shared one for this connector, whoever runs it. A user
+  without a permission on the connector's topic is refused.
+* The positions in the shared topic apply until the connector's topic has MOVED, and are never read afterwards.
 * Positions that cannot be read are an error, and never count as absent.
 """
 

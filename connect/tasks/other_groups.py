@@ -1,8 +1,8 @@
 """Keeps a source from writing everything again only because it is started in another worker group.
 
-Each group has its own source offsets (*positions*), and may reuse a connector's name. So they move only on request.
-A start is refused if the source is new in its group, has positions in another, and its topics have records.
-It is also refused in a group from which its positions were moved.
+Each group has its own source offsets (*positions*). Two groups may have unrelated connectors of one name, so positions
+move between groups only on request. A start is refused if the source is new in its group, has positions in another, and
+its topics have records. A start is also refused in a group from which the source's positions were moved.
 """
 
 from collections.abc import AsyncIterator, Collection

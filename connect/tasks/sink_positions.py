@@ -1,8 +1,8 @@
 """The position of a sink: where it begins in each partition, and whether that position still belongs to the topic.
 
-A sink has the commit of its group, which names the topic's id, and perhaps an offset in its destination. The commit
-also passes transaction markers, dead letters and dropped records, so it may be ahead. Its metadata is a
-``CommitMetadata`` that relates the two. A commit is deleted with its topic. So a sink that depends on offsets also
+A sink has its group's committed offset, which names the topic's id, and perhaps a second offset in its destination. The
+committed offset may be ahead, since it also passes transaction markers, dead letters and dropped records. Its
+``CommitMetadata`` relates the two offsets. A commit is deleted with its topic, so a sink that depends on offsets also
 stores its topics' ids in the offsets topic. A restored or promoted topic has a new id, but continues the positions of
 its origin: see ``inherited_positions``.
 
@@ -86,8 +86,8 @@ def first_offset(
 ) -> int:
     """Return the offset at which a sink begins in a partition.
 
-    The destination's offset takes precedence over the group's, unless the commit has only passed records that need no
-    write. Raises ConfigError if the log does not have that offset. ``refills`` is ``Sink.refills_destination``.
+    The destination's offset takes precedence, unless the group's offset is ahead of it only by records that need no
+    write. Raises ConfigError if the log lacks the chosen offset. ``refills`` is ``Sink.refills_destination``.
     """
     start, end, committed, stored, note = known
     topic, number = topic_partition
@@ -435,8 +435,8 @@ class SinkPositions:
     ) -> PartitionOffsets:
         """Return the offsets of a partition that has no commit, and whose first records were deleted.
 
-        If it was added after the sink had begun, the sink has missed those records. It then counts as committed at
-        offset 0, so that ``first_offset`` reports the gap.
+        If the partition was added after the sink had begun, the sink has missed those records. The partition then
+        counts as committed at offset 0, so that ``first_offset`` reports the gap.
         """
         commits = await fetch_topic_commits(consumer, topic_partition[0], count)
         notes = [_note(metadata) for _, metadata in commits.values()]

@@ -7,12 +7,12 @@
 3. Write the dead letters of the bad records.
 4. Commit the offsets of the records that are done, which may be only a prefix of the batch.
 
-A ``TypedSink`` names all bad records at once. Their dead letters come first, and the others are written in one call.
+A ``TypedSink`` names all bad records at once. The task stores their dead letters, then writes the rest in one call.
 
 If a topic is created or deleted, the task joins the group again. If the destination closes the connection, the sink is
-reopened before the next write. An error that no record explains ends ``run``, and the supervisor restarts the task.
-If the error blames one of several topics, only that is held (see ``held_topics``). Between batches, and while it waits
-for one, the task tries held topics again, and lets the sink check its destination.
+reopened before the next write. An error that no record explains ends ``run``, and the supervisor restarts the task. If
+the error blames one of several topics, only that topic is held (see ``held_topics``). Between batches, and while it
+waits for a batch, the task retries held topics, and lets the sink check its destination.
 
 Delivery is at least once. It is exactly once if the destination recognizes duplicates, or if the sink stores
 ``Batch.ends`` together with its records and returns them from ``Sink.offsets`` (see ``sink_positions``).

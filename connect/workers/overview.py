@@ -163,8 +163,8 @@ async def check_may_change(client: Client, group: WorkerGroup) -> None:
 async def change_through(new_client: Callable[[], Client], group: WorkerGroup, decide: DecideConfigChange) -> int:
     """Write what ``decide`` returns, as ``change`` does, with a client from ``new_client`` for each attempt.
 
-    Each change takes over one transactional id. So if two processes change something at once, one of them is fenced,
-    and retries.
+    All changes in a worker group use the same transactional id. So if two processes change something at once, one of
+    them is fenced, and retries.
     """
     for _ in range(TRIES):
         try:

@@ -26,8 +26,8 @@ async def run_worker(
 ) -> None:
     """Run a worker until cancelled.
 
-    ``http`` is the address of its port; by default it is 127.0.0.1:8083, or any other port if that is taken. Beyond
-    loopback it needs a secret, and connectors may use only what is ``allowed``. Raises OttlaError.
+    ``http`` is the address of its port; by default it is 127.0.0.1:8083, or any other port if that is taken. A
+    non-loopback address needs a secret, and connectors may then use only what is ``allowed``. Raises OttlaError.
     """
     host, _ = parse_address(http or DEFAULT)
     secret = read_secret(host, secret_file)

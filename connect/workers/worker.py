@@ -18,7 +18,7 @@ Invariants:
 * A worker starts a task again only after its previous process has ended.
 * When slots are revoked, their tasks are stopped before the rebalance continues.
 * A worker that is frozen or cut off loses its slots after SESSION_S, and may still run their tasks. Then a source is
-  fenced by its transactional id, and the commits of a sink by its consumer group.
+  fenced by its transactional id, and a sink's commits are refused by its consumer group.
 * Starting and stopping tasks never waits for a status to be written: reporting is a separate loop.
 """
 

@@ -243,8 +243,8 @@ class Last(_Chosen):
 class _Prefix:
     """An immutable view of the first ``count`` values of an append-only collection.
 
-    Successive states share ``values``, so adding a value copies nothing. It is a list, or a dictionary from each value
-    to its position. ``size`` bounds their stored size, and is None if one cannot be stored.
+    Successive states share ``values``, so adding a value copies nothing. ``values`` is a list, or a dictionary from
+    each value to its position. ``size`` bounds the values' stored size, and is None if a value cannot be stored.
     """
 
     __slots__ = ("count", "size", "values")

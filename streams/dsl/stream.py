@@ -233,8 +233,8 @@ class Stream(Generic[K, V]):
         """Combine each value with its match in a table, or with those in another stream that are close in time.
 
         In a table, the match is the value of the same key as of the record's time. For a global table, ``on`` returns
-        the key to look up. In a stream, matches have the same key, and a time at most ``within`` away, which may be
-        "forever", or in the same tumbling or calendar ``window``. Records without a value are dropped.
+        the key to look up. In a stream, matches have the same key, and are either at most ``within`` apart (which may
+        be "forever") or in the same tumbling or calendar ``window``. Records without a value are dropped.
 
         ``name`` names the topics and stores of the join. It is only needed if the keys were changed before.
 
@@ -337,7 +337,7 @@ class Stream(Generic[K, V]):
     def count(self, store: str, *, ttl: Duration | None = None, **options: Unpack[StepOptions]) -> "Stream[K, int]":
         """Count the records of each key in ``store``, and emit each new count.
 
-        With ``ttl``, the count of a key restarts after so long without a record, in event time. See App.store.
+        With ``ttl``, the count of a key restarts after that much event time without a record. See App.store.
 
         Example:
 
@@ -387,7 +387,7 @@ class Stream(Generic[K, V]):
     def agg(self, store: str, /, **figures: Aggregate | Duration | None) -> "Stream[K, dict[str, Any]]":
         """Aggregate all values of each key: ``agg("sales", n=Count(), most=Max("amount"))``.
 
-        ``ttl="1d"`` works as in ``count``. If an aggregate is given as ``ttl``, it is just a result with that name.
+        ``ttl="1d"`` works as in ``count``. But ``ttl=Max(...)``, or another aggregate, defines a result named "ttl".
 
         Example:
 
@@ -788,7 +788,7 @@ class GroupedTable(Generic[K, V]):
 
     Each method returns a table with one aggregate for each group, which queries find in ``store``.
 
-    When a value changes, its old one is subtracted from its group, and the new one is added. An empty group is removed.
+    An update subtracts a key's old value from its group, and adds the new value to its group. Empty groups are removed.
     """
 
     def __init__(

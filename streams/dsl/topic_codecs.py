@@ -1,8 +1,8 @@
 """Codecs of topics whose records have schemas: ``app.stream("orders", value=ottla.Avro(Order))``.
 
-The steps of a task never wait. So a worker queries the schema registry in advance: for the schemas of what it has read,
-and at its start for those of what it writes. Stores and internal topics encode the same objects without schemas. So do
-the topics of tests, which have no cluster.
+The steps of a task cannot wait for the schema registry. So a worker fetches the schemas of input records before the
+steps get them, and the schemas of its output topics at its start. Stores and internal topics encode the same objects
+without schemas. So do the topics of tests, which have no cluster.
 """
 
 from collections.abc import Iterable

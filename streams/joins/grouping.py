@@ -1,8 +1,8 @@
 """Regrouping of a table, as Kafka's ``KTable.groupBy``: aggregates over the current values of each group.
 
-The task of the table keeps the group of each key. When a value changes, it sends it to that group, and first a removal
-to the old group if that is another one. The task of a group keeps the value that it has added for each member, and
-subtracts exactly that one. So an aggregate stays right if a record was skipped, or a row predates the aggregate.
+The task of the table keeps the group of each key. It sends each new value to its group, after a removal to the old
+group if the group has changed. The task of a group keeps the value that it has added for each key (*member*), and
+subtracts exactly that value. So an aggregate stays right if a record was skipped, or a row predates the aggregate.
 
 A record between the two tasks has the group as its key. Its value is a MessagePack array of the member's encoded key
 and its encoded value, which is nil for a removal.

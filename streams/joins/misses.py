@@ -1,8 +1,8 @@
 """Finds out whether a stream-table join misses rows only because they are newer than the stream's records.
 
-Inputs are merged by timestamp, so a backfill passes the join before a table that was loaded today. A miss alone does
-not show that, since its key may have no row at all. So the join keeps a sample of the keys that it has missed, and the
-table reports its new keys. This only decides about a warning, so it is neither stored nor rolled back.
+Inputs are merged by timestamp, so old stream records reach the join before table rows that were loaded today. A miss
+alone does not show that, since its key may have no row at all. So the join keeps a sample of the missed keys, and the
+table reports its new keys. The sample only serves to log a warning, so it is neither stored nor rolled back.
 """
 
 import logging

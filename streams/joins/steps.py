@@ -34,8 +34,8 @@ class TableChange(NamedTuple):
 
     ``is_newest`` is False for a record of a table with history whose key already has a later version.
 
-    ``is_repeat`` is True if a join has the same result as before. Streams do not get such a change, but stores do: they
-    may have the result of an earlier release's function.
+    ``is_repeat`` is True if a join has the same result as before. Streams do not get such a change, but stores do,
+    because a store may still hold the result that an earlier release of the application computed with another function.
     """
 
     before: Any

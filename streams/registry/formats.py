@@ -1,7 +1,7 @@
 """Makes all workers of an application, and all later ones, agree on the formats of its outputs.
 
-A step's first record decides its format. The worker writes that to the worker registry before it sends the record. If
-several do so at once, the first entry counts, and a worker that has chosen another format starts again.
+A step's first record decides the step's format. The worker writes the format to the worker registry before it sends the
+record. If several workers do so at once, the first entry counts, and a worker with another format restarts.
 """
 
 import asyncio

@@ -61,8 +61,8 @@ class TaskAssignor:
     ``wants_rebalance`` then returns True once. ``leaves`` returns True if others should get this worker's tasks at
     once when it stops, and False if they should get them only if it does not restart.
 
-    During an upgrade, a task moves only to workers whose topology includes the current owner's for that task. A task
-    without an owner does not go to a worker whose topology is a strict subset of another worker's.
+    During an upgrade, a task moves only to workers whose topology includes all that its current owner has for the task.
+    A task without an owner does not go to a worker whose topology is a strict subset of another worker's.
     """
 
     name = "ottla-streams"

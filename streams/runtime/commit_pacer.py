@@ -3,10 +3,10 @@
 A commit costs as much as hundreds of records, so a steady trickle must share commits. But a record that comes alone
 should not wait for others. So a transaction may skip its linger if the pacer has a credit, which is earned in two ways:
 
-* **By idleness.** Each full linger without a transaction earns one. These commits therefore never exceed the rate of a
-  worker that always lingers. A record needs one credit for each subtopology on its way.
-* **By useless lingers.** If the sender waits for each result, a linger only delays the next record. From the second
-  useless linger in a row on, each earns twice as many credits as the one before. A useful one ends that series.
+* **By idleness.** Each idle period as long as a linger earns one credit. So these credits never allow more commits than
+  a worker that always lingers would make. A record needs one credit for each subtopology on its way.
+* **By useless lingers.** A linger is useless if it collects no further records, as when the producer waits for each
+  result. Useless lingers in a row earn 0, 1, 2, 4 and so on credits. A useful linger restarts that series.
 
 With a record every 20 ms, for example, the worker is never idle for a linger of 100 ms, and each linger is useful. Once
 its credits are spent, each transaction lingers.

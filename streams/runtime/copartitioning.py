@@ -1,12 +1,12 @@
 """Detects input topics that are not co-partitioned as a join or store needs, from a sample of the keys that are read.
 
 The topics of a subtopology must have each key in the same partition. Java and Ottla place keys by murmur2, librdkafka
-by CRC-32, and a producer may have any other partitioner. Any is right if all inputs use it, so a key outside of its
-murmur2 partition is reported only with one of two findings:
+by CRC-32, and a producer may have any other partitioner. Any partitioner works if all inputs use it, so a key outside
+of its murmur2 partition is reported only with one of two findings:
 
 * the same key was read from two partitions;
-* no known partitioner explains two of the topics together, although one fits one of them significantly. This also
-  works if the two partitions of a key belong to different workers. A repartition topic is known to have murmur2.
+* the keys of one topic fit a known partitioner too well for chance, but no known partitioner fits both it and another
+  topic. This also works if a key's two partitions are on different workers. Repartition topics always use murmur2.
 """
 
 import logging

@@ -3,21 +3,22 @@
 The counterpart is Kafka Streams' PartitionGroup, which chooses the partition with the smallest timestamp. Here a
 repartition topic is also split into channels, one for each upstream task, like the input channels of a Flink operator.
 
-An input is a partition of one of the task's topics, or such a channel. A fetched record waits in the ``Inbox``. That of
-a repartition topic then moves to its ``Channel``. ``InputMerger`` feeds the task the earliest of the first records of
-all inputs; ties go to tables, and then by the names of topics and channels. A task with a single topic whose order does
-not matter skips the merge. An input without a buffered record may still deliver an earlier one, so the others wait:
+An input is a partition of one of the task's topics, or such a channel. A fetched record waits in the ``Inbox``. If it
+is from a repartition topic, it then moves to its ``Channel``. ``InputMerger`` feeds the task the earliest of the first
+records of all inputs; in a tie, tables come first, and then the names of topics and channels decide. A task with a
+single topic whose order does not matter skips the merge. An input without a buffered record may still deliver an
+earlier one, so the records of the other inputs wait:
 
 * for a partition, until it is read to its end;
-* for a channel, until its watermark has passed them, or a watermark record reports that the upstream task has sent the
-  results of all input that was written before them, by the wall clock. If the task reads only the channels of one
-  subtopology, they still wait for the earlier results of its open windows and timers.
+* for a channel, until its watermark has passed the waiting records, or a watermark record reports that the upstream
+  task has sent the results of all input that was written before them, by the wall clock. If the task reads only the
+  channels of one subtopology, the records still wait for earlier results of that subtopology's open windows and timers.
 
 Nothing waits for a channel that depends on the task's own results, which would be a deadlock.
 
-A table topic has no times but its timestamps, which are the times at which its records were written. So it is compared
-with the time at which a stream's record was written, and not with its event time. Historical data thus finds a table
-that was loaded before it.
+The records of a table have no event times, only timestamps that say when they were written. So these are compared with
+the time at which a stream's record was written, and not with that record's event time. A backfill of historical data
+thus finds the rows of a table that was loaded before the backfill.
 
 Invariants:
 

@@ -1,8 +1,8 @@
 """The internal topics of an application: repartition topics for new keys, and the changelogs of its stores.
 
 A store has one part for each partition of the topics whose records it gets, and a key must stay in its part. So a
-repartition topic or changelog never changes its number of partitions. An input before a repartition topic may grow. An
-input that feeds a store directly may not: its keys would move to partitions whose part of the store lacks them.
+repartition topic or changelog never changes its number of partitions. An input that is repartitioned may gain
+partitions. One that feeds a store directly may not: its keys would move to partitions whose part lacks them.
 """
 
 import asyncio

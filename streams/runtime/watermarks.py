@@ -13,9 +13,9 @@ A partition is in one of three states:
 * **Idle and not live:** its newest record is historical. The watermark stands still, because a backfill may pause.
 
 A partition whose watermark holds back others, in a join or before a repartition topic, also counts as live if its topic
-is. A topic without any record counts as live if it is combined with a live topic. ``InputProgress`` shares this between
-tasks. With an explicit ``idle``, every idle partition follows the wall clock. With ``wall_clock=False`` none does, and
-an explicit ``idle`` lets it follow the largest event time of the topics that it is combined with.
+is. A topic without any record counts as live if it is combined with a live topic. Tasks share this through
+``InputProgress``. With an explicit ``idle``, every idle partition follows the wall clock. With ``wall_clock=False``
+none does; with both, an idle partition follows the largest event time of the topics that it is combined with.
 
 A topic that is not live, but whose event time keeps pace with the wall clock, is a lagging feed: see ``FeedPace``. Its
 empty partitions follow its event time minus MARGIN_MS. A partition with records does not, since its producer may lag
@@ -208,9 +208,9 @@ class PartitionWatermark:
     def _note_newest(self, times: Sequence[int], time_ms: int, now_ms: int) -> None:
         """Update the largest event time to ``time_ms``, and decide whether the partition and its topic are live.
 
-        A live partition stays live while the worker lags, unless the record cannot have arrived in time. A backfill
-        that reaches the present implies nothing about other partitions, so the topic is only live if live records
-        continue.
+        A live partition stays live while the worker lags, unless ``time_ms`` was already too old when the partition was
+        last read to its end. A backfill that reaches the present implies nothing about other partitions, so the topic
+        becomes live only once this partition has had no historical record for MARGIN_MS.
         """
         oldest_live_ms = (self._at_end_ms if self._newest.is_live else now_ms) - self._disorder_ms - MARGIN_MS
         if not self._is_topic_live and any(self._newest.time_ms < time < oldest_live_ms for time in times):

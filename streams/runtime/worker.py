@@ -112,9 +112,9 @@ SESSION_S = 10.0
 class ApplicationWorker:
     """Runs one worker of an application until it is cancelled or a step fails.
 
-    ``http`` is the address of its HTTP port, or None for no port. By default it is DEFAULT_HTTP, or any port if that is
-    taken. In the directory ``data`` a worker with state keeps its stores and its identity. If ``identity`` is given,
-    that is the worker's name, and the directory is not used.
+    ``http`` is the address of its HTTP port, or None for no port. The default is DEFAULT_HTTP, or any free port if that
+    one is taken. A worker with state keeps its stores and its identity in the directory ``data``. If ``identity`` is
+    given, it is the worker's name, and the directory is not used.
     """
 
     def __init__(

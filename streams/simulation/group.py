@@ -1,8 +1,8 @@
 """The workers of an application's test: a consumer group in one event loop.
 
 Each member has its own engine, reads only its own partitions, and commits its own transactions. As on a cluster, a task
-moves in two steps: its worker revokes it after the open transaction, and the next one restores its stores from the
-changelogs and reads from the committed positions. The seed decides which member gets which task.
+moves in two steps: its old worker revokes it after the open transaction, and its new worker restores its stores from
+the changelogs and reads from the committed positions. The seed decides which member gets which task.
 """
 
 import asyncio

@@ -170,7 +170,7 @@ class StoreSpec(NamedTuple):
 
     * ``keeps_times``: the changelog also has the task's event times, under a key that none of its entries can have.
     * ``result``: returns what queries show of a value.
-    * ``meaning``: describes the values. A release of the application that changes it needs a new store.
+    * ``meaning``: describes the values. If a release of the application changes the meaning, it needs a new store.
     * ``grouped``: set if a record key has several entries, such as windows.
     * ``tracks_mutations``: set if user functions get the store. What they change in place is then written back.
     * ``ttl_ms``, ``write_times``: the ttl, and the store with the event time of each key's last write.

@@ -5,8 +5,8 @@ begins with a tag: ``["decimal", "1.10"]``, ``["tuple", 1, 2]``, ``["dict", key,
 module, class, fields, other attributes]``.
 
 Decoding imports nothing. A class is looked up among those that the process has loaded, and must be a dataclass, an
-attrs class, a struct, a named tuple, a pydantic model or an enum. Its object is created without its constructor. That
-is impossible for a struct, so one with ``__post_init__`` must be among the types that the application declares.
+attrs class, a struct, a named tuple, a pydantic model or an enum. No constructor is called, except that of a struct. So
+a struct with ``__post_init__`` must be among the types that the application declares.
 """
 
 import base64

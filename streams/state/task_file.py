@@ -1,6 +1,6 @@
 """The file of a task: a SQLite database with its stores, as the cluster has committed them.
 
-It may lack the last commits. The positions in it determine which changelog records must be restored.
+The file may lack the last commits. Its changelog offsets determine which changelog records must be restored.
 
 Nothing is synced to disk: after a power cut, the files are deleted (see ``directory``). A file that SQLite cannot read
 or write is deleted, too, and restored from the changelogs.
@@ -304,7 +304,7 @@ class TaskFile:
 
         New commits go to its write-ahead log meanwhile.
 
-        Yields a function that returns whether the copy is still valid. It is not once the file is closed or has failed.
+        Yields a function that returns whether the copy is still valid. Closing the file, or a failure, invalidates it.
         """
         if not self._readers:
             self.write()

@@ -1,7 +1,7 @@
 """The formats in which a step without a codec writes its keys and values.
 
-The type of each object chooses its codec, but a reader has only one codec, and may silently read an int as a
-float. So the first object decides the format, and a later one is written in it or stops the worker.
+The type of each object chooses its codec, but a reader has only one codec, and may silently read an int as a float. So
+the first object decides the format. A later object that cannot be written in that format stops the worker.
 """
 
 from typing import Any

@@ -79,9 +79,8 @@ def _processed(results: Sequence[list[Any]], rows: Rows) -> Rows:
 def _listed(results: Iterable[Any] | None) -> list[Any]:
     """Return the results of one call as a list. A lone str, bytes, dict, Record or Timer raises TypeError.
 
-    Iterating over one of these would silently split it.
-
-    The results are copies: they may share parts, and a generator may change what it has yielded.
+    Iterating over one of these would silently split it. Each result is copied, because the function's results may share
+    parts, and a generator may change an object after yielding it.
     """
     if results is None:
         return []
@@ -141,8 +140,8 @@ class PlainStep(Step):
     def _results(self, column: Sequence[Any], rows: Rows) -> tuple[list[Any], Rows]:
         """Call the function for each item of ``column``. Returns its results, and the rows for which it succeeded.
 
-        If the function raises an error, ``extend`` keeps the results before it. So their number shows which record
-        failed, and no function is called twice.
+        If the function raises an error, ``list.extend`` keeps the earlier results. So their number shows which record
+        failed, and the function is never called twice for one record.
         """
         results: list[Any] = []
         failed: list[int] = []

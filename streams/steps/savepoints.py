@@ -3,10 +3,10 @@
 Each call of a function in a step with state runs in a savepoint. Stores add to the task's ``Journal`` how to undo each
 write, and an error undoes those since the savepoint.
 
-A record can also fail in a later step, as in ``count("n").map(f)``. If that would not stop the worker, the step with
-the store handles one record at a time, and its savepoint includes the steps behind it that can be undone. What cannot
-be undone is deferred until the record has passed them: sends, and rows for steps that keep them, such as windows.
-If none of these steps would notice a repetition, a whole batch is tried in one savepoint first.
+A record can also fail in a later step, as in ``count("n").map(f)``. If such a failure would not stop the worker, the
+step with the store handles one record at a time, in a savepoint that includes the downstream steps that can be undone.
+Sends, and rows for steps such as windows, cannot be undone, so they are deferred until the record has succeeded. If
+every step in the savepoint ``is_repeatable``, a whole batch is tried in one savepoint first.
 """
 
 from collections.abc import Callable, Iterator

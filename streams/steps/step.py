@@ -154,8 +154,8 @@ class Step(ABC):
     def advance(self, source: "Step", time_ms: int) -> None:
         """Note that the upstream step ``source`` has reached a watermark. This step takes the minimum of its inputs.
 
-        The watermark stops at each due time on its way, so the next steps get the same rows at the same watermarks
-        however far it jumps.
+        The step's watermark stops at each time on the way at which a window, timer or expiry is due. So the next steps
+        get the same rows at the same watermarks, however far the upstream watermark jumps.
         """
         if self.ways > 1:
             self._reached[source] = time_ms

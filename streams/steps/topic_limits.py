@@ -1,9 +1,9 @@
 """The limits of the topics that an application writes to, so that it sends no record that a broker refuses.
 
-A refused batch would end the worker, and again after each restart, without a hint at the record. So steps check their
-records first. One that is too large, or has no key for a compacted topic, is an error of that record. One whose time
-the topic does not accept gets the wall clock as its timestamp, and its event time in a header. Readers of repartition
-topics restore the event time from that header.
+A refused batch would end the worker again after each restart, without showing which record is at fault. So steps check
+their records first. A record fails in its step if it is too large, or has no key for a compacted topic. If the topic
+does not accept a record's time, the record gets the wall clock as its timestamp, and its event time in a header.
+Readers of repartition topics restore the event time from that header.
 """
 
 import asyncio

@@ -90,9 +90,9 @@ async def _completed(client: Client, dead_letter: StepDeadLetter) -> StepDeadLet
 async def retry(client: Client, app: App, step: str | None = None) -> StepRetryResult:
     """Send the waiting dead letters, or those of one step, through their step again.
 
-    One transaction has the results and the offsets. Records that fail again become new dead letters. Raises
-    StepFailed, ConfigError if a step uses a store or a global table or gets a record in several parts, and other
-    OttlaErrors; nothing has changed then.
+    The results and the retry group's offsets are committed in one transaction. Records that fail again become new dead
+    letters. Raises ConfigError if a step uses a store or a global table, or gets several parts of one record, as after
+    ``flat_map``. Also raises StepFailed and other OttlaErrors. After an error, nothing has changed.
     """
     await require_all(client.cluster, f"a retry for {app.name}", _retry_needs(app))
     dead_letters = [await _completed(client, dead_letter) for dead_letter in await waiting_dead_letters(client, app)]

@@ -12,8 +12,8 @@ from ..registry.entries import SUFFIX
 async def reset(client: Client, app: App, to: str, *, validate_only: bool = False) -> list[str]:
     """Delete the application's internal topics, and set its input offsets: see ``Admin.set_offsets``.
 
-    Returns the deleted topics, or with ``validate_only`` those that would be. Outputs stay. Raises OttlaError if
-    workers still run. If it fails in between, repeat it.
+    Returns the deleted topics, or with ``validate_only`` those that would be. Output topics are not changed. Raises
+    OttlaError if workers still run. If the reset fails halfway, call it again.
     """
     graph = app.graph
     inputs = [topic for topic in graph.topics if topic not in graph.repartition_topics]

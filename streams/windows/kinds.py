@@ -140,7 +140,7 @@ def tumbling(
     """Divide time into windows of one size that follow each other, such as minutes.
 
     A window stays open for late records until event time is ``grace`` past its end, and queries find it for ``keep``
-    after that. With ``records`` instead of a size, a window ends after so many records of its key, and ``grace`` and
+    after that. With ``records`` instead of a size, a window ends after that many records of its key, and ``grace`` and
     ``keep`` have no effect. Raises ConfigError.
 
     Example:

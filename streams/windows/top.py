@@ -1,7 +1,7 @@
 """The keys with the largest results of each window.
 
-Final results go to one task as pairs of key and result. Their timestamp is the last millisecond of their window, from
-which a second window step finds that window again. It closes the window once every upstream task has closed it.
+Final results go to one task as pairs of key and result. Their timestamp is the last millisecond of their window, so a
+second window step puts them into the same window. That step closes a window once all upstream tasks have closed it.
 """
 
 from collections.abc import Callable, Sequence

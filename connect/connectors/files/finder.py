@@ -1,7 +1,7 @@
 """Finds files, and recognizes them after they were renamed, copied, compressed, truncated or replaced.
 
-A source's unit is an inode. Its position has digests of the bytes that were read, so another file with the same content
-can continue it. A *rotation* is a file into which a log was moved or copied, such as ``app.log.1``.
+Each inode is a source partition (*unit*). Its position has digests of the bytes that were read, so reading can resume
+in a file with equal content. A *rotation* is a moved or copied log file, such as ``app.log.1``.
 """
 
 import bz2

@@ -2,9 +2,9 @@
 
 pyiceberg's transactions repeat a refused commit on top of the newer snapshot, which would write a batch twice. They
 also delete a refused commit's manifests. But if a proxy has retried the request, the first attempt may have succeeded,
-and the table needs them. So this module sends each commit itself, and only once.
+and the table then needs those manifests. So this module sends each commit itself, and only once.
 
-A commit raises CommitFailedException if another writer was first. After any error, it may still have succeeded.
+A commit raises CommitFailedException if another writer was first. After any error, the commit may have succeeded.
 """
 
 from collections.abc import Mapping, Sequence

@@ -1,9 +1,9 @@
-"""Keeps the rows of a table that its source copies again in a branch, until one commit makes it the main one.
+"""When a source copies a table again, keeps the new rows in a branch, until one commit makes that the main branch.
 
 While a copy is built, the sink works on a ``TableCopy``: a view of the table whose current snapshot, schema and
 definition are those of the branch. Readers keep the old rows with the old schema. The branch begins at the main
-branch's snapshot, so after the publication its snapshots are ancestors of the current one. Otherwise Java's expiry
-would take their files for those of an abandoned branch, and delete them.
+branch's snapshot, so once it becomes the main branch, its snapshots are ancestors of the current one. Otherwise the
+snapshot expiry of Iceberg's Java library would delete their files, as those of an abandoned branch.
 
 If somebody removes the branch, the offsets of the main branch apply again, and the copy is repeated.
 """

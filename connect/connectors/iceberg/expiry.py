@@ -1,7 +1,7 @@
 """Expires snapshots by the retention policy of Iceberg's specification, in a commit of its own.
 
 A branch keeps its newest ``min-snapshots-to-keep`` snapshots, and those younger than ``max-snapshot-age-ms``. A branch
-or tag ends after ``max-ref-age-ms``. Each value comes from the reference, or else from the table's properties.
+or tag ends after ``max-ref-age-ms``. Each value comes from the branch or tag itself, or else from table properties.
 
 Without a stated age, snapshots are kept for a day, and their number is limited too. Scattered updates rewrite all
 files of a copy-on-write table at each commit. So if such a table states no retention, its history is limited by size.

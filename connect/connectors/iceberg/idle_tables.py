@@ -1,8 +1,8 @@
 """Finds the captured tables whose columns may have changed without a record.
 
-A migration that only adds or drops a column changes no row, so the topic shows it only at the next write. The source
+A migration that only adds or drops a column changes no row, so records show it only at the next write. The source
 describes it in ``connect-tables`` at once, but that topic has no common order with the records. So a definition is
-applied only after a whole round of checks without a batch for its table. If a migration has records, they come first.
+applied only after a round of checks without a batch for its table, which lets a migration's records come first.
 """
 
 from collections import Counter

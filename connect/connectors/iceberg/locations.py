@@ -1,7 +1,7 @@
 """Prevents two tables from sharing a directory, and two catalogs from writing to the same table.
 
-Iceberg's metadata has absolute paths. So the copy of a lake, or of its catalog, names the files of the original, under
-the same UUID. A sink that wrote there would fork the table's history, and delete the original's files as unused.
+Iceberg's metadata has absolute paths. So a copied warehouse or catalog names the files of the original table, under the
+same UUID. A sink that wrote to the copy would fork the table's history, and delete the original's files as unused.
 """
 
 import json

@@ -6,8 +6,8 @@ Deletion has two phases. A sweep lists the sink's files that no snapshot uses, a
 A sweep three days later deletes those that are still unused. Each sweep follows a successful commit, after which the
 catalog refuses all commits that were prepared earlier. So no file is deleted whose commit could still succeed.
 
-Where ``expiry`` limits the history by size, three days would keep thousands of copies of the table. Unused files then
-stay only as long as a running query may need them.
+Where ``expiry`` limits the history by size, a delay of three days would keep thousands of copies of the table. Unused
+files then stay only as long as a running query may need them.
 """
 
 from collections import defaultdict

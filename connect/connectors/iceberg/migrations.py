@@ -5,8 +5,8 @@ timestamp decides the columns. After a migration that changes values the source 
 value needs a conversion, which could differ from the migration's ``USING``.
 
 If Iceberg cannot promote a column to its new type, the column becomes *outgoing*. Readers still find it under its name,
-with its values, while the copy fills a new column. The commit after which no row has a value only in the outgoing
-column drops it, and gives its name to the new one.
+with its values, while the copy fills a new column. Once no row has a value only in the outgoing column, the commit that
+achieves this drops that column, and gives its name to the new one.
 """
 
 import zlib

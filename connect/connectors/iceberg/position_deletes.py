@@ -1,7 +1,7 @@
 """Reads and writes position delete files, which name the deleted rows of data files by path and row number.
 
-The sink keeps one delete file for a data file, and replaces it when further rows are deleted. Its bounds are that
-data file's path, so readers open it for no other data file. Other programs may write one for a whole partition.
+The sink keeps one delete file for a data file, and replaces it when further rows are deleted. Its path bounds name only
+that data file, so readers skip it for all others. Other programs may write one delete file per partition.
 """
 
 from collections import defaultdict

@@ -1,11 +1,11 @@
 """The Iceberg schema and partition spec for rows in Arrow. It does no I/O.
 
-A field keeps its id while Iceberg can promote its type. Otherwise it gets a new one, and all data files are rewritten.
-That happens only where the conversion widens a type without changing a value, as from integers to floats, and only in
-small tables.
+A field keeps its id while Iceberg can promote its type. Otherwise the field gets a new id, and all data files are
+rewritten. Such a rewrite happens only where the conversion widens a type without changing a value, as from integers to
+floats, and only in small tables.
 
-Spark refuses a table with a column of the type ``time``, or with the name of one of Iceberg's metadata columns. So new
-columns avoid both, unless the plan is not ``for_spark``.
+Spark refuses a table with a column of the type ``time``, or with the name of one of Iceberg's metadata columns. So if
+the plan is ``for_spark``, new columns avoid that type and those names.
 """
 
 from collections.abc import Iterator, Sequence

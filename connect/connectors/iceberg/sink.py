@@ -7,11 +7,11 @@ task that has lost its partitions can only write what the table still lacks.
 
 Invariants:
 
-* Only a table's offsets decide what it has. Nothing about its content is kept between batches.
+* Only the offsets stored in a table say which records it has. The sink keeps none of its content between batches.
 * While a new copy is built, "the table" is its branch (see ``copies``).
-* If these offsets move back, as after a rollback, the task restarts from them before it writes again.
-* A topic with bad records is not written until the task has stored their dead letters. Other topics of the batch are,
-  and their stored offsets make the repeated ``write`` skip them.
+* If a table's offsets move back, as after a rollback, the task restarts from them before it writes again.
+* A topic with bad records is not written until the task has stored their dead letters. The other topics of the batch
+  are written at once, and their stored offsets make the repeated ``write`` skip them.
 """
 
 import asyncio

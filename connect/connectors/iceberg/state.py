@@ -1,8 +1,8 @@
 """What the sink stores in a table, in the commits that write its rows.
 
-The position (the topic's offsets) is in each snapshot's summary, so a rollback reverts it with the rows. A property
-has a copy, for the case that another program has rewritten the table and expired all snapshots of the sink. The copy
-counts only if the sequence numbers show that the table still has the sink's last commit.
+The position (the topic's offsets) is in each snapshot's summary, so a rollback reverts it with the rows. A table
+property has a copy of the position, in case another program has rewritten the table and expired all snapshots of the
+sink. The copy counts only if the sequence numbers show that the table still has the sink's last commit.
 
 The definition of the columns is only in a table property, since it belongs to the schema, which a rollback keeps.
 """

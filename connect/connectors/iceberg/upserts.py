@@ -1,8 +1,8 @@
 """Applies a batch to a table with a key.
 
 The batch is reduced to the last state of each key. The stored rows with these keys are found by reading the key columns
-of the files whose bounds allow them. They get position deletes, or their files are rewritten. Then the new rows are
-added. A field that a record lacks has its value from an earlier record of the batch, or else from the stored row.
+of the files whose bounds may contain the keys. These rows get position deletes, or their files are rewritten. Then the
+new rows are added. A field that a record lacks comes from an earlier record of the batch, or the stored row.
 
 Keys are compared as the values of their columns, not as the bytes of records' keys.
 """

@@ -1,7 +1,7 @@
 """Plans a cutover: the offsets at which the groups of a Kafka cluster resume in its copy, and what is not moved.
 
-All clients are stopped meanwhile, so each partition is read once, whatever the number of groups, and one consumer
-reads many partitions. A partition's result counts only if the connector has copied nothing of it during the reading.
+Kafka's clients are down during a cutover. To be fast, each partition is read once, whatever the number of groups, and
+one consumer reads many partitions. A partition's result counts only if the connector has copied none of it meanwhile.
 ``comparison`` has the rule of the translation. Nothing is changed in either cluster.
 """
 

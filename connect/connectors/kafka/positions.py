@@ -4,9 +4,9 @@ A position has an entry for each topic:
 
     {"0": 17, "id": "...", "copy": "...", "last": {"0": [15, 3735928559, 17]}, "read_ms": 1790000000000}
 
-A partition's number maps to its next offset. An entry with an id lacks only partitions that were added later.
-Positions of the first release have no id, and lack the partitions of which no record was copied. All other keys may be
-missing, too, and their checks are then left out.
+A partition's number maps to its next offset. An entry with an id lacks only partitions that were added later. Entries
+that Ottla's first release wrote have no id, and lack the partitions of which no record was copied. All other keys may
+be missing, too, and the checks that need them are then skipped.
 """
 
 import time

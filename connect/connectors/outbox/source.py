@@ -1,6 +1,6 @@
 """The relay of the transactional outbox: it moves the rows of a table into their topics, exactly once.
 
-An id cannot be the position: a transaction may commit a lower id later, and databases reuse ids. So the relay repeats:
+A row id cannot be the position: a transaction may commit a lower id later, and databases reuse ids. So the relay loops:
 
 1. It *claims* the first rows: it writes a random number, the *batch*, and its transactional id into them.
 2. It sends their records in one transaction of the cluster, with the batch as its position.
@@ -9,7 +9,7 @@ An id cannot be the position: a transaction may commit a lower id later, and dat
 Invariants:
 
 * A table has at most one batch. A batch never gains rows, and is never renamed.
-* A batch is sent only by a task with its transactional id. The cluster fences all but the newest of these.
+* A batch is sent only by a task with the transactional id in its rows. The cluster fences all but the newest such task.
 * A batch is deleted only if it is the stored position. So a task that finds a batch knows from its position whether
   to continue at step 2 or 3, and a position from another table, or from before a restore, matches no unsent row.
 """

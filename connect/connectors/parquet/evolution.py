@@ -4,12 +4,12 @@ Files are never rewritten, so a type changes only if DuckDB, Polars and pyarrow 
 without changing a value:
 
 - A struct gains fields, and a list that was always empty gets the type of its items.
-- A number gets wider. An integer becomes a float only if none beyond 2**53 was written. Such a value fits only a type
-  with ``is_large``, so the layout shows it before a file has it. A decimal never loses digits before the point,
-  because DuckDB would round the fractions to keep them.
+- A number gets wider. An integer becomes a float only if none beyond 2**53 was written. Such an integer fits only a
+  type with ``is_large``, so the layout records that flag before any file has the value. A decimal never loses digits
+  before the point, because DuckDB would round the fractions to keep those digits.
 
 For any other change the field gets a *variant*: a further column, or field of its struct, such as ``zip__string``. A
-value is written to each column of its field that holds it. Types that the user has given never change.
+value is written to each column of its field that can hold it. Types that the user has given never change.
 """
 
 from collections import defaultdict

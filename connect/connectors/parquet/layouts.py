@@ -3,8 +3,8 @@
 A schema object has a ``TableLayout`` as JSON. Each is created only if its number is free, and is derived from the one
 before it. A task stores a layout before it writes a file with it, so all tasks give a column the same type.
 
-What can never change is not inferred from a few records. The kinds of values and headers are settings. The kind of keys
-stays open, and the files have no column ``_key``, until a record has a key.
+The formats of values, headers and keys can never change, so they are not guessed early. Those of values and headers are
+settings. That of keys stays undecided, and the files have no column ``_key``, until a record has a key.
 """
 
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,7 @@
 """Writes rows with COPY: new ones into their table, and others into a temporary one, from which they are upserted.
 
 The values of records are joined as they are, because numbers, booleans and texts without escapes look the same in JSON
-and in CSV. So neither side decodes them as JSON, which would take most of the time.
+and in CSV. So neither the sink nor the server decodes them as JSON, which would take most of the time.
 """
 
 import hashlib

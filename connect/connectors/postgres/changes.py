@@ -4,8 +4,8 @@ The server describes a relation before its first change. A *binding* says which 
 belongs to (a partition belongs to its root), and how its rows become records. ``ChangeDecoder`` holds the states of all
 tables at the current LSN, since TRUNCATE and a new primary key change them between two records.
 
-A position inside a transaction counts its stored changes. After a restart the server sends the transaction again, and
-that many changes are skipped.
+A position inside a transaction has the number of that transaction's changes that are already in topics. After a restart
+the server sends the whole transaction again, and that many changes are skipped.
 """
 
 import logging

@@ -1,6 +1,6 @@
 """The position of a source: an LSN, and the state of each table at that LSN.
 
-The log has no record of what a migration does to existing rows. A column with a default, a new type, an attached
+The WAL has no record of what a migration does to existing rows. A column with a default, a new type, an attached
 partition or a table that takes another's name would make a copy diverge silently. So the position has a digest of each
 definition. ``reconcile`` compares it with the catalog, and decides whether the table gets a new snapshot, and whether
 its rows replace all earlier ones as a new generation (see ``table_headers``). A needless snapshot only repeats records.

@@ -1,10 +1,10 @@
 """Reads rows from tables while they change: the chunks of a table snapshot, and the columns that a change lacks.
 
 This corresponds to Debezium's incremental snapshots. Each chunk has the rows after the last key, as one transaction
-snapshot sees them. It is written once the change stream has reached a watermark, an LSN after that snapshot. Until
-then, rows changed by transactions which the snapshot does not see are dropped from the chunk, since the changes are
-newer. LSNs alone do not determine this: with a synchronous standby, a commit can be in the WAL long before other
-transactions see it. For the same reason, nothing is read before queries see all transactions that were received.
+snapshot sees them. The chunk is written once the change stream reaches a watermark, an LSN after that snapshot. Until
+then, a row is dropped from the chunk if a transaction that the snapshot does not see changes it, since that change is
+newer. LSNs do not show what a snapshot sees: with a synchronous standby, a commit can be in the WAL long before it is
+visible. For the same reason, nothing is read until queries see all transactions that were received.
 """
 
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence

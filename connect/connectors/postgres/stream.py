@@ -4,9 +4,9 @@ Three things happen at an LSN between two transactions:
 
 * A *chunk* of a table snapshot (a "copy" in positions and log lines) is written once the change stream has passed the
   transaction snapshot that read it (see ``snapshot``).
-* The catalog is read every second. The source's own publication is updated at once, since the application may depend
-  on that. The effect on the records (see ``position``) is a *migration*. It is applied once the stream has passed the
-  LSN of that read, so that no change with an old definition follows a new generation or a snapshot.
+* The catalog is read every second. The source's own publication is updated at once, since a stale one can make UPDATEs
+  fail. A catalog change that affects records (see ``position``) is a *migration*. It is applied once the stream passes
+  that read's LSN, so that no change with an old definition follows a new generation or a snapshot.
 * The LSN of a keepalive is stored, so that the server can recycle WAL, or shut down.
 
 Invariant: every item has a position, and the replication slot is never confirmed beyond a stored one.

@@ -1,7 +1,7 @@
 """The tables of a PostgreSQL database as the destination of a sink.
 
-A cell is JSON. The rows of a statement are one JSON list, which ``json_to_recordset`` reads with the base types of
-the columns. Assigning them to the columns then checks lengths and domains, where a cast would cut a value.
+A cell is JSON. The rows of a statement are one JSON list, which ``json_to_recordset`` reads with the base types of the
+columns. Assigning the values to the columns then checks lengths and domains, whereas a cast would truncate them.
 """
 
 import hashlib

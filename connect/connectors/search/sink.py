@@ -131,8 +131,8 @@ class SearchSink(Sink):
     async def _newer(self, conflicts: Sequence[Versioned], read: Batch) -> list[Versioned]:
         """Return the conflicting records that must be written nevertheless, each with a version above the document's.
 
-        A conflict is expected if the version is that of a later record with the same key in the same partition.
-        Otherwise the document came from another partition, as after the topic has grown, so offsets do not compare.
+        A record is skipped if the document's version is that of a later record with the same key in the same partition.
+        Otherwise the document came from another partition, as after adding partitions, so the offsets do not compare.
         """
         if self._client is None or not conflicts:
             return []

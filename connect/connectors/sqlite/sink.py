@@ -210,7 +210,7 @@ class SqliteTables:
     async def own_table(self, name: str, definition: str = "") -> int | None:
         """Return 1 as the id of one of the sink's own tables, or None if it is missing. A ``definition`` creates it.
 
-        The id only serves to detect a restored dump, which changes table ids. SQLite's marker indexes keep their ids.
+        The id only detects a restored dump that has changed table ids. In SQLite, a dump keeps them: see MARKER.
         """
         if definition:
             self._run(f"CREATE TABLE IF NOT EXISTS {name} ({definition}) WITHOUT ROWID")
@@ -386,8 +386,8 @@ class SqliteTables:
     async def write(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[KeyChange]:
         """Update or insert rows, as ``Database.write`` describes.
 
-        OR ABORT overrides a table's ON CONFLICT clauses, which would drop rows. It also overrides those of the
-        statements in triggers, so it is only used if needed. A row found by its primary key cannot violate that key.
+        OR ABORT overrides a table's ON CONFLICT clauses, which would drop rows. It also overrides the clauses in
+        triggers, so it is omitted if the table has no clause, or only one on the primary key by which rows are found.
         """
         first, target = changes[0], quoted(table.name.table)
         abort = _conflict_override(table, first)

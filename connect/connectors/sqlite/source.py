@@ -154,8 +154,9 @@ class NewRows:
     def _valid_rowid(self, last: int, *, is_released: bool) -> int | None:
         """Return the rowid up to which the table still has the rows that were read, or None to read it all again.
 
-        SQLite never reuses a rowid below that of an existing row, so the last intact anchor is safe. ``is_released``
-        means that the position is of an earlier release, and has no anchors.
+        An anchor is the digest of a row that was read. SQLite never reuses a rowid below that of an existing row, so
+        the rows up to the last intact anchor are still those that were read. ``is_released`` means that an earlier
+        release wrote the position, which then has no anchors.
         """
         is_reserved = self._sequence() >= last
         if is_released:

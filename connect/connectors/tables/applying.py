@@ -1,6 +1,6 @@
 """Applies changes to a table, although constraints between rows depend on an order that partitions do not keep.
 
-Changes are applied together, and halved if the database refuses them. A change that conflicts with another row stays
+Changes are applied together, and bisected if the database refuses them. A change that conflicts with another row stays
 pending: the source had no conflict, so a record that resolves it is still to come. Rows that exchange unique values
 block each other. Their unique values are freed and written again in one savepoint, so readers never miss the rows.
 """

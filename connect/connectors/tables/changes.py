@@ -115,8 +115,8 @@ class Decoder:
     def _check_inferred(self, row: RawRow) -> None:
         """Raise NeedsTextError if a column that was inferred as numeric must become text.
 
-        It must for a code such as "01067", and with ``add_columns`` for any other text in a key. Other text does not
-        count, so that a stray "N/A" does not turn a column of amounts into text.
+        That is the case if it gets a code such as "01067", or with ``add_columns`` if a key column gets non-numeric
+        text. Other text does not count, so that a stray "N/A" does not turn a column of amounts into text.
         """
         for name in filter(row.__contains__, self.inferred):
             value = bytes(row[name])

@@ -4,10 +4,10 @@
 right to alter it or to create another table. It has two kinds of rows:
 
 * **Positions.** ``sink`` is a JSON list of the connector's name, its setting ``table`` and the topic's id, ``number`` a
-  partition, and ``next`` an offset. In rows of earlier releases ``sink`` is the setting alone; they are adopted.
+  partition, and ``next`` an offset. In rows of earlier releases ``sink`` is the setting alone; the sink adopts them.
 * **Facts about a table.** ``sink`` is a JSON list with the table's name, and ``number`` a negative ``Fact``.
 
-``ottla_connect_pending`` has the changes that wait for a later record. It is created when the first one does.
+``ottla_connect_pending`` has the changes that wait for a later record. It is created for the first such change.
 """
 
 import base64
