@@ -342,7 +342,7 @@ async def _copy_topics(
 async def _check_deleted(nodes: Nodes, missing: Collection[Topic]) -> None:
     """Raise OttlaError unless the newest metadata confirms that these topics were deleted.
 
-    A topic that the user may not describe is missing from the list of topics, too.
+    Their absence from a topic listing is no proof, because a listing also omits topics that the user may not describe.
     """
     if not missing:
         return

@@ -206,7 +206,7 @@ async def choose_location(
 ) -> StoreLocation:
     """Return the backup location of ``cluster_id``, else of the cluster with backup ``name``, else of the only cluster.
 
-    The last case ignores ``target_id``, the cluster into which to restore. Raises NotFound and UsageProblem.
+    In the last case the restore's target cluster, ``target_id``, does not count. Raises NotFound and UsageProblem.
     """
     found = await locations_in(store)
     if cluster_id is not None:

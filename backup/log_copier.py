@@ -32,9 +32,8 @@ PART_BYTES = 32 << 20
 def parts_to_keep(before: LogManifest | None, log: DescribedLog, sizes: Mapping[str, int | None]) -> list[LogPart]:
     """Return the parts of the earlier backup ``before`` that can be reused. ``sizes`` has the files that exist.
 
-    Two logs are equal up to an offset that both have written in the same leader epoch. A small last part is copied
-    again if at least as many new records follow it. So a growing log has few parts, and each record is copied few
-    times.
+    A part is still valid if the log has the same leader epoch at the part's last offset. A small last part is copied
+    again if at least as many new records follow it. So a log has few parts, and each record is copied few times.
     """
     if before is None or before.has_gaps or log.has_gaps:
         return []

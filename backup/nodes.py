@@ -166,7 +166,7 @@ class Nodes:
     async def until_all_begin_at(self, topic_partition: TopicIdPartition, start: Offset) -> None:
         """Wait until all replicas of an empty log have ``start`` as their log start offset. Raises OttlaError.
 
-        A follower that learns of it later would get some batches twice.
+        A follower that learned the new start offset only after later appends would get some batches twice.
         """
         try:
             await self._client.admin.delete_records(

@@ -1,13 +1,13 @@
 """Repeats a finished restore with ``--latest``: its topics get the parts that were uploaded after the backup.
 
-Such a partition gets a new pointer, and its replicas drop their logs and begin at the pointer's end. That loses nothing
-only if the log has no record of its own. So the topic is paused as during any restore, and the leader then confirms
-that the log still ends where the earlier restore left it. Groups, settings and users stay as they are by now.
+A partition with such parts gets a new pointer, and its replicas drop their logs and begin at the pointer's end. That is
+safe only if nothing was written since the restore. So the topic is paused as during any restore, and the leader then
+confirms that the log still ends where the earlier restore left it. Groups, settings and users are not changed.
 
 Invariants:
 
 * No record that was written after the earlier restore is dropped, and no offset gets another record.
-* If one partition cannot get its later parts for that reason, none gets them.
+* If a partition with later parts was written to after the earlier restore, no partition gets its later parts.
 """
 
 from collections.abc import Mapping, Sequence

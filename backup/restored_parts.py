@@ -11,7 +11,7 @@ Invariants:
 
 * A restored log has no hole: its pointer covers only the parts after the last missing one.
 * The records in the backup continue a pointer, or begin below its end.
-* A restore names the uploaded records that it leaves out.
+* A restore warns of the uploaded records that it leaves out.
 * A restore deletes and overwrites nothing in the store. Only a take-over lets the new topic delete there later.
 """
 

@@ -247,7 +247,7 @@ async def restore_cluster_settings(
 def _inherited_values(image: MetadataImage, topic: Topic) -> dict[str, set[str]]:
     """Return the values that a topic inherits on the nodes of its replicas, by config.
 
-    Internal topics appear in a new cluster, too. For them, only the configs that would delete records count.
+    Even a new cluster has internal topics, so for these only the configs that could delete records are returned.
     """
     deleting = () if topic.configs.get(POLICY) == "compact" else (POLICY, BY_AGE, BY_SIZE)
     values: dict[str, set[str]] = {}

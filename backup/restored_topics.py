@@ -1,7 +1,7 @@
 """Creates and fills the topics into which a backup is restored, and finds out how far an earlier attempt came.
 
-Until everything is restored, the topics have the config ``restore.backup=restoring:NAME`` and take no other records.
-Then it becomes ``restored:NAME`` in all of them, before it is removed. So one ``restored:`` mark proves a full restore.
+Until everything is restored, the topics have the config ``restore.backup=restoring:NAME`` and refuse producers. Then
+all of them get ``restored:NAME``, and finally the config is removed. So one ``restored:`` mark proves a full restore.
 """
 
 import asyncio
@@ -52,9 +52,8 @@ async def begin_topics(
 ) -> dict[str, TopicId] | None:
     """Create the topics and return their new ids by name, or None if an earlier attempt has restored all records.
 
-    All topics but the registry get ``configs``, even if an earlier attempt created them. The groups that a topic's
-    retention waits for get ``prefix``.
-    Raises TopicExists if another topic has one of the names. Nothing is changed then.
+    All topics but the registry get ``configs``, even if an earlier attempt created them. ``prefix`` is added to the
+    groups that a topic's retention waits for. Raises TopicExists, before any change, if a name is already taken.
     """
     topics = list(topics)
     marks = await _marks(client)

@@ -2,7 +2,7 @@
 
 It reads a BackupJob from standard input and prints the name of the backup, if it has created one. After a failure, a
 second line has the store's error code, and the last line on standard error the reason. The process's argument is the
-descriptor of a pipe. It exits when the other end is closed.
+descriptor of a pipe. The process exits when the pipe's other end is closed.
 """
 
 import asyncio
@@ -69,8 +69,8 @@ def failure_of(error: OttlaError, created: str = "") -> BackupFailed:
 async def _require_one_history(location: StoreLocation, name: str, backup: Backup) -> None:
     """Raise BackupFailed if the cluster has diverged from its earlier backups, which must then not be pruned.
 
-    A log never gets shorter, so one that ends before its previous backup has lost records. This check also covers
-    topics that upload no parts, such as quiet and compacted ones. ``ottla remote resume`` allows pruning again.
+    A log's end offset never falls, so if it is lower than in the previous backup, records were lost. This check also
+    covers topics that upload no parts, such as quiet and compacted ones. ``ottla remote resume`` allows pruning again.
     """
     folders = {topic.name: topic_folder(location.cluster_id, topic.topic_id) for topic in backup.topics}
     for previous in [each for each in await names_of(location) if each < name][-1:]:

@@ -1,6 +1,6 @@
 """The command line `ottla`. It is the only package that may import all the others.
 
-Python prints a traceback if Ctrl-C comes before its handler here. So this module imports only what is already loaded.
+Until this module has set its SIGINT handler, Ctrl-C prints a traceback. So it imports only modules already loaded.
 """
 
 import _signal  # type: ignore[import-not-found]  # `signal` would first load enum and its modules

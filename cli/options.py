@@ -141,7 +141,7 @@ def without_units(changes: Mapping[str, T]) -> dict[str, T | str]:
 def confirm(question: str, yes: bool) -> None:
     """Ask the user to confirm an action, unless ``yes``. Raises typer.Exit if the answer is no.
 
-    Raises typer.Exit if the answer is no. The exit code is then 1, since the command did not do its work.
+    The exit code is then 1, since the command did not do its work.
     """
     if yes:
         return

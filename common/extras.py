@@ -24,7 +24,7 @@ def _requirements() -> list[str]:
 def install_command(extra: str) -> str:
     """Return the command that adds an extra to this environment.
 
-    It names the extra's packages. With Ottla's own name, pip would look on PyPI, where Ottla is not.
+    The command lists the extra's packages. Given ``ottla[extra]``, pip would search PyPI, where Ottla is not published.
     """
     packages = [match[1] for match in map(_REQUIREMENT.fullmatch, _requirements()) if match and match[2] == extra]
     command = shlex.join([sys.executable, "-m", "pip", "install", *(packages or [f".[{extra}]"])])

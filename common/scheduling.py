@@ -67,7 +67,7 @@ async def map_in_turns(convert: Callable[[T], R], items: Iterable[T], at_once: i
 class TurnLimit:
     """Limits the work that concurrent tasks begin in one turn of the event loop. The others wait in their order.
 
-    A thousand short requests that arrive together are otherwise one long turn.
+    Without a limit, a thousand short requests that arrive together would block the loop for one long turn.
     """
 
     def __init__(self, work_max: int) -> None:

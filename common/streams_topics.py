@@ -10,7 +10,7 @@ WATERMARK_HEADER = "ottla.streams.time"
 def application_of(topic: str, topics: Collection[str]) -> str | None:
     """Return the application that has ``topic`` as a repartition topic, changelog or worker registry, or None.
 
-    A user's topic may end in the same way, so ``topics`` must have the application's registry, and also one of its
+    A user's own topic may have the same suffix, so ``topics`` must have the application's registry, and also one of its
     repartition topics or changelogs.
     """
     if topic.endswith(REGISTRY_SUFFIX):

@@ -1,9 +1,9 @@
 """Follows the source's ACLs, quotas, users and tokens, and the configs of its groups.
 
 The mirror removes and changes only what it has created here, or has found equal to the source. Its stored state lists
-these entries before they are created. After a failback, they include those that the source had copied from this
-cluster, so that a user who was removed during the failover does not return. Everything else belongs to this cluster,
-and is only reported if it differs.
+these entries before they are created. After a failback, the list includes the entries that the source had copied from
+this cluster, so that a user who was removed during the failover does not return. Everything else belongs to this
+cluster, and is only reported if it differs.
 
 Once some topics are promoted, the source may lock out the clients that have moved. So from then on, the mirror only
 reports removed users, changed quotas, and ACL changes that take a permission away, except ACLs of unpromoted topics.

@@ -280,7 +280,7 @@ class StateStore:
     async def update(self, change: Callable[[MirrorState], MirrorState]) -> MirrorState:
         """Store ``change(state)``, and return it.
 
-        A retry calls ``change`` again, perhaps with a state that it has already changed. Its errors are not retried.
+        A retry calls ``change`` again, perhaps on its own earlier result. An error from ``change`` is not retried.
         """
 
         async def attempt() -> MirrorState | OttlaError:

@@ -1,7 +1,7 @@
 """Commits the offsets of the source's groups in this cluster, and lowers offsets that are beyond the end of a log.
 
-A promotion keeps a group's higher offsets here, unless its offsets in the source have fallen or are new. So does a
-write for a group whose last write has failed or is not remembered. Any other write replaces the offsets that changed.
+A promotion does not lower a group's offsets here, unless its offsets in the source have fallen or are new. The same
+holds for a group whose last write failed or is not remembered. Any other write overwrites the offsets that changed.
 """
 
 import logging

@@ -1,6 +1,6 @@
 """A client of Kafka's protocol that sends single requests, with TLS and SASL. kio encodes and decodes them.
 
-librdkafka hides batches, lists neither share groups nor streams groups, and cannot run in the simulator.
+librdkafka is not used: it hides batches, lists neither share nor streams groups, and cannot run in the simulator.
 """
 
 import asyncio

@@ -48,7 +48,8 @@ _ALREADY_SENT = frozenset({"out_of_order_sequence_number", "duplicate_sequence_n
 class Plan(NamedTuple):
     """The topics to send, each with its origin, and those that stay here because Kafka has no topic of that name.
 
-    ``ends`` has Kafka's end offsets of topics whose return has not begun. ``foreign`` names offsets only Kafka has.
+    ``ends`` has Kafka's end offsets for topics whose return has not begun. ``foreign`` describes the offset ranges that
+    only Kafka has.
     """
 
     topics: dict[str, TopicOrigin]

@@ -30,7 +30,7 @@ class RestoreLogRequest(Message, tag="restore_log"):
 
     The batches keep their offsets and timestamps. Only the partition's leader handles the request.
 
-    The log must end at ``offset``: OFFSET_OUT_OF_RANGE means that it does not. Records below ``start`` cannot be read.
+    The log must end at ``offset``; otherwise the error is OFFSET_OUT_OF_RANGE. Records below ``start`` are unreadable.
     """
 
     topic_id: TopicId
@@ -81,9 +81,9 @@ class HoldForBackupRequest(Message, tag="hold_for_backup"):
 class HeldForBackup(Message, tag="held_for_backup"):
     """Response to HoldForBackupRequest: whether the hold has lasted without a gap since the holder's last request.
 
-    ``kept`` says so for compaction, and ``commits_waited`` for commits. ``ending`` has the producers whose transactions
-    are committed, but still lack a marker in some partition. ``knows_all`` is false if the node cannot list these
-    producers, for example because it has just become a transaction coordinator.
+    ``kept`` is true if the hold on compaction has lasted, and ``commits_waited`` if the hold on commits has. ``ending``
+    has the producers whose transactions are committed, but still lack a marker in some partition. ``knows_all`` is
+    false if the node cannot list these producers, for example because it has just become a transaction coordinator.
     """
 
     kept: bool

@@ -1,7 +1,7 @@
 """Dry-run requests: a node validates a change and checks its permissions, but changes nothing.
 
-Each has the fields and the response of its base class. It is a message of its own and not a ``validate_only`` field,
-because a node of an earlier release would ignore such a field and make the change. It refuses an unknown message.
+Each has the fields and the response of its base class. Each is a separate message type, which a node of an earlier
+release refuses. Such a node would ignore a new ``validate_only`` field, and make the change.
 """
 
 from .admin import AlterPartitionReassignmentsRequest, DrainBrokerRequest, ElectLeadersRequest

@@ -61,8 +61,8 @@ class SettledJobs(Message):
 class SettleJobsRequest(Message, tag="settle_jobs"):
     """Acknowledge jobs of partitions that the receiving broker leads.
 
-    All locks of ``member_id`` in ``renewed_partitions`` are renewed, too. That includes those in a response which the
-    worker has not read yet, because its event loop is blocked. Brokers of feature level 2 ignore both fields.
+    All locks of ``member_id`` in ``renewed_partitions`` are renewed, too. That includes the locks of jobs in a response
+    that the worker's blocked event loop has not read yet. Brokers of feature level 2 ignore both fields.
     """
 
     group_id: GroupId
@@ -185,8 +185,8 @@ class DescribedJobs(Message):
     ``waiting`` jobs can be taken now, ``delayed`` ones later. ``dying`` ones await their dead letter. ``oldest_ms`` is
     the timestamp of the first unfinished job. ``held`` has the jobs with the oldest locks.
 
-    In an ordered queue, ``blocked`` of the waiting and delayed jobs are known to wait for an earlier one with their
-    key. The partition ``is_stalled`` if BLOCKED_MAX holds up later jobs.
+    In an ordered queue, ``blocked`` counts the waiting and delayed jobs that are known to wait for an earlier job with
+    the same key. ``is_stalled`` means that this count has reached BLOCKED_MAX, which holds up later jobs.
     """
 
     partition: int

@@ -83,7 +83,7 @@ class Cut(msgspec.Struct, frozen=True):
 
     In ``topics``, a stopped or unavailable partition is None, and a missing topic did not exist yet. With ``is_exact``,
     each transaction is in the cut as a whole or not at all. ``rewound`` has the groups whose offsets overwrite even
-    higher ones in this cluster, because an offset is new or has fallen since they were last written.
+    higher ones in this cluster, because a source offset is new or has fallen since the group was last written.
     """
 
     time_ms: int

@@ -124,7 +124,7 @@ class MirroredAppend(Message):
     """Append ``size`` bytes of batches without producer ids. Unless ``offset`` is None, the log must end there.
 
     The batches keep their offsets and timestamps, and have no gaps. A log that ends at 0 begins at the first batch, or
-    at ``start`` if none is sent. The log start offset rises to ``start``, as far as that is committed.
+    at ``start`` if none is sent. The log start offset rises to ``start``, but not beyond the committed records.
     """
 
     topic_id: TopicId
@@ -149,8 +149,8 @@ class MirroredLog(Message):
     """The result for one log of a MirrorAppendRequest. Without an error, the whole log is committed.
 
     POLICY_VIOLATION: the topic has another writer, as far as this node knows. OFFSET_OUT_OF_RANGE: the log ends
-    elsewhere. ``open_from`` is the first offset of a transaction without a marker, which only a log that took records
-    from producers before can have.
+    elsewhere. ``open_from`` is the first offset of a transaction without a marker. A log can have one only if producers
+    wrote to it before it was mirrored.
     """
 
     error: ErrorCode
@@ -183,7 +183,7 @@ class Truncation(Message):
 class TruncateMirroredRequest(Message, tag="truncate_mirrored"):
     """Truncate committed logs of mirrored topics on all their replicas, in a new leader epoch. Any node handles it.
 
-    A later MirrorAppendRequest shows when the leader has done so. POLICY_VIOLATION: a topic has another writer, or
+    A later MirrorAppendRequest shows when the leader has truncated. POLICY_VIOLATION: a topic has another writer, or
     has uploaded records that would be removed. Nothing is truncated then. Fork offsets above the new ends are lowered.
 
     All attempts at one truncation have the same ``change_id``, so that a late one removes no newer records.

@@ -1,7 +1,7 @@
 """Requests and responses of a scrub, which checks each replica of a partition and compares them.
 
 A scrub may take hours. So a request begins the work, and gets a response without a result after a second. The sender
-repeats it, with the same ``scrub_id``, until there is one. Work for which nobody asks any more is cancelled.
+repeats the request with the same ``scrub_id`` until it gets the result. A scrub that nobody polls is cancelled.
 """
 
 from typing import Literal

@@ -1,6 +1,6 @@
 """The rule for the names of topics. It is part of the controller's decisions, so a change needs a new command version.
 
-Commands of the shell check names, too, so this module loads nothing else.
+The command line checks names too and must start quickly, so this module imports no other module of Ottla.
 """
 
 import re

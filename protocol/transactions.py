@@ -71,7 +71,7 @@ OPEN_STATES = ("Ongoing", "PrepareCommit", "PrepareAbort")
 class ListedTransaction(Message):
     """A transactional id with its present transaction, or the last one.
 
-    ``state`` is Kafka's name of the state. ``partitions`` are those that still lack its marker. ``started_ms`` and
+    ``state`` is Kafka's name of the state. ``partitions`` still lack the transaction's marker. ``started_ms`` and
     ``updated_ms`` are milliseconds since 1970.
     """
 

@@ -11,8 +11,8 @@ SLACK = 64
 class Deadlines:
     """A set of timeouts. ``add`` and ``discard`` usually change only a dict.
 
-    Timers of the event loop cost more, so there is only one, set for the earliest timeout. When it fires, the timeouts
-    that are left are sorted into a heap. Most have been discarded by then.
+    Timers of the event loop cost more, so only one is used, set for the earliest timeout. When it fires, the remaining
+    timeouts are sorted into a heap. That is cheap, because most timeouts have been discarded by then.
     """
 
     def __init__(self) -> None:

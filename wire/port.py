@@ -1,7 +1,7 @@
 """A listening port that accepts plain text, and also TLS as soon as there is a certificate.
 
 The first byte of a connection decides: 0x16 begins a TLS handshake. HTTP begins with a letter, and a Kafka request with
-its length, whose first byte is smaller. The byte stays in the socket, so that both kinds are read as from any port.
+its length, whose first byte is smaller. The byte is only peeked at, so TLS and plain text are both read from the start.
 Without a certificate, the first byte is not inspected.
 
 The port accepts connections itself. An event loop's own server leaks a connection that it accepts while it is being

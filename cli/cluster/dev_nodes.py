@@ -306,7 +306,7 @@ async def _first_taken(ports: Sequence[int]) -> int | None:
 def check_ports(state: DevState, *, is_new: bool) -> None:
     """Check that no other process uses the cluster's ports. Raises OttlaError, whose hint suggests other ports.
 
-    Otherwise the nodes of another cluster could respond instead of these. A cluster that is not ``is_new`` keeps its
+    Without this check, another cluster's nodes could respond on these ports. A cluster that is not ``is_new`` keeps its
     ports, because its voters know each other by address.
     """
     listeners = {

@@ -1,7 +1,7 @@
 """The settings of each process of `ottla start --processes N`.
 
-The first process has the settings of a single node, so that more can be added later. The others use consecutive
-ports, and keep their data in subdirectories of the first one's directories.
+The first process has the settings of a single node, so that an existing node can get more processes later. The others
+use consecutive ports, and keep their data in subdirectories of the first one's directories.
 """
 
 from collections import Counter

@@ -60,7 +60,7 @@ def updates(fetch: Callable[[], T], watch: bool) -> Iterator[T]:
 def show_status(servers: str, output: Output, watch: bool) -> None:
     """Print the state of the cluster once, or with ``watch`` every second until Ctrl-C.
 
-    Without ``watch``, OttlaError follows if a running node cannot be reached, or if the user may not see all topics.
+    Without ``watch``, it then raises OttlaError if a running node is unreachable, or the user may not see all topics.
     """
     for document, refusal in updates(lambda: with_client(servers, _fetch_status), watch):
         _show(document, output)

@@ -1,7 +1,7 @@
 """The Python functions of `ottla queue work`: loads one, and calls it in child processes.
 
 A child gets one job at a time over a socket, and responds with the outcome. Both are pickled, with a length prefix.
-It is in a session of its own, so only its parent signals it, and a kill reaches the processes that it has started.
+Each child has its own session, so only its parent signals it, and a kill also reaches the child's subprocesses.
 """
 
 import asyncio

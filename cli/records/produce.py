@@ -192,8 +192,8 @@ class InputSender(_Sender["Producer"]):
     async def _send(self, records: Iterable[InputRecord], reader: RecordParser) -> None:
         """Send records. Once one is acknowledged, lines of text take the faster bulk path ``send_columns_nowait``.
 
-        Until a record is stored, the topic's limits may be unknown. The producer would accept the columns, and later
-        fail all of them for one bad record.
+        Until a record is stored, the topic's limits may be unknown. The bulk path would then accept all the lines, and
+        later fail all of them because of one bad record.
         """
         if not (isinstance(records, InputLines) and self.stored and await self._send_columns(records, reader)):
             await super()._send(records, reader)
@@ -334,7 +334,7 @@ async def _send(
 async def _longest_transaction_s(client: "Client", transactional_id: str) -> float:
     """Return how long the coordinator lets a transaction be open.
 
-    The limit is parsed from the error for a timeout that is too long. Reading the setting needs a cluster permission.
+    The limit is parsed from the error for an excessive timeout, because reading the setting needs a cluster permission.
     """
     try:
         async with client.transaction(transactional_id, timeout_s=TRANSACTION_S_MAX):

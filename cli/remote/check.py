@@ -1,14 +1,14 @@
 """`ottla remote check`: compares the remote store's objects (parts) with the metadata's pointers and their indexes.
 
-The cluster goes on meanwhile. So the metadata is read before the listing and again at the end, and a finding must hold
-for both:
+The cluster keeps running. So the metadata is read before the listing and again at the end, and a finding is reported
+only if it holds for both versions:
 
     missing   a part that a pointer keeps has no object
     damaged   it has another size, or wrong bytes
     unused    no pointer will ever name the object, and its regular deletion is over
 
-Objects that wait for their deletion, and uploads of the present leader, are pending and no finding. The
-command reads the store through the nodes, so it sees what they see, and changes nothing.
+Objects that await deletion, and uploads of the current leader, are counted as pending and are not findings. The command
+reads the store through the nodes, so it sees what they see. It changes nothing.
 """
 
 import asyncio

@@ -80,7 +80,7 @@ async def _validate(
 ) -> None:
     """Raise the error with which the registry would refuse the copy.
 
-    A schema that refers to another missing one cannot be checked before that is copied.
+    A schema that references another of the ``missing`` schemas is skipped, because the registry cannot check it yet.
     """
     if missing or outdated:
         body = {"mode": "IMPORT"}

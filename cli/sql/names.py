@@ -1,7 +1,7 @@
 """Checks the statements of a query, and finds the topics that it names.
 
-The names come from DuckDB's syntax tree. DuckDB exports that only for SELECT, so for other statements, such as a PIVOT
-without IN, every topic counts whose name stands where a table can. A wrong guess only reads a sample of a topic.
+The names come from DuckDB's syntax tree. DuckDB exports it only for SELECT. In other statements, such as a PIVOT
+without IN, any topic name in a table's position counts. A wrong guess only costs reading a sample of that topic.
 """
 
 import json

@@ -68,5 +68,5 @@ class Record(NamedTuple):
 def allow_thread_switch() -> None:
     """Hand the GIL to a thread that has asked for it. Compiled loops call this; see ITEMS_PER_SWITCH.
 
-    The interpreter does that whenever it enters a function, and compiled code never. So this module is not compiled.
+    The interpreter can switch threads on entering a function, but compiled code cannot. So this module is not compiled.
     """

@@ -1,8 +1,8 @@
 """Records as one list per field, and the codec for runs of records with one layout.
 
-Often many neighbours have no headers, keys of one length and values of one length. They share the bytes between time,
-offset, key and value, so such a run is written and read with a fixed stride, without a loop over records. That takes
-the interpreter less than half of the time. Compiled loops are faster still, so the compiled form looks for no runs.
+Consecutive records often have no headers, keys of one length and values of one length. In such a *run*, only time,
+offset, key and value differ, so it is written and read with a fixed stride, without a loop over records. That more than
+halves the time in the interpreter. Compiled loops are faster still, so the compiled build does not look for runs.
 """
 
 import struct
@@ -266,8 +266,8 @@ def decode_run(
 def _alike(data: bytes, layout: _Layout, count: int, first: int) -> int:
     """Return how many of ``count`` records share the first one's layout.
 
-    They must have equal bytes at the shared positions, consecutive offsets, and timestamp deltas of one byte. Returns 0
-    if a record has the equal bytes, but another offset or a longer timestamp delta.
+    They must have equal bytes at ``layout.shared``, consecutive offsets, and timestamp deltas of one byte. Returns 0 if
+    a record meets the first condition, but fails one of the others.
     """
     position, stride = layout.position, layout.end - layout.position
     for index in layout.shared:

@@ -277,7 +277,7 @@ def _compress_lz4(data: Buffer, level: int | None) -> bytes:
     """Compress in independent blocks without checksums, as Kafka's Java client does.
 
     That client cannot read linked blocks, and Go clients with pierrec/lz4 4.1.19 cannot read block checksums. cramjam
-    has no option for those, so they are removed from its frame.
+    cannot turn block checksums off, so this function removes them from the frame.
     """
     import cramjam
 

@@ -1,7 +1,7 @@
-"""Decodes a batch piece by piece, so that a node's memory and the length of its steps are bounded.
+"""Decodes a batch piece by piece, so that a node's memory use and the time for each piece are bounded.
 
 A kilobyte of compressed data may hold millions of records or headers. The limits on produced batches do not suffice:
-they are far too high for one step, not every batch is validated, and stored batches may be older than the limits.
+they are far too high for one piece, not every batch is validated, and stored batches may be older than the limits.
 """
 
 from collections.abc import Iterator

@@ -76,8 +76,8 @@ def groups_by_size(segments: Sequence[SegmentFacts], segment_bytes: int) -> list
     """Return how many neighbouring segments to merge into each new one, in order.
 
     A new segment stays within ``segment_bytes``, and its offsets within the range of an index. Merging copies records
-    that compaction would leave alone. So a small segment waits until those after it have as many bytes together: then
-    each copy of a record at least doubles the size of its segment.
+    that compaction would leave alone. So a segment is merged only once the segments after it together have as many
+    bytes. Each time a record is copied, the size of its segment then at least doubles.
     """
     sizes: list[int] = []
     for run in _fitting_runs(segments, segment_bytes):

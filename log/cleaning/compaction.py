@@ -41,7 +41,7 @@ class CleanedTransactions:
     """Tracks the transactions during one pass of compaction, which reads a log from its first segment on.
 
     All these transactions have ended. ``aborted`` is in the order of the log. ``epochs`` has the epoch of each producer
-    of which only markers are known: its last marker stays, because it fences late batches.
+    of which only markers are known. Such a producer's last marker stays, because it fences late batches.
     """
 
     def __init__(

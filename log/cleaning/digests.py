@@ -75,7 +75,7 @@ class KeyDigest:
     """One digest of the newest record of each key, without deleted keys and aborted records.
 
     It is the XOR of these records' hashes. If the keys do not fit into ``memory_bytes``, a pass leaves half of its keys
-    to a later one, as often as necessary. The result does not depend on that.
+    to a later one, as often as necessary. The digest does not depend on the number of passes.
     """
 
     def __init__(self, start: Offset, end: Offset, memory_bytes: int) -> None:

@@ -3,8 +3,8 @@
 A hash table with open addressing and double hashing. A slot has a key's digest of 16 bytes, and its offset as four
 bytes, relative to the first one. Five of six slots may be used, which makes 24 bytes for a key.
 
-Two keys with the same digest would count as one, and the older would be lost. The digest is BLAKE2b with a secret
-salt, so nobody can search for such keys, and chance needs about 2^64 of them (decision 6).
+Two keys with the same digest would count as one, and the older would be lost. The digest is BLAKE2b with a secret salt,
+so nobody can construct a collision, and a random one takes about 2^64 keys (decision 6).
 
 The table is an anonymous mapping. Its pages exist only once they are written, it never grows, and it holds no objects.
 So neither creating nor freeing it holds the GIL for long.

@@ -1,8 +1,8 @@
 """All log directories of a node (``log.dirs``). If one fails, the others stay in service (KIP-112).
 
 A partition is in one directory; a new one is created where the fewest are, avoiding ``full`` ones. Until the node has
-registered, a partition that none of the directories has may be lost instead of new: its directory could not be opened,
-or was lost or replaced.
+registered, a partition that is in none of the directories may be lost rather than new: it may have been in a log
+directory that could not be opened, or that was lost or replaced.
 
 A directory that appears at the path of another one may be a new disk, or the mount point of a disk that is not mounted.
 Lost replicas are recreated there at once, since they have other copies. New partitions avoid it for ``PROBATION_MS``: a
@@ -423,7 +423,7 @@ class LogDirectories:
     def checkpoint_log_starts(self) -> None:
         """Write the log start offsets of every directory. Call it from an executor.
 
-        On a full disk the ballast is deleted for this, because it is part of deleting records.
+        On a full disk this frees the reserved space (``free_ballast``), since deleting records needs this checkpoint.
         """
         try:
             self._each(LogManager.checkpoint_log_starts)

@@ -79,8 +79,8 @@ class DirectoryCheckpoints:
     def note_loss(self, topic_partition: TopicPartition) -> None:
         """Prepare for an empty log that replaces a lost one.
 
-        The lost log's recovery point stays in the file until the loss is reported. Otherwise a node that dies first
-        would come back as a replica that seems to have every record.
+        The lost log's recovery point stays in the file until the loss is reported. Otherwise, after a crash before that
+        report, the empty log would seem to have every record.
         """
         self.unreported[topic_partition] = self.recovery_points.get(topic_partition) or Offset(1)
         if self.high_watermarks.pop(topic_partition, None) is not None:
@@ -114,7 +114,7 @@ class DirectoryCheckpoints:
     def forget(self, names: Sequence[TopicPartition]) -> None:
         """Remove all checkpoints of partitions, so that later logs of the same names do not get them.
 
-        After an OSError the files may still have them. Every further call then writes these files, until it succeeds.
+        After an OSError the files may still have these entries. Later calls retry the write until it succeeds.
         """
         _drop(self.unreported, names)
         with self._capture_lock:

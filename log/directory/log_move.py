@@ -5,7 +5,7 @@ continues in the copy's files. The log remains the same object, so its producers
 interrupted_moves.py has the steps on disk.
 
 Invariant: at the switch, the copy has every record in the page cache, and all below the recovery point on disk. So the
-log's syncs are held from the copy's last sync to the switch. Only topics with ``flush=ack`` notice that.
+log is not synced between the copy's last sync and the switch. That delays only topics with ``flush=ack``.
 """
 
 import asyncio
@@ -90,7 +90,7 @@ class LogMove:
     async def catch_up(self) -> None:
         """Copy the log in passes, until one had at most NEAR_BYTES to copy.
 
-        After each piece it pauses as long as the piece took, unless the last pass has not halved the missing bytes.
+        After each piece it pauses as long as the piece took, but only while each pass halves the missing bytes.
         """
         earlier_bytes = math.inf
         while True:

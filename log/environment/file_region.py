@@ -35,8 +35,8 @@ class DescriptorOwner(LoadableFile, Protocol):
 class FileRegion:
     """``size`` bytes of a file from ``position``.
 
-    They stay available if the file is closed or removed. If they may have been cut off since, other bytes may have
-    replaced them: then ``read`` and ``send`` raise OSError.
+    The bytes stay readable if the file is closed or removed. If a truncation may have removed them, ``read`` and
+    ``send`` raise OSError, because other bytes may have replaced them.
     """
 
     __slots__ = ("_checked_s", "_cuts", "_file", "_left", "_loader", "_position")

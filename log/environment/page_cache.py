@@ -1,9 +1,9 @@
 """Reads that never wait for a disk: what is not in the page cache is loaded in a thread, and the read is repeated.
 
 ``PageLoader.attempt`` calls any function that reads files of a Storage. During this call the files are non-blocking,
-like sockets: a read of bytes that are not cached starts a *load* and raises ReadPending. The caller registers a
-callback there, and then attempts the whole function again. So the function must not change state before its last read,
-and indexes need no code of their own. Outside of an attempt, as in recovery, reads block.
+like sockets: a read of bytes that are not cached starts a *load* and raises ReadPending. The caller gives that
+exception a callback, and then attempts the whole function again. So the function must not change state before its last
+read. Indexes need no special code for this. Outside of an attempt, as in recovery, reads block.
 
 A load covers whole chunks of a file, and all readers of these chunks share it. It ends in one of three ways:
 

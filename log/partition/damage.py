@@ -82,8 +82,8 @@ def _is_batch(segment: Segment, window: bytes, window_start: int, at: int) -> bo
 def restore_topic_id(storage: Storage, directory: Path, topic_id: TopicId, *, compacts: bool) -> bool:
     """Rewrite the missing ``partition.metadata`` of a log known to belong to ``topic_id``. Returns whether it did.
 
-    That file is the oldest of a log, so a tool that deletes files by age may have taken others too. Recovery would miss
-    a transaction index that is gone with its CRC. So the offset and time indexes are deleted, which forces a rebuild.
+    That file is a log's oldest, so a tool that deletes files by age may have deleted others too. Recovery cannot detect
+    the loss of a transaction index with its CRC file. So this deletes the offset and time indexes to force a rebuild.
     """
     if not storage.exists(directory) or storage.exists(directory / METADATA_FILE):
         return False

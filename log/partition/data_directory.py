@@ -127,7 +127,7 @@ class DataDirectory:
         """Translate errors of the storage into LogErrors.
 
         A full disk or the limit of open files is StorageFull, and the log accepts appends again once there is space.
-        Any other error marks the directory as failed. With ``fatal`` every error does, since a step is half done.
+        Any other error marks the directory as failed. So does every error with ``fatal``, for a half-done change.
         """
         try:
             yield

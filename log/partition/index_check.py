@@ -1,7 +1,7 @@
 """Checks a segment's indexes against its batches, for the scrub.
 
-Most index entries are checked at each use. But a lookup cannot notice a missing entry: an aborted transaction, or the
-largest timestamp, by which lookups skip a segment and retention deletes it.
+Most index entries are checked at each use. But a lookup cannot notice that an entry is missing, such as an aborted
+transaction or the segment's largest timestamp. Time lookups and retention rely on that timestamp.
 """
 
 from ..batch.records import RecordBatch

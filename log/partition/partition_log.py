@@ -24,9 +24,9 @@ Invariants:
 - Truncation lowers the recovery point before it removes data, and then rebuilds the producer state if necessary.
 
 Methods run on the event loop's thread and wait only for the page cache, unless they are documented as blocking. Reads
-block unless they are attempts of a PageLoader. Truncation is an exception, because a power failure must not bring
-records back among later ones: it waits for the checkpoint unless ``prepare_truncation`` has written it, and for a sync
-of the directory if it deletes segments. A roll soon after it waits for one sync.
+block unless they are attempts of a PageLoader. Truncation does wait for the disk, so that a power failure cannot bring
+removed records back among newer ones. It waits for the checkpoint unless ``prepare_truncation`` has written it, and for
+a directory sync if it deletes segments. A segment roll soon after a truncation waits for one sync.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -400,8 +400,8 @@ class PartitionLog:
     def aborted_transactions(self, start: Offset, end: Offset) -> list[AbortedTransaction]:
         """Return the aborted transactions with records in [start, end), sorted by first offset.
 
-        Those that ended before ``start`` are left out: their producers' later records may be committed. Raises
-        CorruptLog.
+        Transactions that ended before ``start`` are left out, because a reader would otherwise skip later, committed
+        records of their producers. Raises CorruptLog.
         """
         if self.remote is not None and start < (local := self._segments.start_offset):
             remote = self.remote.aborted_transactions(start, min(end, local))
@@ -434,8 +434,8 @@ class PartitionLog:
     def first_batch_at_time(self, timestamp_ms: int, offset: Offset | None = None) -> Offset | None:
         """Return the offset from which to read to find the first record of ``timestamp_ms`` or later; None if none.
 
-        The record is in the batch at that offset or in a later one. Remote records below ``offset`` are left out.
-        Raises CorruptLog.
+        The record is in the batch at the returned offset or in a later one. Remote records below ``offset`` are left
+        out. Raises CorruptLog.
         """
         start = self.log_start_offset if offset is None else max(offset, self.log_start_offset)
         if self.remote is not None and start < self._segments.start_offset:
@@ -632,10 +632,10 @@ class PartitionLog:
     def assign_epoch_start(self, epoch: LeaderEpoch) -> None:
         """Start a new leader's epoch at the log end offset. Raises StorageFailed.
 
-        If all records are synced, the epoch is stored in memory only: a broker may take over thousands of partitions in
-        one step. An epoch without a record means nothing after a crash. The file is written with the next record,
-        before the recovery point passes it. On a full disk, too, the epoch stays in memory, because the leader must
-        still serve reads, and accept writes again once there is space.
+        If all records are synced, the epoch is stored in memory only, because a broker may take over thousands of
+        partitions at once, and a crash may safely lose an epoch without records. The epoch file is written with the
+        next record, before the recovery point passes that record. On a full disk, too, the epoch stays in memory,
+        because the leader must still serve reads, and accept writes again once there is space.
         """
         if self.unsynced_bytes:
             with suppress(StorageFull), self._shared.guarded():
@@ -1085,9 +1085,10 @@ class PartitionLog:
         Blocks: call it from an executor while the event loop continues. Raises StorageFailed, and then the data
         directory has failed.
 
-        Concurrent changes by the event loop are safe. The files to sync are collected first, and a file that the loop
-        closes has left the log. After a truncation the old recovery point is kept, because the same offsets may now
-        mean newer bytes. A log that is closed, before or meanwhile, is left alone: its directory may have been renamed.
+        Concurrent changes by the event loop are safe. The files to sync are collected first; if the loop closes one, it
+        is no longer part of the log. A sync that overlaps a truncation does not raise the recovery point, because the
+        same offsets may now hold newer records. A log that is closed, before or meanwhile, is not synced: its directory
+        may have been renamed.
         """
         return self._durability.sync()
 

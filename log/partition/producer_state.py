@@ -15,7 +15,7 @@ epoch, and wrap from 2^31-1 to 0. The last five batches are cached, because a pr
     same epoch, new       the sequence must be the next one, or else OutOfOrderSequence
 
 A transaction is *open* from its first batch in this partition, *ended* by a commit or abort marker, and *stable* once
-the marker is below the high watermark. Until then another leader may have a log without the marker. ``read_committed``
+the marker is below the high watermark. Until then a new leader's log could lack the marker. ``read_committed``
 consumers stop at the last stable offset, which is the first offset of the oldest transaction that is not stable.
 
 A forgotten producer's retry would be stored again. So the leader refuses new producers rather than forget one that has

@@ -9,9 +9,9 @@ From the segment with the recovery point on, unless the last run stopped cleanly
 checked, because a power failure may have torn the tail. A torn tail is cut off. Damage anywhere else, or followed by a
 valid batch, is not a torn tail: the files stay as they are, and the log does not open (CorruptLog).
 
-A log whose first segments are missing does open, because the rest is intact, but ``missing_from`` is set. The log start
-offset is stored twice for this: in the directory's checkpoint, which follows a deletion, and as the start of the first
-leader epoch, which is written before it. Segments are missing if both are below the first segment.
+A log whose first segments are missing does open, because the rest is intact, but ``missing_from`` is set. To detect
+this, the log start offset is stored twice: as the start of the first leader epoch before segments are deleted, and in
+the directory's checkpoint afterwards. Segments are missing if both values are below the first segment.
 """
 
 from collections.abc import Iterable, Sequence

@@ -22,7 +22,7 @@ class Removals:
     """The removals of tombstones and markers from one log.
 
     Compaction may have removed some below the offset ``below``, which never falls. ``count`` rises with each removal
-    since the log was opened, also if ``below`` stays: a marker can outlast later ones.
+    since the log was opened, even if ``below`` stays, because a marker may be removed after later markers.
     """
 
     __slots__ = ("_lock", "_storage", "_stored", "below", "count")

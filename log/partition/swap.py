@@ -78,8 +78,8 @@ def _finish(storage: Storage, directory: Path, base: Offset, index_interval_byte
 def is_deleting(storage: Storage, directory: Path, log_start_offset: Offset) -> bool:
     """Return whether a crash interrupted retention: a ``.deleted`` segment is not below ``log_start_offset``.
 
-    The missing first segments are then no damage, even if the epoch file lacks the new start because the disk was full
-    or an older release wrote it.
+    Missing first segments then do not count as damage, even if the epoch file lacks the new log start offset, as it
+    does after a full disk or if an older release wrote the file.
     """
     names = storage.listdir(directory)
     gone = (_BASE.match(name) for name in names if name.endswith(LOG_SUFFIX + DELETED))

@@ -1,7 +1,7 @@
 """The file by which a log knows that it has durably applied a mirror's truncations up to a leader epoch.
 
-The records cannot show that: a log that was truncated, and has then begun at a higher offset, may have none. The file
-is empty, and has the epoch in its name, so that it can be neither torn nor out of date in a copy of the directory.
+The epochs of the records cannot show this, because a log that was truncated and restarted at a higher offset may be
+empty. The file has the epoch in its name and no content, so it can be neither torn nor stale in a copy of the log.
 """
 
 import re

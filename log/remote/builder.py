@@ -76,8 +76,8 @@ def next_source(
 ) -> PartSource | None:
     """Return the source of a part that begins at ``offset``, or None if the batches below ``stable`` are too few.
 
-    They must fill a part or end a closed segment. ``previous`` is the footer of the part that ends at ``offset``, if
-    any, or the substitute for a lost one, which has no producers. Raises CorruptLog and ReadPending.
+    The batches must fill a part or end a closed segment. ``previous`` is the footer of the part that ends at
+    ``offset``, if any, or the substitute for a lost one, which has no producers. Raises CorruptLog and ReadPending.
     """
     segment = next(
         (each for each in log.segments if each.position_of(max(offset, each.base_offset)) < each.size_bytes), None

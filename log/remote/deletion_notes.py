@@ -48,7 +48,7 @@ async def _read_note(store: RemoteStore, name: str) -> DeletionNote:
 async def read_notes(store: RemoteStore, folder: str = "", *, removes_orphans: bool = False) -> list[StoredNote]:
     """Return the deletion notes of the topic or cluster whose folder is ``folder``, or all notes if it is "".
 
-    ``removes_orphans`` also deletes ``.used-MS`` files whose note is gone: they were written during its removal.
+    ``removes_orphans`` also deletes ``.used-MS`` files whose note is gone: they raced with the note's deletion.
     """
     names = [each.name async for each in list_all(store, NOTES + folder)]
     listed = set(names)

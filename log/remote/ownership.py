@@ -5,7 +5,7 @@
 
 Without an owner file, a folder belongs to the topic whose name it has. The files are created and never replaced, so of
 two topics that take over at the same time, one is refused. Only the owner deletes in a folder, and a topic that has
-lost its own folder commits no more parts. Both read the owner just before they act.
+lost its own folder commits no more parts. A topic reads the owner files just before it deletes or commits.
 """
 
 from collections.abc import Sequence

@@ -1,7 +1,7 @@
 """Reads the remote records of one partition, for a PartitionLog whose segments no longer have them.
 
 No method waits: each raises ReadPending while a footer or a block is being downloaded, and RemoteUnavailable if the
-store fails, lacks an object or returns other bytes than were written. None of these ever counts as deleted records.
+store fails, lacks an object or returns other bytes than were written. A failure never makes records count as deleted.
 
 A lost footer would hide the earlier parts that only its index names. Searches then compute that index from the footer
 before it, which a listing finds.

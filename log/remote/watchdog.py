@@ -1,8 +1,8 @@
 """Timeouts for requests to a store, which tell a slow link from a store that hangs.
 
-No library reports the progress of an upload in one request. So a transfer gets the time that its size needs at a far
-lower speed than the last one had, or at RATE_MIN if no speed is known. While it lasts, small requests show whether the
-store still responds. A timeout makes the speed unknown, so the next attempt suits a link that has become slower.
+No library reports the progress of an upload in one request. So a transfer's timeout follows from its size and an
+assumed speed: far below that of the last transfer, or RATE_MIN if none is known. During a transfer, small requests
+probe whether the store still responds. A timeout resets the speed to RATE_MIN, in case the link has become slower.
 """
 
 import asyncio

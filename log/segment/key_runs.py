@@ -55,8 +55,8 @@ class IndexEntry(NamedTuple):
 class RunExtent(NamedTuple):
     """What a run covers: the offsets from ``start`` to before ``end``, which had ``log_bytes`` in the log.
 
-    ``leader_epoch`` is that of the last offset. Two logs with the same epoch there are equal up to it. ``misplaced``
-    is the last offset whose key belongs to another of the topic's ``partitions``, or -1.
+    ``leader_epoch`` is that of the last offset. Logs with the same epoch at that offset are equal up to there.
+    ``misplaced`` is the last offset whose key belongs to another of the topic's ``partitions``, or -1.
     """
 
     start: Offset

@@ -286,8 +286,8 @@ class Segment:
     def _bytes_to_read(self, start: int, max_bytes: int) -> int:
         """Return how many bytes to read at ``start``.
 
-        If the index shows where a batch ends, the read ends there. Otherwise an incomplete last batch must be cut off,
-        which copies all the data.
+        If possible, the read ends at a batch boundary from the index. Otherwise the caller must cut off an incomplete
+        last batch, which copies all the data.
         """
         left = self.size_bytes - start
         if left <= max_bytes or max_bytes < ALIGNED_READ_BYTES_MIN:
@@ -298,7 +298,7 @@ class Segment:
     def _whole_batches(self, data: bytes, start: int, offset: Offset, upper_bound: Offset) -> tuple[int, Offset]:
         """Return how many bytes of ``data`` are whole batches below ``upper_bound``, and the offset after them.
 
-        It also stops at a batch that ends below ``offset`` or the previous batch's end: no CRC covers a base offset.
+        It also stops at a batch that ends below ``offset`` or out of order, since no CRC protects base offsets.
         """
         position, next_offset = 0, offset
         limit = len(data)
@@ -561,9 +561,9 @@ class Segment:
     def rename(self, state: str) -> None:
         """Rename the files so that they end with ``state``; "" means part of the log.
 
-        This is durable once the directory is synced. Indexes without their segment are ignored, but it is not noticed
-        if an index of aborted transactions and its CRC are both missing. So the ``.log`` file is the last to enter the
-        log, and the first to leave.
+        This is durable once the directory is synced. Recovery ignores indexes without a ``.log`` file, but cannot
+        detect that a transaction index and its CRC are both missing. So the ``.log`` file is renamed last when the
+        segment enters the log, and first when it is deleted.
         """
         before, self._state = self.paths, state
         self._set_paths()

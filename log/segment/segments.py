@@ -186,7 +186,7 @@ class SegmentList:
     def replace(self, old: Sequence[Segment], new: Segment) -> None:
         """Replace the neighbours ``old`` by ``new``, which must be durable under its SWAP name.
 
-        After a crash in between, the next start finishes the replacement (swap.py).
+        After a crash during this call, the next start finishes the replacement (swap.py).
         """
         first = self._segments.index(old[0])
         assert self._segments[first : first + len(old)] == list(old)

@@ -43,8 +43,8 @@ class UserChange(Message):
     The user must exist if ``known`` is True, and must not if it is False. Each credential replaces the one of its
     mechanism, and ``without`` names mechanisms whose credentials are removed. A user left with none is removed.
 
-    A node cannot tell the length of a password from its credentials. It refuses a short one only if the sender declares
-    ``password_length``, up to ``DECLARED_LENGTH_MAX``.
+    A node cannot tell the length of a password from its credentials. It refuses a short password only if the sender
+    declares ``password_length``, which senders cap at ``DECLARED_LENGTH_MAX``.
 
     With ``old_password`` "keep", the present password stays valid until "drop", and the credentials must use its salts.
     Such a change is alone in its request. Earlier releases ignore the field: check ``ListUsersResponse.salts`` first.
@@ -352,8 +352,8 @@ LOG_IN = "log-in"
 class Refusal(msgspec.Struct, array_like=True, frozen=True, order=True):
     """A permission that a client lacks.
 
-    ``program`` is the name that the client reports. ``host`` is its IP address, and may be empty if no ACL names one.
-    ``count`` requests needed the permission, the last one at ``last_ms``, in milliseconds since 1970.
+    ``program`` is the name that the client reports. ``host`` is its IP address, and may be empty if no ACL names a
+    host. ``count`` requests needed the permission, the last one at ``last_ms``, in milliseconds since 1970.
     """
 
     principal: str

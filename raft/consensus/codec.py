@@ -29,8 +29,8 @@ class MalformedMessage(ValueError):
 class RequestVote(msgspec.Struct, frozen=True, array_like=True, tag="request_vote", forbid_unknown_fields=True):
     """A candidate requests a vote in ``term`` (section 5.2).
 
-    ``transfer`` means that its leader is transferring the leadership to it (TimeoutNow), so voters respond even if that
-    leader is still alive.
+    ``transfer`` means that the leader is transferring its leadership to this candidate (TimeoutNow), so voters respond
+    even if that leader is still alive.
     """
 
     term: Term

@@ -128,11 +128,11 @@ class Compaction(Elections):
     def install(self, snapshot: SnapshotId, voters: VoterRecord | None = None) -> None:
         """Continue from this snapshot, which must be durable. ``voters`` are those in effect at its last entry.
 
-        In the same step the caller must replace the state behind ``apply`` by the snapshot's. Call this before changing
-        the state: if it raises WalFull, nothing has changed.
+        In the same step the caller must replace the state machine's state by the snapshot's. Call this method first: if
+        it raises WalFull, nothing has changed.
 
-        If the log has the snapshot's last entry, the entries after it stay, because up to there the log equals the
-        leader's. Otherwise the whole log is dropped: what it has up to there is in the snapshot or was never committed.
+        If the log has the snapshot's last entry, it matches the leader's up to that entry, so later entries stay.
+        Otherwise the whole log is dropped: each entry up to that index is in the snapshot or was never committed.
         """
         assert self.may_install(snapshot)
         entry_id = EntryId(snapshot.index, snapshot.term)

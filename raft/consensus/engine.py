@@ -177,8 +177,8 @@ class SafeSyncObj(ReadIndexRounds):
     def _has_just_responded(self, leader: Node, matched: int, now: float) -> bool:
         """Return whether this node has recently acknowledged the index ``matched``, and so need not respond again.
 
-        A missing response looks like a lost message, which is harmless as long as the leader's check-quorum timeout
-        does not expire.
+        To the leader, a skipped response looks like a lost message, which is harmless as long as its check-quorum
+        timeout does not expire.
         """
         known = self._last_response == (leader, self.term, matched)
         return known and now - self._last_response_at < QUIET_HEARTBEATS * self._timing.heartbeat_s

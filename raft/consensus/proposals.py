@@ -85,7 +85,7 @@ PROPOSALS_MAX = 10_000
 class OpenProposals:
     """Passes proposals to the engine, and waits for their outcomes.
 
-    ``wake`` schedules a turn of the engine. ``timeout_s`` counts for callers who give no timeout of their own.
+    ``wake`` schedules a turn of the engine. ``timeout_s`` is the default timeout of a proposal or a read.
     """
 
     def __init__(self, wake: Callable[[], None], timeout_s: float) -> None:

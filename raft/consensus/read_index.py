@@ -3,9 +3,9 @@
 This extends voter_changes.py. It does no I/O, and its safety depends on no clock.
 
 A leader that has committed an entry of its own term knows every entry that earlier leaders have committed. Only a later
-leader could have committed more. So it notes its commit index, and then has the voters confirm its term. A later leader
-needs the votes of a majority, and a voter's term is durable before its vote leaves. If a majority confirms the term, no
-later leader existed when the round began, and the noted index covers all commits until then.
+leader could have committed more. So the leader notes its commit index and asks the voters to confirm its term. A later
+leader needs the votes of a majority, and a voter stores the new term durably before it votes. So if a majority confirms
+the term, no later leader existed when the round began, and the noted index covers all commits until then.
 
 At most one round is in progress. Reads that arrive meanwhile share the next one, because the confirmations of the
 current round may be older than they are. A round has a number, so that a late confirmation counts for no other round.

@@ -54,8 +54,8 @@ def open_log(
 ) -> OpenedLog:
     """Recover the snapshots, then the log on top of the newest valid one. Blocks.
 
-    A damaged newer snapshot is only logged if the log still reaches back to an older one, or to its beginning. Raises
-    SnapshotDamaged, WalDamaged and OSError.
+    If a newer snapshot is damaged, recovery still succeeds, provided that the Raft log reaches back to an older
+    snapshot or to its first entry. Raises SnapshotDamaged, WalDamaged and OSError.
     """
     found = store.recover()
     snapshot = found.snapshot
@@ -91,7 +91,7 @@ def find_damage(
 def set_aside(directory: Path, storage: Storage) -> None:
     """Move a damaged log and its snapshots away, so that the node starts as an observer. Blocks. Raises OSError.
 
-    The node may have lost votes, so it gets the marker ``went-back``. The next start finishes an interrupted call.
+    The node may have forgotten its votes, so it gets the marker ``went-back``. A restart finishes an interrupted call.
     """
     storage.mkdir(directory, private=True)
     storage.sync_directory(directory.parent)

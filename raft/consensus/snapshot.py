@@ -150,8 +150,8 @@ class SnapshotStore:
     def recover(self) -> RecoveredSnapshot:
         """Return the newest valid snapshot, and an error for each damaged newer one, which the caller must handle.
 
-        The directory is synced first. An earlier run may have ended before it did so, and the log drops entries because
-        of what is found here.
+        The directory is synced first. An earlier run may have ended before syncing it, and the snapshot must be durable
+        before the log drops the entries that it covers.
         """
         if self._storage.exists(self._directory):
             self._storage.sync_directory(self._directory)

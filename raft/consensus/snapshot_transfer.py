@@ -5,9 +5,9 @@
     response  206 and at most PIECE_BYTES, Content-Range, X-Ottla-Proof: HMAC-SHA256(secret,
               "snapshot-piece" | nonce | index | offset | length of the whole | piece); 404 once it was replaced
 
-Each piece has its own proof, bound to the nonce of its request. Before the whole becomes a file, it is compared with
-the size and the CRC of the offer, and its format is checked. When a request fails, the received pieces are kept. The
-next request continues from there, also from another leader, because equal states have equal bytes.
+Each piece has its own proof, bound to the nonce of its request. Before the snapshot is saved, its format is checked,
+and its size and CRC are compared with the offer. When a request fails, the received pieces are kept. The next request
+continues after them, even from another leader, because equal states have equal bytes.
 """
 
 import re

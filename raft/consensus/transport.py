@@ -181,7 +181,7 @@ class RaftTransport(BarrierTransport):
     address is tried. ``addresses`` has all nodes to which this voter connects. ``refused`` is called when a handshake
     fails because the two nodes follow different generations of the quorum.
 
-    A leader's handshake reminds each voter of its last acknowledgement, which ``acknowledged_by`` returns. The voter
+    In its handshake, a leader sends the voter's last acknowledgement, which ``acknowledged_by`` returns. The voter
     refuses the stream if ``has_forgotten`` is true for that acknowledgement. Two processes that run as one node are
     both refused.
     """

@@ -2,9 +2,9 @@
 
 This extends compaction.py. It does no I/O.
 
-A leader that has committed an entry of its own term appends a record with the whole new set, if the last record is
-committed. It never removes itself. A node whose removal is not committed gets no entries any more, only heartbeats. So
-it never has the record that removes it, which could keep it from voting for another node.
+A change is a record with the whole new voter set. A leader appends one only after an entry of its own term and the
+previous voter record are committed, and never removes itself. A node that is being removed gets only heartbeats until
+the change commits. So its log never has the record of its removal, which could keep it from voting for another node.
 """
 
 from collections.abc import Callable, Mapping
@@ -185,7 +185,7 @@ class VoterChanges(Compaction):
     def _follow_learners_term(self) -> None:
         """Campaign for a term above a learner's. A former voter may have a higher term, and then ignores this leader.
 
-        The voters respond to this candidate although they have a live leader, since the leader itself is the candidate.
+        Voters ignore other candidates while their leader is alive, but they respond when that leader itself campaigns.
         """
         if self._learners_term > self.term and self.is_active:
             self._transfer = True

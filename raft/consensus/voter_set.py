@@ -1,8 +1,9 @@
 """The quorum's voters, as records of its log name them. Pure.
 
-A record has the whole set, never a change to it. It counts on each node from the moment it is in that node's log,
-committed or not, and also for entries before it (Raft thesis, 4.1). If it is truncated, the set before it counts again.
-Two sets in a row differ by one voter or by addresses, so a majority of one always overlaps a majority of the next.
+A record has the whole set, never a change to it. It takes effect on a node as soon as it is in that node's log,
+committed or not, and also decides the commit of earlier entries (Raft thesis, 4.1). If the record is truncated, the
+previous set applies again. Two sets in a row differ by one voter or by addresses, so a majority of one always overlaps
+a majority of the next.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping

@@ -3,13 +3,13 @@
 A file is named by the index of the first entry it may have, but at least by the previous file's number plus one, so
 that names rise even after a truncation. A new file is written under a temporary name, and renamed only when all files
 before it and its own head are durable. So only the last file with a final name can have a torn tail, and nothing in a
-file without one was ever acknowledged.
+file with a temporary name was ever acknowledged.
 
-The file ``wal.made`` beside the directory shows that there was a log. From feature level 4 on, it has the number of the
-newest file and that file's durable size, so that a lost or shortened file is not taken for an earlier state. It is
-written when a file gets its name and when the log is closed. If it is unreadable, it only shows that there was a log.
+The file ``wal.made`` beside the directory shows that there was a log. From feature level 4 on, it has the newest log
+file's number and durable size, so that recovery detects a lost or shortened file. ``wal.made`` is written when a log
+file gets its final name and when the log is closed. If it is unreadable, it only shows that there was a log.
 
-Positions count through all files, from the first byte of the oldest one at the start.
+A position is a byte offset across all files. Position 0 is the start of the oldest file when the log was opened.
 """
 
 import contextlib
@@ -139,10 +139,9 @@ class Segments:
     def renew(self) -> None:
         """Replace the current file by a copy. Blocks.
 
-        After a failed sync, a kernel may keep the bytes in its cache as if they were on disk, and report success
-        for every later sync (Rebello et al., "Can Applications Recover from fsync Failures?", 2020). An earlier run may
-        have ended because of that, and its bytes look valid here. Only newly written bytes are certain to reach the
-        disk.
+        After a failed sync, a kernel may keep the bytes in its cache as if they were on disk, and report success for
+        every later sync (Rebello et al., "Can Applications Recover from fsync Failures?", 2020). An earlier run may
+        have ended with such a failure, so bytes that read as valid may not be durable. Rewriting makes them durable.
         """
         segment, temporary = self.current, _temporary(self.current.path)
         try:
@@ -180,8 +179,7 @@ class Segments:
     def recover(self, remember: Callable[[WalRecord, int, bool], None]) -> None:
         """Read every record, call ``remember(record, end, first)`` for each, and cut off the last file's torn tail.
 
-        ``first`` is true for records of the oldest file. Raises WalDamaged on other damage; ``remember`` may raise it
-        too.
+        ``first`` is true for records of the oldest file. Other damage raises WalDamaged, as ``remember`` may.
         """
         for segment in self._segments:
             try:
@@ -271,7 +269,7 @@ class Segments:
     def sync(self) -> None:
         """Make all writes durable, give new files their final names, and delete unneeded files. Blocks.
 
-        Meanwhile the event loop may write to the last file and add another one, which then waits for the next call.
+        Meanwhile the event loop may write to the last file and add another. The next call syncs that new file.
         """
         for segment in tuple(self._segments):
             if segment.durable:

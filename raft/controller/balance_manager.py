@@ -3,9 +3,9 @@
 Only the active controller calls ``poll``. All state here is lost with the leadership, and none is needed: the image has
 the running moves, and a new controller measures the absence of a broker from zero.
 
-A plan is made in a thread, because it reads every partition. It is made twice if there is something to do: the second
-time with the sizes of the partitions, which the brokers report only on request. Its moves then wait in a queue, which
-is dropped when a broker or a setting changes. The state machine checks each move again when it applies it.
+Planning runs in a thread, because it reads every partition. If the plan has moves, it is computed again with the sizes
+of the partitions, which the brokers report only on request. The planned moves then wait in a queue, which is dropped
+when a broker or a setting changes. The state machine checks each move again when it applies it.
 """
 
 import asyncio

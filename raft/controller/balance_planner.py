@@ -2,8 +2,8 @@
 
 Kafka leaves this to an operator or to Cruise Control. Here the controller plans moves (``plan``), starts a few at a
 time (``next_moves``) and cancels those that have lost their purpose (``cancellations``); balance_manager.py runs these
-steps. A move is an ordinary reassignment with a reason. The first reason that has moves gives the plan, except that the
-first three are planned together:
+steps. A move is an ordinary reassignment with a reason. The plan has the moves of the first reason below that needs
+any; the first three reasons are planned together:
 
     replace       a node with an empty disk runs at the address of an absent one, and takes over its replicas
     repair        a node has been away for ``auto.balance.away.ms``, and others rebuild its replicas
@@ -17,13 +17,13 @@ Invariants:
 
 - Only partitions with a leader move, and a replica leaves only when its replacement is in sync. For the last four
   reasons, all replicas must be in sync.
-- A repair replaces one replica. With two targets it could neither end nor be cancelled if one of them were lost.
+- A repair replaces one replica. A move to two new replicas could neither end nor be cancelled if one were lost.
 - A drained node neither gets nor loses a replica. A pinned partition changes only by ``replace``.
-- No move puts all replicas of a partition on successors whose predecessors could still return: the empty directory may
-  be a mount point, and mounting the disk would hide them.
+- No move puts all replicas of a partition on successors (see ``replace``) whose predecessors could still return: a
+  successor's empty directory may be a mount point, and mounting the old disk would hide the new replicas.
 - No move but ``replace`` leaves a partition in fewer racks, and none puts two replicas on one machine.
-- Moves end. A repair removes a replica of a lost node, a rack move adds a rack, and the last two reasons narrow a
-  difference. No move fills a disk up to the limit at which replicas leave it.
+- Balancing terminates: a repair removes a replica of a lost node, a rack move adds a rack, and the last two reasons
+  narrow a difference. No move fills a disk up to the limit at which replicas leave it.
 - A plan depends on the arguments only, so a new controller resumes where the previous one stopped.
 """
 

@@ -4,7 +4,7 @@ Every node has a ``Controller``. It is *active* on the quorum's leader; elsewher
 Unlike Kafka's controller, it does not compute metadata changes. It proposes commands to the Raft log, and the state
 machine of every node decides them when it applies them (raft/metadata).
 
-Heartbeats are kept in memory only. Just their consequences are proposed::
+Heartbeats are kept in memory only. The controller proposes just the state changes that follow from them::
 
     unfenced -> fenced     the session has expired, or the broker has no control stream and its port refuses a probe
     fenced -> unfenced     the broker sends heartbeats and has applied its own fencing

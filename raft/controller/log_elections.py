@@ -1,7 +1,7 @@
 """Elects partition leaders after an unsafe recovery of the quorum: the replica with the newest log leads.
 
 The recovered metadata may have old ISRs, so no leader is elected from them. Instead the brokers report the ends of
-their logs. A choice that these reports cannot decide waits for an operator (`ottla partition elect --unclean`).
+their logs. If the reports do not settle the choice, an operator must elect (`ottla partition elect --unclean`).
 """
 
 from collections.abc import Iterable, Mapping, Sequence

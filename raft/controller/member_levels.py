@@ -81,7 +81,7 @@ class MemberLevels:
     def all_guarded(self, image: MetadataImage, without: Collection[BrokerId] = ()) -> bool:
         """Return whether all members but ``without`` pass ``is_guarded``, and include a majority of the voters.
 
-        Otherwise the voters that still run an older release could elect one of themselves.
+        Without that majority, the voters that still run an older release could elect one of themselves.
         """
         members, voters = {*image.brokers} - {*without}, self._voters()
         enough = 2 * sum(member in voters for member in members) > len(voters)

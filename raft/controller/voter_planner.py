@@ -193,7 +193,7 @@ def _candidates(voters: VoterSet, members: Mapping[int, QuorumMember], census: _
 def _must_free_a_vote(census: _Census) -> bool:
     """Return whether a dead voter must be removed before a ready learner is promoted.
 
-    The learner first fills a vacancy, if there is one. Otherwise two dead voters would be removed for one new voter.
+    If a vote is vacant, the learner fills it first, so that two dead voters are not removed for one new voter.
     """
     return bool(census.dead) and census.size > 2 and (census.size % 2 == 1 or census.size >= census.target)
 
@@ -247,8 +247,8 @@ def _best(
 ) -> list[QuorumMember]:
     """Return up to ``count`` members to promote next: first from racks without a voter, then the lowest ids.
 
-    Slow learners come last. Two votes of one machine would be lost together. So a machine with a voter that is
-    ``staying`` gets no other one.
+    Slow learners come last. A machine that has one of the ``staying`` voters gets no second voter, because its failure
+    would lose both votes.
     """
     taken = {members[node_id].failure_domain for node_id in staying if node_id in members}
     free = [m for m in members.values() if m.node_id not in voters and m.may_vote and m.eligible and m.silent_s < 1.0]

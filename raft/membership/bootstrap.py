@@ -3,9 +3,9 @@
 bootstrap_rules.py has the decision. A node that is not a voter of an existing cluster joins it as an observer
 (joining.py).
 
-A founder that has lost its data directory would found a second cluster. So the members of a cluster query the addresses
-of those that are silent (generations.py), and a node that is queried by another cluster asks that for its members
-(``find_original``).
+A founder that has lost its data directory would found a second cluster. To prevent that, members query the addresses of
+silent members (generations.py). A node that gets a query from another cluster asks for that cluster's members, to find
+out whether it belongs there (``find_original``).
 """
 
 import asyncio
@@ -226,8 +226,8 @@ class BootstrapHandler:
     ) -> OriginalCluster | None:
         """Query the nodes of other clusters that have queried this one. Return a cluster to join instead, or None.
 
-        Such a cluster has members at all the addresses that ``own`` returns, and at further ones. Only its response is
-        trusted, not its query, because only the proof of a response covers a new nonce.
+        The cluster to join has members at all addresses that ``own`` returns, and at further ones. Its query is not
+        trusted, because only the proof in a response covers a fresh nonce of this node.
         """
         strangers, self._strangers = list(self._strangers), {}
         self.queried_by_stranger.clear()
@@ -334,7 +334,7 @@ class BootstrapResult:
     def founders(self) -> VoterSet:
         """The nodes that vote until a record in the log replaces them. A recovered quorum has none.
 
-        Otherwise a founder without the new log could regard itself as a voter, and be elected by other founders.
+        If it had any, a founder without the new log could regard itself as a voter, and be elected by other founders.
         """
         is_first = self.generation == FIRST_GENERATION
         return founders_of(self.voters) if is_first else VoterSet({})
@@ -470,8 +470,8 @@ def _result_of(identity: DirectoryIdentity) -> BootstrapResult:
 def _is_of(identity: DirectoryIdentity, join: tuple[str, ...]) -> bool:
     """Return whether a ``--join`` list fits the cluster in this data directory.
 
-    A founder's list must name all founders; others may have joined since. An observer's list must name at least one of
-    them, or be the list it joined with.
+    A founder's list must name all founders; others may have joined since. An observer's list must name at least one
+    founder, or be the list with which the observer joined.
     """
     voters = {split_text(voter.address) for voter in identity.voters}
     named = {split_text(address) for address in join}

@@ -1,7 +1,7 @@
 """Rules by which nodes with the same list of addresses become one cluster. Pure functions.
 
-Every node reports "forming" until the first one of the sorted list has received that from all others with the same
-list. Only this node then writes the voter set, and the others copy it from any node that has it. So there is one
+All nodes report "forming" at first. The first node of the sorted list waits until all others report that with the same
+list. Only this node then writes the voter set, and the others copy the set from any node that has it. So there is one
 writer, and two halves of a list can never become two clusters. A node whose data directory is not in the set joins as
 an observer, even if its list has other addresses than the set: the cluster may have grown, or the node may have lost
 its disk.
@@ -202,7 +202,7 @@ def _join_formed(local: LocalState, formed: Mapping[str, BootstrapResponse]) -> 
 def is_second_cluster(own: Iterable[str], others: Iterable[str]) -> bool:
     """Return whether a cluster with members at ``own`` was founded by mistake beside the one at ``others``.
 
-    That is so if ``others`` has all addresses of ``own`` and more, so it never holds for both of two clusters.
+    This holds if ``own`` is a strict subset of ``others``, so two clusters never both count as the mistaken one.
     """
     return {*map(split_text, own)} < {*map(split_text, others)}
 

@@ -1,8 +1,8 @@
 """How a node notices that the quorum was recovered without it, and follows the new one.
 
-A node learns of a higher generation from others with the cluster's secret: from their bootstrap queries and responses
-(bootstrap.py). It then abandons its Raft log, since each generation has a directory of its own, keeps its partitions,
-and starts again. To the new quorum it is a broker that stopped uncleanly.
+Each unsafe recovery raises the quorum's *generation*. A node learns of a higher one from the authenticated bootstrap
+queries and responses of other nodes (bootstrap.py). It then abandons its Raft log, since each generation has its own
+directory, keeps its partitions, and restarts. To the new quorum it is a broker that stopped uncleanly.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """The metadata quorum as used by the rest of Ottla: propose commands, get their results, and read current state.
 
 This module also drives the Raft engine. It passes the transport's events to the engine, and ticks the engine when
-something has happened or is due, never one inside the other.
+something has happened or is due. These calls are never nested.
 """
 
 import asyncio
@@ -344,8 +344,7 @@ class MetadataQuorum:
     async def propose(self, command: bytes, timeout_s: float | None = None) -> Proposal:
         """Commit ``command`` and wait until it is applied on this node. Only the leader can do this.
 
-        It never raises except when cancelled, and never waits longer than ``timeout_s``. In both cases the outcome is
-        UNKNOWN.
+        After ``timeout_s`` the outcome is UNKNOWN. This raises only if cancelled; the command may then still commit.
         """
         if len(command) > MAX_COMMAND_BYTES:
             return failed(f"COMMAND_TOO_LARGE: {len(command)} bytes; the limit is {MAX_COMMAND_BYTES}")

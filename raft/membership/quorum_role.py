@@ -16,8 +16,9 @@ controller, from the newest committed voter record that any other node reports (
 Invariants:
 
 - At most one role change runs at a time. The new role resumes after the last applied entry, so none is applied twice.
-- A voter that lacks entries which it has acknowledged may have lost votes, too. It stays an observer until the other
-  voters have committed a new entry without it. Then it has all that it acknowledged, and no older election can be won.
+- A voter that lacks entries which it has acknowledged may have forgotten its votes, too. It stays an observer until the
+  other voters have committed a new entry without it. By then it has all the entries that it acknowledged, and no
+  election of an older term can be won.
 """
 
 import asyncio

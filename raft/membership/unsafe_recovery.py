@@ -1,8 +1,8 @@
 """Begins a new quorum from one node's copy of the metadata, after a majority of the voters was lost permanently.
 
-The node becomes the only voter of the next generation (generations.py). Its log and snapshots get a directory of their
-own, and the identity of the data directory names it last, in one write: a recovery that is interrupted is done or not
-done. All entries of the old log count, committed or not, since no voter is left that could distinguish them.
+The node becomes the only voter of the next generation (generations.py). The new log and snapshots get their own
+directory. The last step switches ``identity.json`` to that generation in one write, so a recovery is atomic. All
+entries of the old log are applied, because no majority is left to tell which of them were committed.
 """
 
 from collections.abc import Awaitable, Callable, Sequence

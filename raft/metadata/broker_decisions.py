@@ -100,8 +100,8 @@ def register(context: DecisionContext, body: Registration) -> Decision:
 def _predecessors(image: MetadataImage, broker: Broker, old: Broker | None) -> Iterator[Broker]:
     """Yield the brokers whose successor ``broker`` becomes by registering at their address.
 
-    For a new data directory, these are all other brokers at its address. A known broker may just have got the address
-    of another node that is restarting, so for it only its own successor is yielded, if that is at the address.
+    For a new data directory, these are all other brokers at its address. A known broker may merely have got the address
+    of a restarting node. So only its own successor is yielded, and only if that is at the address.
     """
     for _, other in sorted(image.brokers.items()):
         is_there = other.broker_id != broker.broker_id and (other.host, other.port) == (broker.host, broker.port)
@@ -242,8 +242,8 @@ def _disk_is_the_last(old: Broker, body: Registration) -> bool:
     """Return whether the broker epoch on the disk shows that the disk was not rolled back or replaced.
 
     The quorum assigns an epoch, the broker writes it to disk, and only then is the broker unfenced. A process that dies
-    in between leaves an older epoch on the disk. That is harmless, because the process was in no ISR. If this counted
-    as an unclean stop, the ELR could lose its only complete replica when another broker has really lost its page cache.
+    before that write leaves an older epoch on disk, but it was in no ISR and has lost nothing. Counting that as an
+    unclean stop could remove the only complete replica from the ELR, if another broker really lost its page cache.
     """
     if body.previous_broker_epoch == old.broker_epoch:
         return True

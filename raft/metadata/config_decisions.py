@@ -139,8 +139,8 @@ def _reelected(
 ) -> list[Event]:
     """Return the partition changes that follow from a topic's new configs.
 
-    A lower min.insync.replicas empties the ELR of each partition whose ISR is now large enough. A higher one does not
-    make replicas eligible that have left.
+    A lower min.insync.replicas empties the ELR of each partition whose ISR is now large enough. A higher value does not
+    add replicas to the ELR that have already left the ISR.
     """
     events: list[Event] = []
     for number, partition in enumerate(topic.partitions):

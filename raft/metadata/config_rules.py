@@ -1,8 +1,8 @@
 """Configs of topics and brokers, with Kafka's names, and the values they accept.
 
-These tables are part of decisions: they belong to feature level 1 and never change. config_tables.py has those of the
-later levels. Messages are results and so part of the replicated state. They quote with ascii(), because the output of
-repr() depends on Python's version of Unicode.
+The state machine decides commands by these tables, so they never change. They belong to feature level 1;
+config_tables.py has the later levels. Error messages are stored in results, so they are replicated state. They quote
+with ascii(), because the output of repr() depends on Python's version of Unicode.
 """
 
 import re

@@ -1,7 +1,7 @@
 """The configs that topics and brokers have at each feature level of the cluster.
 
-The tables of a feature level never change once it is released, because commands decide by them. A new config
-goes into the last tables of this file; docs/internals/contributing.md has the steps.
+The tables of a feature level never change once it is released, because the state machine decides commands by them. A
+new config goes into the last tables of this file; docs/internals/contributing.md has the steps.
 """
 
 import re

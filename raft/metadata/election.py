@@ -92,7 +92,7 @@ def taken_offline(partition: Partition, broker: BrokerId, brokers: Brokers, rule
 def returned(partition: Partition, broker: BrokerId) -> Partition:
     """Mark a broker's offline replica as online again. The replica begins with an empty log.
 
-    This ends the leader epoch, so that late messages about its old log do not count.
+    This raises the leader epoch, so that late messages about the replica's old log are ignored.
     """
     return replace(
         partition,

@@ -1,6 +1,6 @@
 """Configs of groups (KIP-848, KIP-932, KIP-1071), from feature level 2 on: legal values, and decisions to change them.
 
-Messages are results and so part of the replicated state.
+Error messages are stored in the results of commands, so they are part of the replicated state.
 """
 
 from collections.abc import Mapping, Sequence

@@ -8,9 +8,9 @@
     security  [mode, [[name, user] ...], [ACL entry ...], [[digest, token] ...]], all sorted
     window    [broker id, broker epoch, highest sequence, [[sequence, result] ...]], sorted by broker, by sequence
 
-Result windows are included, because a request that is repeated after a snapshot must get its first result. Node ids are
-those of observers, sorted by directory id. Changes are those of clients, oldest first. Brokers' configs are sorted; the
-key "" is for all brokers.
+Result windows are included, because a request that is repeated after a snapshot must get its first result. The node ids
+are the observers', sorted by directory id. The change ids are those of clients' requests, oldest first. Brokers'
+configs are sorted; the key "" is for all brokers.
 
 Format 1 ends before the directory ids, format 2 before the brokers' configs, formats up to 5 before the retired
 directories, format 6 before the open level, format 7 before the groups' configs, format 8 before security, and format

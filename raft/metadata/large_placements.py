@@ -1,8 +1,8 @@
 """Places the replicas of a large topic in an executor, before its command is proposed.
 
-A placement takes time in proportion to partitions times brokers. If it were part of the decision, 10,000 partitions
-would stall each of 100 nodes for seconds at the same command. A small topic is still placed in the decision, which sees
-the load of all topics before it, even of those that are created at the same time.
+A placement takes time in proportion to partitions times brokers. In the state machine, placing 10,000 partitions would
+stall a cluster of 100 nodes for seconds. A small topic is still placed by the state machine, which sees the load of all
+earlier topics, even of those that are created concurrently.
 """
 
 from msgspec.structs import replace

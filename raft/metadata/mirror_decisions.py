@@ -55,7 +55,7 @@ def _changes(image: MetadataImage, topic: Topic, change: OriginChange) -> Iterat
 def truncate_mirrored(context: DecisionContext, body: TruncateMirrored) -> Decision:
     """Record all truncations or none, and begin a new leader epoch in their partitions.
 
-    Each replica applies them before its next role; see broker/replication/mirror_truncations.py.
+    A replica applies them before it leads or follows again; see broker/replication/mirror_truncations.py.
     """
     image = context.image
     if len({(each.topic_id, each.partition) for each in body.truncations}) < len(body.truncations):

@@ -61,10 +61,9 @@ def place(
 ) -> list[tuple[BrokerId, ...]]:
     """Return replica lists for ``partition_count`` new partitions.
 
-    Replicas are balanced within the topic first, then over the cluster; the seed decides the rest. A fenced, draining
-    or drained broker is a first replica only if no other broker can be one, and gets replicas only if there are too few
-    others. The same holds for one whose disks are ``full``. Requires 1 <= replication_factor <=
-    count_machines(brokers).
+    Replicas are balanced within the topic first, then over the cluster; the seed decides the rest. A fenced, draining,
+    drained or ``full`` broker is the first replica only if no other broker can be, and gets replicas only if there are
+    too few others. Requires 1 <= replication_factor <= count_machines(brokers).
     """
     assert 1 <= replication_factor <= count_machines(brokers)
     within, overall = topic.copy(), cluster.copy()

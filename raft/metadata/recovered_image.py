@@ -50,7 +50,7 @@ def unverified(image: MetadataImage) -> RemoteStorage:
 def first_epoch(image: MetadataImage) -> int:
     """Return the leader epoch and partition epoch with which a partition that is added to a topic begins.
 
-    A lost quorum may have added the same partition. Nodes that return with its records must see that they differ.
+    A lost quorum may have added the same partition. A higher epoch lets replicas from that time detect the divergence.
     """
     return EPOCHS_LEAP * sum(name.startswith(_RECOVERY_AT) for name in image.node_ids)
 

@@ -1,8 +1,8 @@
 """Decisions about tiered storage: when it begins, the pointers to remote records, and deleted topics.
 
-A pointer is changed only by the partition's leader in its current epoch. Elections are in the same log, so this fences
-former leaders without a clock and without any feature of the store. The numbers and the start of a pointer only rise,
-unless a restore replaces it.
+A pointer is changed only by the partition's leader in its current epoch. Leader elections are in the same Raft log, so
+this fences former leaders without a clock and without any feature of the store. The numbers and the start of a pointer
+only rise, unless a restore replaces it.
 """
 
 import re
@@ -233,7 +233,7 @@ def remote_configs_error(image: MetadataImage, topic: Topic | None, configs: Map
 def disabled_pointers(image: MetadataImage, topic: Topic, configs: Mapping[str, str]) -> list[Event]:
     """Return the events that detach a topic's logs from their remote parts, if these configs turn tiering off.
 
-    Each log then starts with its first local segment; below DETACHED_POINTERS_LEVEL, where its remote records end.
+    A log then starts at its first local segment. Below DETACHED_POINTERS_LEVEL it starts after its remote records.
     """
     pointers = image.remote.pointers.get(topic.topic_id, {}) if configs.get(REMOTE_ENABLE) == "false" else {}
 

@@ -1,6 +1,6 @@
 """An index of an image's partitions, so that no command and no periodic check has to scan all of the cluster.
 
-All of it follows from the image's topics. So it is in no snapshot and no digest, and can be recomputed at any time.
+The index is derived from the image's topics. So it is in no snapshot or digest, and can be recomputed at any time.
 """
 
 from bisect import bisect_left, insort

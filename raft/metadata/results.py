@@ -52,7 +52,7 @@ class PartitionAltered(msgspec.Struct, frozen=True, tag="PartitionAltered"):
 class PartitionsAltered(msgspec.Struct, frozen=True, tag="PartitionsAltered"):
     """The result of AlterPartitions. ``refused`` maps Kafka's error names to the positions of the refused changes.
 
-    It has no messages, because every node keeps the latest results of every broker.
+    It omits error messages to stay small, because every node keeps the latest results of every broker.
     """
 
     refused: dict[str, list[int]]

@@ -109,7 +109,7 @@ def decide(image: MetadataImage, index: int, command: Command, replicas: Replica
 def _decide_change(context: DecisionContext, command: Command) -> Decision:
     """Decide a command, or return the first result if a client repeats its change.
 
-    The client may use another broker, which cannot know that this is a retry; the change id shows it (RIFL).
+    A client may retry through another broker, which cannot recognize the retry. The change id identifies it (RIFL).
     """
     if command.change_id is None:
         return _decide_body(context, command)

@@ -96,7 +96,7 @@ class _Run:
 class DuplicateNodeDetector:
     """Finds two processes that run as one node. Times are monotonic seconds, given by the caller.
 
-    A process that ends never connects again. So if one connects both before and after another one, the two overlap.
+    A process that ends never connects again. So if process A connects both before and after B, they ran concurrently.
     """
 
     def __init__(self) -> None:

@@ -114,7 +114,7 @@ class SchemaNode(NamedTuple):
 def read(text: SchemaText, *, strict: bool) -> SchemaDocument:
     """Return the document that a text describes. Raises InvalidSchema.
 
-    Without ``strict``, it may refer to what does not exist, and keywords with invalid values are left out.
+    Without ``strict``, a ``$ref`` may name a missing target, and keywords with invalid values are left out.
     """
     others: dict[str, SchemaDocument] = {}
     for other in text.others:

@@ -25,7 +25,7 @@ _UNKNOWN_OPTION = re.compile(r'^(?:line |(.+?):)\d+:\d+: Option "([^"]+)" unknow
 class Compiled(NamedTuple):
     """A schema's descriptors.
 
-    ``is_adapted``: protoc accepted only a changed text. ``lacks_options``: unknown options were removed from it.
+    ``is_adapted``: the text had to be changed for protoc. ``lacks_options``: unknown options were removed from it.
     """
 
     files: FileDescriptorSet

@@ -1,7 +1,7 @@
 """Decisions about users, ACLs, tokens, quotas and the security mode.
 
-Messages are results and so part of the replicated state. They quote names in ASCII, because Python releases differ in
-what they escape otherwise.
+Error messages are stored in the results of commands, so they are part of the replicated state. They quote names with
+ASCII escapes, because Python releases differ in which other characters they escape.
 """
 
 import re
