@@ -68,7 +68,6 @@ from ..replication.replica_session import RESPONSE_BYTES_MAX
 from ..resources.idle_timer import LazyTimeout
 from ..resources.memory_budget import ArrivingMessage, MemoryBudget
 from ..security.audit import acting
-from ..security.http_logins import BY_HTTP
 from ..settings import Settings
 from .sdk_quotas import ClientQuota
 
@@ -180,7 +179,7 @@ class SdkConnection:
         self._source = BatchSource(str(peer[0]) if peer else "", "ottla", permits)
         self._caller = caller = None if checks is None else checks.caller
         self._quota = ClientQuota(api, caller)
-        is_node = caller is not None and caller.program == BY_HTTP
+        is_node = caller is not None and caller.is_from_node
         self._metrics = api.request_metrics.node if is_node else api.request_metrics.sdk
         self._now_s = api.request_metrics.now_s
         self._throttle_timers: set[asyncio.TimerHandle] = set()  # of responses that are delayed by quotas

@@ -24,7 +24,6 @@ from ottla.raft.metadata.image import CONSUME, MUTATIONS, PRODUCE, REQUESTS
 from ..api.dispatch import Api, ApiResponse
 from ..metrics.request_timing import waiting_as
 from ..security.access import Caller
-from ..security.http_logins import BY_HTTP
 from ..security.quota_gates import QuotaGate, QuotaGates
 from ..security.quotas import CpuTime
 
@@ -50,7 +49,7 @@ class ClientQuota:
 
     def __init__(self, api: Api, caller: Caller | None) -> None:
         self._api = api
-        self._is_exempt = caller is None or caller.is_node or caller.program == BY_HTTP
+        self._is_exempt = caller is None or caller.is_node or caller.is_from_node
         self._user = "" if caller is None else caller.principal.removeprefix("User:")
         self._gates: dict[type, QuotaGate] = {}  # by the type of their requests
         self._produces: WaitingProduces | None = None

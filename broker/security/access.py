@@ -206,7 +206,9 @@ class Caller:
     secret, and may do everything.
     """
 
-    __slots__ = ("_access", "_accounts", "has_tls", "host", "is_node", "login", "principal", "program", "roles")
+    __slots__ = (
+        "_access", "_accounts", "has_tls", "host", "is_from_node", "is_node", "login", "principal", "program", "roles"
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -228,6 +230,7 @@ class Caller:
         self.principal = principal or (ANONYMOUS if login is None else login.principal)
         self.roles = roles if login is None else login.roles
         self.is_node = is_node
+        self.is_from_node = False  # whether the connection is another node's, also if that acts for a client
         self.has_tls = has_tls
         self.program = program
 

@@ -164,6 +164,7 @@ class HttpLogins:
             program=BY_HTTP,
             has_tls=has_tls,
         )
+        caller.is_from_node = True
         if caller.principal != ANONYMOUS:
             self.access.log.trial.logged_in(caller, ANONYMOUS)
         return caller

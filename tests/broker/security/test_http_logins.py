@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from ottla.broker.http.permissions import ROUTES, RouteProtection
+from ottla.broker.network.sdk_quotas import ClientQuota
 from ottla.broker.security import plain
 from ottla.broker.security.accounts import LoginFailed
 from ottla.broker.security.http_logins import CHALLENGE_MS, HttpLogins
@@ -56,6 +57,12 @@ def test_a_password_itself_is_accepted_only_from_this_machine(node: Node) -> Non
     assert node.caller(BASIC, "127.0.0.1") == "User:a"
     with pytest.raises(LoginFailed, match="only from this machine"):
         node.caller(BASIC)
+
+
+def test_a_client_cannot_escape_its_quotas_by_the_name_of_its_program(node: Node) -> None:
+    for_client = node.logins.node("User:a", "10.0.0.8")
+    posing = asyncio.run(node.logins.caller(BASIC, "127.0.0.1", for_client.program))
+    assert [ClientQuota(None, caller)._is_exempt for caller in (for_client, posing)] == [True, False]
 
 
 def test_a_challenge_needs_its_response_in_time(node: Node) -> None:
