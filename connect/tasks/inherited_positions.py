@@ -70,8 +70,8 @@ MAYBE_REPLACED = (
 )
 MOVE_REPLACED = (
     "Stop the sink, and first rewind it to where its other files end, or records will be missing. Then move the files "
-    "{files} out of the destination, and start it again. Keep them if the topic's retention has deleted some of their "
-    "records. To rewind it: ottla group seek connect-{name}"
+    "{files} out of the destination, and start it again. Do not delete them if retention has removed some of "
+    "their records from the topic. To rewind it: ottla group seek connect-{name}"
 )
 RUN = "Remove those records from the destination if they must not stay. Then run this in its database: {}"
 
@@ -233,16 +233,24 @@ async def find_conflict(
 
 
 async def find_replaced(
-    client: Client, sink: Sink, name: str, topic: str, ranges: Mapping[int, range], *, may_route: bool, has_run: bool
+    client: Client,
+    sink: Sink,
+    name: str,
+    topic: str,
+    ranges: Mapping[int, range],
+    commits: Offsets,
+    *,
+    may_route: bool,
+    has_run: bool,
 ) -> ForkConflict | None:
     """Return a conflict if the destination has replaced records, or if that cannot be ruled out.
 
     ``ranges`` has the replaced offsets of the partitions that the sink has not written since the replacement.
-    ``has_run`` means that the sink has stored the topic's id, and the user has not reset that id.
+    ``commits`` has its group's offsets. ``has_run`` means that it has stored the topic's id, which was not reset since.
     """
     if isinstance(sink, WritesFiles) and not may_route:
         try:
-            return await _replaced_files(client, sink, name, topic, ranges, has_run=has_run)
+            return await _replaced_files(client, sink, name, topic, ranges, commits, has_run=has_run)
         except PermissionError as error:
             log.warning("%s cannot look for files with replaced records: %s", name, error)
     places = [f"{replaced.start} of {topic}-{number}" for number, replaced in ranges.items()]
@@ -250,7 +258,14 @@ async def find_replaced(
 
 
 async def _replaced_files(
-    client: Client, sink: WritesFiles, name: str, topic: str, ranges: Mapping[int, range], *, has_run: bool
+    client: Client,
+    sink: WritesFiles,
+    name: str,
+    topic: str,
+    ranges: Mapping[int, range],
+    commits: Offsets,
+    *,
+    has_run: bool,
 ) -> ForkConflict | None:
     files, places, targets = list[str](), list[str](), list[str]()
     partitions = (await client.admin.describe_topic(topic)).partitions
@@ -269,6 +284,13 @@ async def _replaced_files(
             places.append(f"{replaced.start} to {min(last, replaced.stop) - 1} of {topic}-{number}")
             # The first of these files may also have earlier records, which must be written again.
             targets.append(f"--to {topic}:{number}:{max(kept_end, starts.get(number, 0))}")
+        elif ends:
+            log.warning("%s assumes that its files of %s-%d have no records that were replaced.", name, topic, number)
+        elif has_run and max(kept_end, starts.get(number, 0)) < commits.get(number, 0):
+            # This is no refusal, since transaction markers and dead letters also leave offsets out.
+            problem = f"its files of {topic}-{number} end at offset {kept_end}, but it continues at {commits[number]}"
+            remedy = f"ottla group seek connect-{name} --to {topic}:{number}:{kept_end}"
+            log.warning("%s: %s. If you have moved files away without a seek, run: %s", name, problem, remedy)
     remedy = MOVE_REPLACED.format(files=" ".join(sorted(files)), name=name)
     return ForkConflict(REPLACED, places, remedy + " {}", targets) if files else None
 

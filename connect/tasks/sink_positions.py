@@ -232,8 +232,9 @@ class TopicIds:
             for number, (first, end) in enumerate(origin.replaced)
             if reached.get(number, 0) <= first < end
         }
+        offsets, has_run = {number: offset for number, (offset, _) in commits.items()}, topic in self._known
         return await find_replaced(
-            self._client, self._sink, self._name, topic, ranges, may_route=self._may_route, has_run=topic in self._known
+            self._client, self._sink, self._name, topic, ranges, offsets, may_route=self._may_route, has_run=has_run
         )
 
     async def _prepared(self, producer: Producer[bytes, bytes]) -> str:

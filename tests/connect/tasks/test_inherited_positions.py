@@ -216,6 +216,22 @@ async def test_files_with_replaced_records_stop_the_sink_until_they_are_moved(
 
 @limited
 @pytest.mark.long
+async def test_files_that_are_moved_without_the_seek_cause_a_warning(client, name, tmp_path, parquet, caplog):
+    configured = sink(name, parquet)
+    for ids in ((0,), (1, 2)):
+        await put(client, name, *ids)
+        await drain(client, configured)
+    await fail_back(client, name, 2, 3)
+    error = await refused(client, configured, "whose records were removed")
+    for path in re.findall(rf"{name}/\S+", error.hint):
+        (tmp_path / "out" / path).unlink()
+    await put(client, name, 3)
+    await drain(client, configured)
+    assert f"ottla group seek connect-{name} --to {name}:0:1" in caplog.text
+
+
+@limited
+@pytest.mark.long
 async def test_a_sink_that_cannot_look_into_its_destination_stops_once_for_replaced_records(client, servers, name):
     blind = Appending()
     blind.identifies_by_offset = True
