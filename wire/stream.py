@@ -269,7 +269,7 @@ class WebSocketStream(ExtensionBase, asyncio.BufferedProtocol):
             self._read_on()
 
     def limit_memory(self, memory: MessageMemory, write_buffer_bytes: int) -> None:
-        """Reserve memory for large incoming messages. Call ``memory_granted`` when a waiting reservation is granted."""
+        """Make large incoming messages reserve from ``memory``, which must call ``memory_granted`` after a wait."""
         self._reader.memory = memory
         self._transport.set_write_buffer_limits(high=write_buffer_bytes)
 

@@ -1,8 +1,8 @@
 """Logins with a token: over HTTP, and with SASL OAUTHBEARER (RFC 7628).
 
-client   | n,[a=AUTHZID], | 1 | auth=Bearer TOKEN | 1 | more of the form KEY=VALUE, each with a 1 after it | 1 |
-server   | nothing, or {"status":"invalid_token"} |
-client   | 1 |                                       only after an error, which the server then confirms
+client   | n,[a=AUTHZID], | 0x01 | auth=Bearer TOKEN | 0x01 | any further KEY=VALUE, each followed by 0x01 | 0x01 |
+server   | empty on success, or {"status":"invalid_token"} |
+client   | 0x01 |                                    only after that error; the server then fails the login
 """
 
 import hashlib

@@ -393,7 +393,7 @@ class InFlightRecords:
             self._finish(offset, job)
 
     def removed(self, offset: Offset) -> None:
-        """Call ``gone`` for a job that was just acquired, and advance the start offset."""
+        """Count a just acquired job as done, because its record was removed, and advance the start offset."""
         self.gone(offset)
         self._advance()
 

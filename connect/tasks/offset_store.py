@@ -79,7 +79,7 @@ class SourceOutputs(Protocol):
         """Write a record. Never waits. Raises Bad if it is too large, or the producer would refuse it."""
 
     def send_all(self, records: Records) -> bool:
-        """Write records. Returns False, and writes none, if one may be too large. Then use ``send``."""
+        """Write all records. Returns False and writes none if some might be refused: then use ``send`` for each."""
 
     def store(self, unit: Any, position: Any) -> None:
         """Store the position of a unit."""

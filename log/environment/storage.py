@@ -1,4 +1,4 @@
-"""Interface to the disk: every file, fsync, rename and listing of Ottla uses a Storage.
+"""Interface to the disk: the logs and Raft open, sync, rename and list their files through a Storage.
 
 A write is in the page cache when it returns, and durable once the file is synced. A created, renamed or removed name is
 durable only once its directory is synced. The tests' fake disk loses on a crash exactly what this contract allows a

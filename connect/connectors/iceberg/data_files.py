@@ -1,7 +1,7 @@
 """Reads and writes the data files and delete files of one commit, with bounded memory.
 
 The name of each file that the sink writes has a mark derived from the table's UUID, by which maintenance recognizes it.
-A data file's name also has the size of its rows in memory, because the compressed size sets no limit on that.
+A data file's name also records how much memory its rows take, which cannot be told from its compressed size.
 """
 
 import hashlib

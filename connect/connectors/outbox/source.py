@@ -2,15 +2,15 @@
 
 A row id cannot be the position: a transaction may commit a lower id later, and databases reuse ids. So the relay loops:
 
-1. It *claims* the first rows: it writes a random number, the *batch*, and its transactional id into them.
-2. It sends their records in one transaction of the cluster, with the batch as its position.
+1. It *claims* the first rows as a *batch*: it writes a random batch id and its own transactional id into them.
+2. It sends their records in one transaction of the cluster, which stores the batch id as the position.
 3. It deletes the rows of that batch.
 
 Invariants:
 
-* A table has at most one batch. A batch never gains rows, and is never renamed.
-* A batch is sent only by a task with the transactional id in its rows. The cluster fences all but the newest such task.
-* A batch is deleted only if it is the stored position. So a task that finds a batch knows from its position whether
+* A table has at most one batch. A batch never gains rows, and its id never changes.
+* Only a task whose transactional id is in the rows sends them. The cluster fences all but the newest such task.
+* A batch is deleted only if its id is the stored position. So the position tells a task that finds a batch whether
   to continue at step 2 or 3, and a position from another table, or from before a restore, matches no unsent row.
 """
 

@@ -236,7 +236,7 @@ def state_of(table: SourceTable, old: TableState | None = None) -> TableState:
 
 
 class TableDecision(NamedTuple):
-    """The next state of a table. ``reason`` is set if rows have changed without a record in the WAL."""
+    """The next state of a table. ``reason`` says why its topic may no longer match it, or needs a new copy."""
 
     state: TableState
     reason: str = ""
