@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections import Counter, defaultdict
 from collections.abc import Iterator
+from contextlib import AsyncExitStack, aclosing
 from typing import Any, NamedTuple
 
 from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicNotFound
@@ -92,7 +93,10 @@ async def retry(client: Client, app: App, step: str | None = None) -> StepRetryR
 
     The results and the retry group's offsets are committed in one transaction. Records that fail again become new dead
     letters. Raises ConfigError if a step uses a store or a global table, or gets several parts of one record, as after
-    ``flat_map``. Also raises StepFailed and other OttlaErrors. After an error, nothing has changed.
+    ``flat_map``. It does so too if a step no longer exists, or its dead letters are results of a window or timer.
+
+    Also raises StepFailed, other OttlaErrors, and the errors of the application's resources, which are open while the
+    steps run. After an error, nothing is committed.
     """
     await require_all(client.cluster, f"a retry for {app.name}", _retry_needs(app))
     dead_letters = [await _completed(client, dead_letter) for dead_letter in await waiting_dead_letters(client, app)]
@@ -208,20 +212,46 @@ class _Retry:
         by_step: defaultdict[str, list[InputRecordOrigin]] = defaultdict(list)
         for dead_letter in dead_letters:
             by_step[dead_letter.step].append(dead_letter.record)
-        for step, records in by_step.items():
-            for batch in batches_of(records):
-                failures = FailureHandler(self._outputs, app.dead_letters, counts, app.limits)
-                context = _StatelessContext(
-                    self._outputs, failures, app.on_error, self._moved.set, counts, limits=app.limits
-                )
-                context.global_tables = _NoGlobalTables()
-                task = Task(app.graph, app.graph.subtopology_of(batch.topic), context, step)
-                task.insert_before(step, guard := _OncePerDeadLetter(step, context, batch))
+        tasks = [  # all before the first is fed, since a refusal cannot undo the side effects of other steps
+            (batch, *self._task_for(step, batch, counts))
+            for step, records in by_step.items()
+            for batch in batches_of(records)
+        ]
+        # The resources do not get the error: if one suppressed it, unhandled dead letters would be committed.
+        async with aclosing(AsyncExitStack()) as opened:
+            for resource in app.resources:
+                resource.opened.append(await opened.enter_async_context(resource.make()))
+                opened.callback(resource.opened.pop)
+            for batch, task, guard in tasks:
+                opened.callback(task.drop)  # after an error, its other calls must not go on with closed resources
                 await self._handle(task, batch)
                 if guard.refusal is not None:
                     raise guard.refusal
         log_totals(counts)
         return sum(count.errors for count in counts.values())
+
+    def _task_for(self, step: str, batch: InputBatch, counts: dict[str, Counts]) -> tuple[Task, _OncePerDeadLetter]:
+        """Return a task that takes a batch through a step, and its guard. Raises ConfigError if there can be none."""
+        app = self._app
+        if batch.topic not in app.graph.topics:
+            raise ConfigError(
+                f"dead letters of the step {step} come from {batch.topic}, which is no topic that the application "
+                "reads.",
+                hint="Results of windows, timers and joins cannot be retried, nor can records of a former input. "
+                "Choose dead letters of other steps with --step.",
+            )
+        failures = FailureHandler(self._outputs, app.dead_letters, counts, app.limits)
+        context = _StatelessContext(self._outputs, failures, app.on_error, self._moved.set, counts, limits=app.limits)
+        context.global_tables = _NoGlobalTables()
+        task = Task(app.graph, app.graph.subtopology_of(batch.topic), context, step)
+        if not task.reads(batch.topic):
+            raise ConfigError(
+                f"the application has no step {step} that gets the records of {batch.topic}.",
+                hint="If the step was renamed, give it its old name with name=. Otherwise choose dead letters of other "
+                "steps with --step.",
+            )
+        task.insert_before(step, guard := _OncePerDeadLetter(step, context, batch))
+        return task, guard
 
     async def _handle(self, task: Task, batch: InputBatch) -> None:
         task.feed(batch)

@@ -1,7 +1,8 @@
-"""Retries of dead letters in applications with schemas or global tables."""
+"""Retries of dead letters in applications with schemas, resources or global tables, and their refusals."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -9,9 +10,11 @@ import pytest
 
 import ottla.client as ottla
 from ottla.client.testing import LocalCluster, cluster
-from ottla.streams import App
+from ottla.streams import App, StepFailed, tumbling
 from ottla.streams.tools.dead_letters import retry, waiting_dead_letters
 from tests.client.time_limit import limited
+
+BASE_MS = 1_700_000_000_000
 
 
 @dataclass
@@ -101,3 +104,123 @@ async def test_a_retry_refuses_only_the_steps_that_need_a_global_table(servers, 
         assert await waiting_dead_letters(client, app) == waiting
         (alone,) = (each.step for each in waiting if "alone" in each.step)
         assert await retry(client, program(True), alone) == (1, 0)
+
+
+async def send_orders(client: ottla.Client, topic: str, *cents: int) -> None:
+    """Send orders that are a minute apart in event time."""
+    async with client.producer(key=str, value=Order) as producer:
+        for minute, each in enumerate(cents):
+            await producer.send(topic, Order(each), key="a", timestamp_ms=BASE_MS + minute * 60_000)
+
+
+@limited
+async def test_a_retry_opens_and_closes_the_resources(servers, tmp_path):
+    broken = App("sharing", on_error="dead_letter")
+    broken.stream("sharing-in", value=Order).map(checker(False), name="check").to("sharing-out")
+    fixed, events = App("sharing", on_error="dead_letter"), list[str]()
+
+    @fixed.resource
+    async def session() -> AsyncIterator[list[str]]:
+        events.append("opened")
+        yield events
+        events.append("closed")
+
+    async def check(order: Order) -> Order:
+        session().append("used")
+        return order
+
+    fixed.stream("sharing-in", value=Order).map(check, name="check").to("sharing-out")
+    async with ottla.connect(servers) as client:
+        await send_orders(client, "sharing-in", 5, 7)
+        await run_until(broken, servers, client, tmp_path, {"sharing-out": 1, broken.dead_letters: 1})
+        assert await retry(client, fixed) == (1, 0)
+    assert events == ["opened", "used", "closed"]
+    with pytest.raises(ottla.OttlaError, match="the resource session is not open"):
+        session()
+
+
+@limited
+async def test_a_failed_retry_cancels_its_calls_and_no_resource_hides_its_error(servers, tmp_path):
+    broken = App("stopping", on_error="dead_letter")
+    broken.stream("stopping-in", value=Order).map(lambda order: 1 // 0, name="check")
+    stopping, cancelled = App("stopping", on_error="stop"), asyncio.Event()
+
+    @stopping.resource
+    async def session() -> AsyncIterator[None]:
+        with suppress(Exception):
+            yield
+
+    async def check(order: Order) -> None:
+        session()
+        if order.cents == 5:
+            raise ValueError("not yet")
+        try:
+            await asyncio.Event().wait()
+        finally:
+            cancelled.set()
+
+    stopping.stream("stopping-in", value=Order).map(check, name="check", concurrency=2)
+    async with ottla.connect(servers) as client:
+        await send_orders(client, "stopping-in", 5, 7)
+        await run_until(broken, servers, client, tmp_path, {broken.dead_letters: 2})
+        waiting = await waiting_dead_letters(client, broken)
+        with pytest.raises(StepFailed, match="not yet"):
+            await retry(client, stopping)
+        assert await waiting_dead_letters(client, broken) == waiting
+        assert cancelled.is_set()
+
+
+@limited
+async def test_a_retry_refuses_the_results_of_a_window(servers, tmp_path):
+    app = App("windowed", on_error="dead_letter")
+    counts = app.stream("windowed-in", key=str, value=Order).window(tumbling("1m")).count("orders").final()
+    counts.map(lambda count: 1 // 0, name="check")
+    async with ottla.connect(servers) as client:
+        await send_orders(client, "windowed-in", 5, 7)
+        await run_until(app, servers, client, tmp_path, {app.dead_letters: 1})
+        waiting = await waiting_dead_letters(client, app)
+        with pytest.raises(ottla.ConfigError, match="which is no topic that the application reads") as refused:
+            await retry(client, app)
+        assert "--step" in refused.value.hint
+        assert await waiting_dead_letters(client, app) == waiting
+
+
+REFUSALS = {
+    "store": "the store counts belongs to the running workers",
+    "global-table": "the global table rates belongs to the running workers",
+    "renamed": "no step second that gets the records of renamed-in",
+    "moved": "no step second that gets the records of moved-in",
+}
+
+
+@pytest.mark.parametrize("change", REFUSALS)
+@limited
+async def test_a_retry_refuses_a_step_before_it_runs_any(servers, tmp_path, change):
+    broken = App(change, on_error="dead_letter")
+    orders = broken.stream(f"{change}-in", key=str, value=Order)
+    orders.map(checker(False), name="first")
+    orders.map(checker(False), name="second")
+
+    changed, effects = App(change, on_error="dead_letter"), list[Order]()
+    orders = changed.stream(f"{change}-in", key=str, value=Order)
+    orders.for_each(effects.append, name="first")
+    if change == "moved":
+        orders = changed.stream("other", key=str, value=Order)
+    second = orders.map(checker(True), name="other" if change == "renamed" else "second")
+    if change == "store":
+        second.count("counts")
+    elif change == "global-table":
+        second.join(changed.table("rates", key=str, value=int, global_table=True), lambda _, rate: rate)
+
+    async with ottla.connect(servers) as client:
+        await send_orders(client, f"{change}-in", 5)
+        await run_until(broken, servers, client, tmp_path, {broken.dead_letters: 2})
+        waiting = await waiting_dead_letters(client, broken)
+        assert [each.step for each in waiting] == ["first", "second"]
+        with pytest.raises(ottla.ConfigError, match=REFUSALS[change]) as refused:
+            await retry(client, changed)
+        assert "--step" in refused.value.hint
+        assert effects == []
+        assert await waiting_dead_letters(client, broken) == waiting
+        assert await retry(client, changed, "first") == (1, 0)
+    assert effects == [Order(5)]
