@@ -289,8 +289,8 @@ async def _replaced_files(
         elif has_run and max(kept_end, starts.get(number, 0)) < commits.get(number, 0):
             # This is no refusal, since transaction markers and dead letters also leave offsets out.
             problem = f"its files of {topic}-{number} end at offset {kept_end}, but it continues at {commits[number]}"
-            remedy = f"ottla group seek connect-{name} --to {topic}:{number}:{kept_end}"
-            log.warning("%s: %s. If you have moved files away without a seek, run: %s", name, problem, remedy)
+            remedy = f"rewind it: ottla group seek connect-{name} --to {topic}:{number}:{kept_end}"
+            log.warning("%s: %s. If you have moved files away without a seek, %s", name, problem, remedy)
     remedy = MOVE_REPLACED.format(files=" ".join(sorted(files)), name=name)
     return ForkConflict(REPLACED, places, remedy + " {}", targets) if files else None
 
