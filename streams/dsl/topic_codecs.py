@@ -5,7 +5,8 @@ steps get them, and the schemas of its output topics at its start. Stores and in
 without schemas. So do the topics of tests, which have no cluster.
 """
 
-from collections.abc import Iterable
+import asyncio
+from collections.abc import Container, Iterable
 from contextlib import suppress
 from typing import Any, TypeVar
 
@@ -91,11 +92,12 @@ def for_stores(codec: Codec[Any] | None, what: str) -> Codec[Any] | None:
     return exact(without_schema(codec), what)
 
 
-def opened(codecs: Iterable[Codec[Any] | None], client: Client) -> list[TopicCodec]:
-    """Bind each TopicCodec among ``codecs`` to the cluster's schema registry, and return the bound codecs."""
+async def open_codecs(codecs: Iterable[Codec[Any] | None], outputs: Container[str], client: Client) -> list[TopicCodec]:
+    """Bind each TopicCodec to the registry, fetch the newest schemas of ``outputs``, and return the bound codecs."""
     found = [codec for codec in codecs if isinstance(codec, TopicCodec)]
     for codec in found:
         codec.open(client)
+    await asyncio.gather(*(codec.learn_newest() for codec in found if codec.topic in outputs))
     return found
 
 

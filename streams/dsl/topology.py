@@ -5,7 +5,7 @@ number, so all topics of a subtopology must be co-partitioned: they have equally
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Generic, TypeVar
@@ -338,3 +338,10 @@ class Resource(Generic[T]):
                 f"the resource {self.name} is not open.", code="OTTLA-CLOSED", hint="It is open while a worker runs."
             )
         return self.opened[-1]
+
+
+async def open_resources(resources: Iterable[Resource[Any]], stack: AsyncExitStack) -> None:
+    """Open an application's resources until ``stack`` is closed."""
+    for resource in resources:
+        resource.opened.append(await stack.enter_async_context(resource.make()))
+        stack.callback(resource.opened.pop)

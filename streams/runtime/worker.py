@@ -19,7 +19,8 @@ from ottla.client.spi.cluster import send_heartbeat
 from ottla.client.spi.http import HttpAuthenticator, TlsOptions, WorkerTls
 from ottla.client.spi.records import TopicPartitionKey
 
-from ..dsl.topic_codecs import opened as opened_codecs
+from ..dsl.topic_codecs import open_codecs
+from ..dsl.topology import open_resources
 from ..queries.events import Events
 from ..queries.routes import store_routes
 from ..queries.service import OtherWorkers, QueryService
@@ -150,9 +151,7 @@ class ApplicationWorker:
         """Join the group and work. Raises StepFailed, and errors of the client."""
         app = self._app
         async with AsyncExitStack() as opened:
-            for resource in app.resources:
-                resource.opened.append(await opened.enter_async_context(resource.make()))
-                opened.callback(resource.opened.pop)
+            await open_resources(app.resources, opened)
             client = await opened.enter_async_context(connect(self._servers))
             while True:
                 try:
@@ -274,8 +273,7 @@ class ApplicationWorker:
         opened: AsyncExitStack,
     ) -> Engine | TransactionalEngine:
         app = self._app
-        codecs = opened_codecs(app.graph.codecs, client)
-        await asyncio.gather(*(codec.learn_newest() for codec in codecs if codec.topic in app.graph.outputs))
+        codecs = await open_codecs(app.graph.codecs, app.graph.outputs, client)
         if not app.is_transactional:
             outputs = PromptOutputs(await opened.enter_async_context(client.producer()), recorder)
             run_beside(outputs.flush_after_pauses(), opened)

@@ -13,7 +13,8 @@ from ottla.client.spi.dead_letters import describe_dead_letter, error_headers, w
 from ottla.common.dead_letters import STREAMS_HEADERS, retry_group
 
 from ..app import App
-from ..dsl.topic_codecs import learn, opened as opened_codecs
+from ..dsl.topic_codecs import learn, open_codecs
+from ..dsl.topology import open_resources
 from ..joins.global_table import GlobalTable
 from ..registry.entries import SUFFIX
 from ..registry.formats import FormatRecorder
@@ -108,8 +109,7 @@ async def retry(client: Client, app: App, step: str | None = None) -> StepRetryR
         return StepRetryResult(0, gone)
     recorder = FormatRecorder(client, app.name, (await read_snapshot(client, app.name)).output_formats)
     app.limits = TopicLimits(await read_limits(client, app.written_topics), formats=recorder.formats)
-    codecs = opened_codecs(app.graph.codecs, client)
-    await asyncio.gather(*(codec.learn_newest() for codec in codecs if codec.topic in app.graph.outputs))
+    codecs = await open_codecs(app.graph.codecs, app.graph.outputs, client)
     await learn(codecs, batches_of([dead_letter.record for dead_letter in chosen]))
     async with client.transaction(retry_group(app.name)) as transaction:
         outputs = ProducerOutputs(transaction, recorder)
@@ -219,9 +219,7 @@ class _Retry:
         ]
         # The resources do not get the error: if one suppressed it, unhandled dead letters would be committed.
         async with aclosing(AsyncExitStack()) as opened:
-            for resource in app.resources:
-                resource.opened.append(await opened.enter_async_context(resource.make()))
-                opened.callback(resource.opened.pop)
+            await open_resources(app.resources, opened)
             for batch, task, guard in tasks:
                 opened.callback(task.drop)  # after an error, its other calls must not go on with closed resources
                 await self._handle(task, batch)
