@@ -99,10 +99,15 @@ def reset_offsets(name: str, servers: str, group: str, *, yes: bool) -> None:
         question, done = f"Delete {found} of {name} for good?", f"Forgot {found}."
     else:
         question = f"Begin {name} anew in the worker group {worker_group.name}?"
-    confirm(f"{question} It then writes again all that its origin still has.", yes)
+    # A sink stores only the ids of its topics here. Its position is that of its group.
+    if positions and all(isinstance(at, dict) and {*at} - {"replaced"} == {"topic_id"} for _, at in positions):
+        effect, start = "accepts its topics as they are", "continues at the offsets of its group"
+    else:
+        effect, start = "writes again all that its origin still has", "starts from the beginning"
+    confirm(f"{question} It then {effect}.", yes)
     with_client(servers, lambda client: reset(client, name, worker_group.name, worker_group.offsets))
     later = "" if _restart(name, servers, worker_group) else " at its next start. If it runs now, restart it"
-    eprint(f"{done} {name} starts from the beginning{later}.")
+    eprint(f"{done} {name} {start}{later}.")
     if other:
         eprint(
             f"If it needs the same replication slot as in {other}, it is refused until you stop it there, and delete "

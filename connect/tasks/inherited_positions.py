@@ -277,19 +277,19 @@ async def _replaced_files(
                 kept_end = end
                 break
             ends[file] = end
-        last = max(ends.values(), default=0)
+        last, resume = max(ends.values(), default=0), max(kept_end, starts.get(number, 0))
         # Files beyond the replaced offsets show that an earlier sink, as before a renaming, has passed this check.
         if ends and (has_run or last <= replaced.stop):
             files += ends
             places.append(f"{replaced.start} to {min(last, replaced.stop) - 1} of {topic}-{number}")
             # The first of these files may also have earlier records, which must be written again.
-            targets.append(f"--to {topic}:{number}:{max(kept_end, starts.get(number, 0))}")
+            targets.append(f"--to {topic}:{number}:{resume}")
         elif ends:
             log.warning("%s assumes that its files of %s-%d have no records that were replaced.", name, topic, number)
-        elif has_run and max(kept_end, starts.get(number, 0)) < commits.get(number, 0):
+        elif has_run and resume < commits.get(number, 0):
             # This is no refusal, since transaction markers and dead letters also leave offsets out.
             problem = f"its files of {topic}-{number} end at offset {kept_end}, but it continues at {commits[number]}"
-            remedy = f"rewind it: ottla group seek connect-{name} --to {topic}:{number}:{kept_end}"
+            remedy = f"rewind it: ottla group seek connect-{name} --to {topic}:{number}:{resume}"
             log.warning("%s: %s. If you have moved files away without a seek, %s", name, problem, remedy)
     remedy = MOVE_REPLACED.format(files=" ".join(sorted(files)), name=name)
     return ForkConflict(REPLACED, places, remedy + " {}", targets) if files else None

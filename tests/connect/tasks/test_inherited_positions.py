@@ -232,7 +232,9 @@ async def test_files_that_are_moved_without_the_seek_cause_a_warning(client, nam
 
 @limited
 @pytest.mark.long
-async def test_a_sink_that_cannot_look_into_its_destination_stops_once_for_replaced_records(client, servers, name):
+async def test_a_sink_that_cannot_look_into_its_destination_stops_once_for_replaced_records(
+    client, servers, name, capsys
+):
     blind = Appending()
     blind.identifies_by_offset = True
     await send(client, name, b"a", b"b")
@@ -242,6 +244,7 @@ async def test_a_sink_that_cannot_look_into_its_destination_stops_once_for_repla
 
     await fail_back(client, name, 1, 2)
     await follow(await refused(client, of(name, blind), f"failback or resync.* from 1 of {name}-0 on"), servers)
+    assert f"{name} continues at the offsets of its group" in capsys.readouterr().err
     await drain(client, of(name, blind))
     await client.admin.set_offsets(f"connect-{name}", {(name, 0): 1})  # as after a crash before the commit
     await drain(client, of(name, blind))
