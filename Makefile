@@ -3,7 +3,7 @@
 # `make durations` measures again how long the tests take, which decides whether `make test` runs them.
 # `make compile` compiles the data path in the working tree, for an editable installation.
 # `make docs` builds the manual into site/.
-# `make upgrade-tools` raises the exact versions that the tests run with (constraints.txt, constraints-lowest.txt).
+# `make upgrade-tools` raises the exact versions that the tests run with (tools/constraints.txt, tools/constraints-lowest.txt).
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
@@ -28,7 +28,7 @@ demo: $(VENV)/installed
 	$(BIN)/python -m ottla.cli.demo
 
 compile:
-	$(if $(VIRTUAL_ENV),python,$(BIN)/python) compile_data_path.py
+	$(if $(VIRTUAL_ENV),python,$(BIN)/python) tools/compile_data_path.py
 
 docs: $(BIN)/tox
 	$(BIN)/tox run -e docs
@@ -86,17 +86,17 @@ $(BIN)/python:
 	$(PYTHON) -m venv $(VENV)
 
 $(BIN)/tox: | $(BIN)/uv
-	$(BIN)/uv pip install --quiet --python $(BIN)/python --constraint constraints.txt tox tox-uv
+	$(BIN)/uv pip install --quiet --python $(BIN)/python --constraint tools/constraints.txt tox tox-uv
 
 $(BIN)/uv: | $(BIN)/python
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt uv
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint tools/constraints.txt uv
 
 COMPILE := $(BIN)/uv pip compile --quiet --universal --python-version 3.11 --no-header --no-annotate --upgrade setup.cfg
 upgrade-tools: | $(BIN)/python
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --upgrade uv
-	$(COMPILE) --extra test --extra dev --output-file constraints.txt
-	$(COMPILE) --extra test --resolution lowest-direct --output-file constraints-lowest.txt
-	git diff --stat constraints.txt constraints-lowest.txt
+	$(COMPILE) --extra test --extra dev --output-file tools/constraints.txt
+	$(COMPILE) --extra test --resolution lowest-direct --output-file tools/constraints-lowest.txt
+	git diff --stat tools/constraints.txt tools/constraints-lowest.txt
 
 # Installed again whenever a source file is newer than the last installation.
 SOURCES := setup.py setup.cfg pyproject.toml $(shell find common log wire protocol raft broker backup client cli streams connect mirror schemas -name '*.py')

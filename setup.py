@@ -53,7 +53,9 @@ class CompiledWheel(bdist_wheel):
         self.distribution.has_ext_modules = lambda: True  # puts the packages at the root of such a wheel
 
     def run(self) -> None:
-        compiler = runpy.run_path(str(ROOT / "compile_data_path.py"))  # an import would leave bytecode in the clone
+        compiler = runpy.run_path(
+            str(ROOT / "tools/compile_data_path.py")
+        )  # an import would leave bytecode in the clone
         loader, failed = compiler["LOADER"], compiler["CompilationFailed"]
         build = self.get_finalized_command("build")
         packages = build.build_lib / self.namespace

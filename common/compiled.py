@@ -1,7 +1,7 @@
 """Imports the compiled form of the data path, if it was built from the sources that are installed.
 
-Each module with a ``.pxd`` file also exists as a C extension (compile_data_path.py). Extensions call each other in C,
-so a process uses either all of them or none. They are in a directory of their own, where Python does not look. An
+Each module with a ``.pxd`` file also exists as a C extension (tools/compile_data_path.py). Extensions call each other
+in C, so a process uses either all of them or none. They are in a directory of their own, where Python does not look. An
 import hook finds them there, and it is installed only if no source has changed since the build. So a stale extension
 never hides an edit.
 """

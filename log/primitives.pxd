@@ -1,6 +1,6 @@
 # The primitives of the compiled data path: the only code that uses pointers.
 #
-# compile_data_path.py builds the methods of each struct layout from them. It also replaces a few calls by the
+# tools/compile_data_path.py builds the methods of each struct layout from them. It also replaces a few calls by the
 # functions at the end. So the interpreted form of a primitive is a function of Python's library, or of a dependency.
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer

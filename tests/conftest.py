@@ -16,13 +16,13 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from ottla.common import compiled
+from tests import durations
+from tests.helpers import timeouts
+from tests.helpers.examples import NIGHTLY
+from tests.helpers.forms import select_form
+from tests.helpers.tiers import is_smoke_test, tiers_of
 
-from . import durations, timeouts
-from .examples import NIGHTLY
-from .forms import select_form
-from .tiers import is_smoke_test, tiers_of
-
-pytest_plugins = ["tests.delayed_metadata"]
+pytest_plugins = ["tests.helpers.delayed_metadata"]
 select_form()  # before anything imports the data path
 for _variable in (
     "REQUIRE_ALL",

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 import ottla.client as ottla
 from ottla.client import ConsumerRecord
-from tests.polling import until
+from tests.helpers.polling import until
 
 Row = tuple[int, int, int, bytes | None, bytes | None, tuple[tuple[str, bytes | None], ...]]
 """Partition, offset, timestamp, key, value and headers."""

@@ -65,7 +65,7 @@ async def test_no_group_has_read_more_than_the_backup_has(
     assert offsets == {("billing", "orders", 0): log.end - 1}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @limited
 async def test_a_transaction_is_in_all_its_partitions_or_in_none(
     client: ottla.Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -138,7 +138,7 @@ async def test_a_topic_may_be_deleted_meanwhile(
     assert "orders was deleted meanwhile" in capsys.readouterr().err
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("times", [1, create.ATTEMPTS])
 @pytest.mark.parametrize("is_new_topic", [False, True])
 @limited

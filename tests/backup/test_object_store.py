@@ -108,7 +108,7 @@ def network(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[BadNetwork, str]]
         server.stop()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_cluster_comes_back_from_an_object_store(
     network: tuple[BadNetwork, str], capsys: pytest.CaptureFixture[str]
 ) -> None:

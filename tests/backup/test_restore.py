@@ -114,7 +114,7 @@ def test_records_offsets_and_groups_are_as_before(backup: tuple[Path, LocalClust
         assert (code, "OTTLA-TOPIC-ALREADY-EXISTS: there is a topic bills already" in err) == (1, True)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_beside_the_topics_that_there_are(backup: tuple[Path, LocalCluster], shell: Shell) -> None:
     directory, old = backup
     assert shell(old, "backup restore DIR --topic orders|empty --as old. -c retention.ms=7d", DIR=directory)[0] == 0
@@ -142,7 +142,7 @@ class Stopped(Exception):
     """Somebody has pressed Ctrl-C."""
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_interrupted_restore_continues(
     backup: tuple[Path, LocalCluster], shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -188,7 +188,7 @@ def test_an_interrupted_restore_continues(
             assert client.admin.describe_topic("bills").configs == {}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_finished_restore_is_finished_once(
     backup: tuple[Path, LocalCluster], shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -213,7 +213,7 @@ def test_a_finished_restore_is_finished_once(
             assert all("restore.backup" not in topic.configs for topic in client.admin.list_topics())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @limited
 async def test_a_topic_takes_no_records_before_all_its_replicas_are_whole(
     backup: tuple[Path, LocalCluster], shell: Shell, monkeypatch: pytest.MonkeyPatch
@@ -258,7 +258,7 @@ def replace_by_link(path: Path) -> None:
     path.symlink_to(path.with_suffix(".moved"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("spoil", "said"),
     [
@@ -324,7 +324,7 @@ def test_old_nodes_and_clients_are_refused(backup: tuple[Path, LocalCluster], sh
         assert asyncio.run(ask()) is ErrorCode.UNKNOWN_TOPIC_ID
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_restore_reports_what_differs_in_the_new_cluster(shell: Shell, tmp_path: Path) -> None:
     """It has fewer machines than replicas although it has two nodes, and it is open."""
     secret = tmp_path / "cluster.key"

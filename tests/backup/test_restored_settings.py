@@ -155,7 +155,7 @@ def attempts(client, group: str) -> str:
     return next(entry.value for entry in client.admin.group_config(group) if entry.name == "share.delivery.count.limit")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_whole_restore_leaves_the_topics_users_and_groups_of_the_cluster(backup, tmp_path, monkeypatch) -> None:
     secret = tmp_path / "cluster.key"
     secret.write_text("0123456789abcdef" * 2)

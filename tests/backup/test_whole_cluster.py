@@ -62,7 +62,7 @@ async def prepare(servers: LocalCluster) -> None:
             await client.admin.undrain_node(node)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_everything_is_there_again(servers: LocalCluster, key: Path, tmp_path: Path) -> None:
     async with asyncio.timeout(SECONDS_MAX):
         await prepare(servers)

@@ -33,7 +33,7 @@ from typing import Any, NamedTuple, Protocol
 import ottla.client as ottla
 from ottla.client.errors import BufferFull
 from ottla.common.compiled import IS_COMPILED
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 from tests.processes.harness import NODE_COMMAND, Cluster
 
 PARTITIONS = 6

@@ -27,7 +27,7 @@ from multiprocessing import get_context
 from pathlib import Path
 
 from ottla.client.client import Client, connect
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 from tests.processes.harness import Cluster, NodeProcess, ottla
 
 WRITE_S = 6.0

@@ -51,7 +51,7 @@ from tests.benchmarks.lockstep_client import (
     Records,
     Topic,
 )
-from tests.certificates import SECRET, trusting
+from tests.helpers.certificates import SECRET, trusting
 from tests.processes.harness import NODE_COMMAND, Cluster
 
 USER, SUPER_USER, PASSWORD = "load", "admin", "password"

@@ -20,7 +20,7 @@ from pathlib import Path
 import uvloop
 
 from ottla.broker.settings import Settings
-from tests.certificates import node_files
+from tests.helpers.certificates import node_files
 from tests.processes.crowd import KINDS, prepared, reset_peak, status_bytes
 from tests.processes.harness import Cluster, with_file_limit
 

@@ -41,8 +41,8 @@ from ottla.protocol.mirror_state import Cut
 from tests.compatibility.__main__ import CACHE
 from tests.compatibility.oracle import ApacheKafka
 from tests.connect.connectors.kafka.foreign_cluster import ALONE
-from tests.polling import until, wait_until
-from tests.ports import free_ports
+from tests.helpers.polling import until, wait_until
+from tests.helpers.ports import free_ports
 from tests.processes.harness import Cluster, cpu_seconds_of, rss_bytes_of
 
 OTTLA = (sys.executable, "-m", "ottla.cli.main")

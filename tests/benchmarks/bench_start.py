@@ -18,7 +18,7 @@ from pathlib import Path
 
 from ottla.client.client import connect
 from ottla.client.testing import cluster
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 from tests.processes.harness import Cluster
 
 OTTLA = (sys.executable, "-m", "ottla.cli.main")

@@ -25,7 +25,7 @@ import time
 from pathlib import Path
 
 from ottla.client.client import Client, connect
-from tests.polling import until
+from tests.helpers.polling import until
 from tests.processes.harness import Cluster
 
 RECORD_BYTES, WINDOW, ROUND_MB = 100_000, 200, 500

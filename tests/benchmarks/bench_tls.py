@@ -22,7 +22,7 @@ from ottla.client.cluster.login import Credentials, Login
 from ottla.client.cluster.tls import tls_context
 from tests.benchmarks.bench_cluster import Figures, OttlaLoad, OttlaServers, make_batch, remove_topic, throughput
 from tests.broker.kafka.kio_bytes import frame_of, on_the_wire, request_class
-from tests.certificates import SECRET
+from tests.helpers.certificates import SECRET
 from tests.processes.harness import Cluster
 
 USER, PASSWORD = "bench", "password"

@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 from typing import cast
 
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 from tests.processes.harness import cpu_seconds_of, rss_bytes_of
 
 STREAM = "bench"

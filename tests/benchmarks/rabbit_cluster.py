@@ -9,7 +9,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 QUEUE = "jobs"
 

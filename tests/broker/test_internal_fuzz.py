@@ -33,8 +33,8 @@ from ottla.raft.metadata.image_codec import decode_image, encode_image
 from ottla.raft.metadata.results import decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ottla.raft.peers.handshake import ClientHandshake, HandshakeRefused, PeerIdentity, ServerHandshake, StreamPurpose
+from tests.helpers.examples import examples
 
-from ..examples import examples
 from ..raft.lonely import Lonely
 from ..simulation.crashing_storage import SeededRandomSource
 from .internal_input import control_asks, deep, mutate, pickles, raft_message, valid_frames
@@ -252,7 +252,7 @@ def body_of(data: bytes) -> StreamReader:
     return reader
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_bootstrap_request_without_a_proof_learns_and_changes_nothing(
     nothing_is_made: Path, tmp_path: Path
 ) -> None:

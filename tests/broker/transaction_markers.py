@@ -1,7 +1,7 @@
 """Waits for the markers of transactions. A commit is answered once it is decided, before they are written."""
 
 from ottla.client import sync
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 WAIT_S = 45
 """Less than the transaction timeout of Kafka's clients, which would also end a transaction whose abort was lost."""

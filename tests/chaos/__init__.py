@@ -1,3 +1,3 @@
-from tests.forms import select_form
+from tests.helpers.forms import select_form
 
 select_form()

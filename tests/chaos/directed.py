@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.helpers.timeouts import is_timeout
 from tests.simulation.planted import BUGS
-from tests.timeouts import is_timeout
 
 ROOT = Path(__file__).parents[2]
 TIMEOUT_S = 300

@@ -19,7 +19,7 @@ CHEAPEST = (
 )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.quick_cases(bug=1)
 @pytest.mark.parametrize("bug", CHEAPEST)
 def test_a_planted_bug_is_caught_and_the_clean_build_passes_the_same_seed(bug: str) -> None:

@@ -290,7 +290,7 @@ DRY_RUNS = [
 """Commands in an order in which each finds its state, with the error that they end with."""
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_dry_run_ends_as_the_command_and_changes_nothing(ottla: Shell) -> None:
     for words, error in DRY_RUNS:
         before = error or ottla.state()

@@ -17,8 +17,7 @@ from ottla.client.errors import ConfigError, ConnectFailed, NotAuthorized, Ottla
 from ottla.client.version import VERSION
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.protocol.error_codes import ErrorCode
-
-from ..nobody import NOBODY
+from tests.helpers.nobody import NOBODY
 
 
 def test_version_and_help(capsys: pytest.CaptureFixture[str]) -> None:

@@ -68,7 +68,7 @@ def on_a_terminal(arguments: list[str], **streams: object) -> tuple[int, str]:
     return process.wait(30), shown.decode()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_file_is_sent_and_read_with_a_bar(ottla_cluster: LocalCluster, tmp_path: Path) -> None:
     servers = ["--servers", ",".join(ottla_cluster)]
     lines = tmp_path / "lines"

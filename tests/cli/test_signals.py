@@ -72,7 +72,7 @@ def _interrupted(arguments: list[str], loaded: str) -> None:
     assert "KeyboardInterrupt" not in output
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGINT])
 def test_a_member_that_is_ended_commits_and_leaves_its_group(
     servers: LocalCluster, number: signal.Signals, capfd: pytest.CaptureFixture[str]

@@ -67,7 +67,7 @@ def shown(ottla_cluster: LocalCluster, capsys: pytest.CaptureFixture[str]) -> Sh
     return show
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_commands_store_kafkas_plain_numbers(shown: Shown) -> None:
     shown("topic", "create", "t", "-c", "retention.ms=7d", "-c", "segment.bytes=1GiB")
     assert shown("topic", "show", "t", "-o", "json")["configs"] == {  # type: ignore[index]

@@ -13,8 +13,8 @@ from ottla.client import sync
 from ottla.client.testing import cluster
 from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
-from tests.nobody import NOBODY
-from tests.reference_pages import _internal_names
+from tests.helpers.nobody import NOBODY
+from tools.reference_pages import _internal_names
 
 FORMS = [90, 90.0, "90s", "1.5m", timedelta(seconds=90)]
 IS_DURATION = re.compile(r".*_s|max_wait|(?!timestamps?_|time_).*_ms").fullmatch

@@ -14,7 +14,7 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.transactions import EndTransactionRequest
 from tests.client.asked_coordinators import Asked, give_up_commit_soon
 from tests.client.time_limit import limited
-from tests.polling import until
+from tests.helpers.polling import until
 
 
 @pytest.fixture(scope="module")

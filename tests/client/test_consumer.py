@@ -18,8 +18,8 @@ from ottla.log.model import LeaderEpoch, Offset, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchRequest
 from tests.client.fake_broker import FakeCluster, Topic
+from tests.helpers.nobody import NOBODY
 
-from ..nobody import NOBODY
 from .consumers import SECONDS_MAX, fill
 
 

@@ -11,7 +11,7 @@ from packaging.requirements import Requirement
 
 from ottla.client.version import VERSION
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[2]
 
 

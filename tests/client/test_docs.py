@@ -63,7 +63,7 @@ def test_the_example_passes(code: str, tmp_path: Path) -> None:
     _run_tests(code, tmp_path)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("page", [page for page in PROGRAMS if page != "README.md"])
 def test_the_page_runs_after_the_readme(page: str, tmp_path: Path) -> None:
     """The cluster has only the topics, records and offsets that the examples before have made."""

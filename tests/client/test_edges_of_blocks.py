@@ -15,7 +15,7 @@ from ottla.client.cluster.tasks import despite_cancellation
 from ottla.client.consume import offsets
 from ottla.client.testing import cluster
 from tests.client.consumers import SECONDS_MAX, soon
-from tests.polling import until
+from tests.helpers.polling import until
 
 
 @pytest.fixture(scope="module")

@@ -12,9 +12,9 @@ from ottla.client.group.commits import CommitFailed
 from ottla.protocol.error_codes import ErrorCode
 from tests.client.consumers import fill
 from tests.client.fake_broker import FakeCluster
-from tests.polling import until
+from tests.helpers.nobody import NOBODY
+from tests.helpers.polling import until
 
-from ..nobody import NOBODY
 from .consumers import QUICK, SECONDS_MAX, in_group, soon, take
 
 

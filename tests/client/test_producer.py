@@ -26,9 +26,8 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.produce import InitProducerIdRequest, ProduceRequest
 from tests.client.fake_broker import FakeCluster
-from tests.polling import until
-
-from ..nobody import NOBODY
+from tests.helpers.nobody import NOBODY
+from tests.helpers.polling import until
 
 SECONDS_MAX = 120
 

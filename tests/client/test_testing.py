@@ -214,7 +214,7 @@ async def test_the_plugin_loads_nothing_before_it_is_asked() -> None:
     assert eval(out) == ["ottla", "ottla.client", "ottla.client.pytest_plugin", "ottla.common", "ottla.common.compiled"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_ended_cluster_leaves_nothing_behind() -> None:
     """A suite may make hundreds of them."""
     from ottla.broker.node import Node

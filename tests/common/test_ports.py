@@ -14,7 +14,7 @@ from ottla.client.testing import cluster
 from ottla.common import ports
 from ottla.common.ports import PORTS, PortReservation
 from tests import ports as shared
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 
 class Choices:

@@ -49,7 +49,7 @@ def _case_of(item: Any) -> dict[str, Any]:
 def _is_left_out(item: pytest.Item) -> bool:
     name = item.callspec.params.get("client") if hasattr(item, "callspec") else None
     other = name is not None and name != ALWAYS and not item.get_closest_marker("every_client")
-    return other or item.get_closest_marker("slow") is not None
+    return other or item.get_closest_marker("nightly") is not None
 
 
 @pytest.fixture(scope="session")

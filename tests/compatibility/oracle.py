@@ -6,7 +6,7 @@ import re
 import subprocess
 from pathlib import Path
 
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 from tests.processes.harness import STOP_TIMEOUT_S
 
 CLUSTER_ID = "b3R0bGEtY29tcGF0aWJpbA"

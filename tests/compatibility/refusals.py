@@ -23,8 +23,8 @@ from kio.schema.errors import ErrorCode
 from ottla.broker.kafka.versions import OF_LOGINS, SUPPORTED_VERSIONS, ApiKey
 from tests.broker.kafka.kio_bytes import frame_of, read_response, request_class, split_header
 from tests.broker.kafka.node import Raw
+from tests.helpers.ports import free_ports
 from tests.log.builders import batch
-from tests.ports import free_ports
 
 from .oracle import ApacheKafka
 

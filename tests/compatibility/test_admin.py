@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 from .records import not_offered_is_a_skip
 from .target import Target

@@ -11,14 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 from .conftest import note, start
 from .registry import APPS, installed
 from .target import Target
 from .worker import Sent, Worker
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.xdist_group("apps")]
+pytestmark = [pytest.mark.processes, pytest.mark.nightly, pytest.mark.xdist_group("apps")]
 HERE = Path(__file__).parent / "apps"
 READY = {"faust_app.py": "[^Worker]: Ready"}
 """Faust skips some of the records that arrive while it starts again, also with Apache Kafka. So wait for this line."""

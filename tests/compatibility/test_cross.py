@@ -17,7 +17,7 @@ from .table import failed_with_kafka, name_of
 from .target import OurTarget, Target
 from .worker import ClientFailed, Got, NotOffered, Sent, Worker, encode
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = [pytest.mark.processes, pytest.mark.nightly]
 
 Places = list[tuple[int, int]]
 

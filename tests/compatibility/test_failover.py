@@ -8,7 +8,7 @@ import pytest
 from ottla.broker.kafka.versions import ApiKey
 from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 from .conftest import start
 from .records import TRIES, not_offered_is_a_skip
@@ -81,7 +81,7 @@ def write(target: Target, topic: str, values: list[bytes]) -> None:
     assert producer.flush(60) == 0
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @not_offered_is_a_skip
 def test_a_group_continues_when_its_coordinator_and_leader_die(client: Worker, target: Target) -> None:
     group = target.name("g")

@@ -10,7 +10,7 @@ from .records import not_offered_is_a_skip
 from .target import SOON_FORGOTTEN_MS, Target, running
 from .worker import NotOffered, Sent, Worker
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = [pytest.mark.processes, pytest.mark.nightly]
 
 
 @pytest.fixture(scope="module")

@@ -117,7 +117,7 @@ def test_members_assignments_and_lag(servers, group, capsys, monkeypatch):
         assert re.search(row, printed, re.MULTILINE), printed
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.skipif(TOOLS is None, reason="Kafka's command line tools are not installed")
 def test_kafkas_tool_shows_the_same(servers):
     with running(servers, "judged", MEMBERS["librdkafka"]), sync.connect(servers) as client:

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.processes
 
 WAYS = [
     ("classic", "range"),
-    pytest.param("classic", "roundrobin", marks=pytest.mark.slow),
+    pytest.param("classic", "roundrobin", marks=pytest.mark.nightly),
     ("classic", "cooperative-sticky"),
     ("consumer", "uniform"),
 ]
@@ -138,7 +138,7 @@ def test_a_group_is_listed_described_and_deleted(client: Worker, target: Target)
     assert group not in client.admin("groups")
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @not_offered_is_a_skip
 def test_a_group_is_reset_by_a_negative_commit(client: Worker, target: Target) -> None:
     """kafkajs's ``resetOffsets`` commits -1 for the latest offset and -2 for the earliest."""
@@ -154,7 +154,7 @@ def test_a_group_is_reset_by_a_negative_commit(client: Worker, target: Target) -
         assert client.admin("reset_offsets", group=group, topic=topic, earliest=True) == {"0": -2, "1": -2}
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @not_offered_is_a_skip
 def test_a_group_commits_by_itself(client: Worker, target: Target) -> None:
     topic, group = target.topic(partitions=3), target.name("g")
@@ -168,7 +168,7 @@ def test_a_group_commits_by_itself(client: Worker, target: Target) -> None:
     client.do("leave", member="b")
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("assignor", ["range", "roundrobin", "cooperative-sticky"])
 @not_offered_is_a_skip
 def test_members_that_commit_by_themselves_share(client: Worker, target: Target, assignor: str) -> None:
@@ -186,7 +186,7 @@ def test_members_that_commit_by_themselves_share(client: Worker, target: Target,
     client.do("leave", member="b")
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("later", [False, True])
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
 @not_offered_is_a_skip
@@ -209,7 +209,7 @@ def test_a_pattern_stands_for_the_topics_that_it_matches(
     assert found == names[: 1 + later]
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("first", ["classic", "consumer"])
 @not_offered_is_a_skip
 def test_members_of_both_protocols_share_and_take_over(client: Worker, target: Target, first: str) -> None:

@@ -5,14 +5,14 @@ import pytest
 
 from ottla.broker.coordinator.transaction import hanging
 from ottla.client import sync
-from tests.inside_node import one_node
+from tests.helpers.inside_node import one_node
 
 from .kafka_tools import run_tool
 from .registry import TOOLS
 
 pytestmark = [
     pytest.mark.processes,
-    pytest.mark.slow,
+    pytest.mark.nightly,
     pytest.mark.skipif(TOOLS is None, reason="Kafka's command line tools are not installed"),
 ]
 

@@ -9,7 +9,7 @@ from .records import not_offered_is_a_skip
 from .target import Target, running
 from .worker import Worker
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = [pytest.mark.processes, pytest.mark.nightly]
 
 
 @pytest.fixture(scope="module")

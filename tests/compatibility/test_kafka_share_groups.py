@@ -15,7 +15,7 @@ from ottla.client.testing import cluster
 from tests.broker.kafka.node import Raw
 from tests.broker.kafka.share_member import heartbeat
 from tests.broker.kafka.streams_member import ask_coordinator
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 from .registry import SHORT_LIVED_JAVA
 

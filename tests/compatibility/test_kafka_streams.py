@@ -23,7 +23,7 @@ from .target import Target, running
 
 pytestmark = [
     pytest.mark.processes,
-    pytest.mark.slow,
+    pytest.mark.nightly,
     pytest.mark.xdist_group("streams"),
     pytest.mark.skipif(WORD_COUNT is None, reason="Kafka Streams is not installed"),
 ]

@@ -21,7 +21,7 @@ from .topic_configs import kafka_topic_configs
 
 pytestmark = [
     pytest.mark.processes,
-    pytest.mark.slow,
+    pytest.mark.nightly,
     pytest.mark.skipif(TOOLS is None, reason="Kafka's command line tools are not installed"),
 ]
 Tool = Callable[..., str]

@@ -23,7 +23,7 @@ from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.raft.metadata.security.commands import AddToken
 from tests.broker.security.issuer import Issuer
-from tests.certificates import node_files, trusting
+from tests.helpers.certificates import node_files, trusting
 
 from .registry import SHORT_LIVED_JAVA
 
@@ -309,7 +309,9 @@ sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginMo
 @pytest.mark.real_system
 @pytest.mark.skipif(not shutil.which("java"), reason="java is not installed")
 @pytest.mark.skipif(not JARS or not Path(JARS).is_dir(), reason="OTTLA_KAFKA_JARS names no directory of Kafka's jars")
-@pytest.mark.parametrize("tls", [pytest.param(False, marks=pytest.mark.slow, id="plain"), pytest.param(True, id="tls")])
+@pytest.mark.parametrize(
+    "tls", [pytest.param(False, marks=pytest.mark.nightly, id="plain"), pytest.param(True, id="tls")]
+)
 def test_the_java_client_logs_in_and_reports_a_failure(ca: str, issuer: Issuer, tls: bool) -> None:
     """Sessions are short, so that the client must log in again."""
     program = str(Path(__file__).with_name("KafkaLogin.java"))

@@ -11,7 +11,7 @@ from ottla.client.testing import LocalCluster, cluster
 from .kafka_tools import run_tool
 from .registry import TOOLS
 
-pytestmark = [pytest.mark.slow, pytest.mark.processes]
+pytestmark = [pytest.mark.nightly, pytest.mark.processes]
 
 
 @pytest.fixture(scope="module")
@@ -20,7 +20,7 @@ def servers() -> Iterator[LocalCluster]:
         yield running
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.skipif(TOOLS is None, reason="Kafka's tools are not here")
 @pytest.mark.parametrize(
     ("entity", "config", "found"),

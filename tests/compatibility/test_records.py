@@ -29,7 +29,7 @@ def test_produce_and_consume_with_every_codec(client: Worker, target: Target, co
     assert codec in codecs_of(target.servers, topic, partitions=2)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @not_offered_is_a_skip
 def test_low_level_interfaces_write_and_read(client: Worker, target: Target) -> None:
     """kafka-go's Conn writes a batch's last timestamp as its largest, and its Client fetches with session id -1."""
@@ -85,7 +85,7 @@ def test_a_topic_that_is_missing_is_made_by_producing_to_it(client: Worker, targ
     assert [record.value for record in client.consume(topic, 1)] == [b"first"]
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @not_offered_is_a_skip
 def test_who_reads_what_is_committed_reads_all_that_is_no_transaction(client: Worker, target: Target) -> None:
     topic = target.topic(partitions=1)
@@ -99,7 +99,7 @@ FRAME = 72
 """The bytes of a batch with one record without key and headers, except for its value of about a million bytes."""
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @not_offered_is_a_skip
 def test_a_batch_may_be_as_large_as_the_topic_allows(client: Worker, target: Target) -> None:
     topic = target.topic(partitions=1, max_message_bytes=1_048_588)
@@ -111,7 +111,7 @@ def test_a_batch_may_be_as_large_as_the_topic_allows(client: Worker, target: Tar
     assert [record.value for record in client.consume(topic, 1)] == [largest.value]
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @not_offered_is_a_skip
 def test_records_larger_than_what_a_consumer_asks_for_are_read(client: Worker, target: Target) -> None:
     topic = target.topic(partitions=1, max_message_bytes=8_000_000)

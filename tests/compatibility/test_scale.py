@@ -10,7 +10,7 @@ from .records import not_offered_is_a_skip
 from .target import Target
 from .worker import Sent, Worker
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = [pytest.mark.processes, pytest.mark.nightly]
 PARTITIONS = 1_000
 
 

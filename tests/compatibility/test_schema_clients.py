@@ -25,7 +25,7 @@ OBJECT = {"type": "object", "properties": {"number": {"type": "integer"}, "item"
 MESSAGE = 'syntax = "proto3"; message Order { int32 number = 1; string item = 2; }'
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.nightly,
     pytest.mark.skipif(CLIENT is None or not (CLIENT / PACKAGE).is_dir(), reason="the client is not installed"),
 ]
 

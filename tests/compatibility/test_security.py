@@ -108,7 +108,7 @@ def test_librdkafka_manages_users(servers: LocalCluster, admin: AdminClient) -> 
     assert admin.describe_user_scram_credentials().result(30) == {}
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.skipif(TOOLS is None, reason="Kafka's command line tools are not installed")
 def test_kafkas_tools_manage_both(servers: LocalCluster) -> None:
     who = ("--allow-principal", "User:t")

@@ -59,7 +59,7 @@ def test_offsets_count_with_the_records(client: Worker, target: Target) -> None:
     assert committed(client, copy, 4) == [b"one", b"two", b"three", b"last"]
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @not_offered_is_a_skip
 def test_transactions_continue_when_their_coordinator_dies(client: Worker, target: Target) -> None:
     topic, name = target.topic(partitions=1), target.name("id")

@@ -20,7 +20,7 @@ from pyiceberg.exceptions import CommitFailedException, CommitStateUnknownExcept
 from ottla.connect.configuration import check_connector
 from ottla.connect.connectors.iceberg import data_files
 from ottla.connect.run import run
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 KILLS = ("kill after", "kill before", "kill later")
 TIMEOUT_S = 180

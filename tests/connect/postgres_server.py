@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 
 def binaries() -> Path | None:

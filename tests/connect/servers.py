@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 
 @contextmanager

@@ -12,7 +12,7 @@ import pytest
 from ottla.cli.main import run as command
 from ottla.client import Client, OttlaError, connect, sync
 from ottla.client.testing import LocalCluster, cluster
-from tests.polling import until
+from tests.helpers.polling import until
 
 
 class Shared:

@@ -45,7 +45,7 @@ from ottla.streams import App
 from ottla.streams.tools.dead_letters import retry
 from ottla.streams.tools.reset import reset
 from tests.connect.teams import Shared, in_background, shared_cluster
-from tests.polling import until
+from tests.helpers.polling import until
 
 
 @pytest.fixture(scope="module")

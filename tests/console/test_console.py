@@ -152,7 +152,7 @@ def test_a_record_that_is_sent_again_unedited_has_the_same_bytes(
 @pytest.mark.parametrize(
     ("name", "text", "edited"), [("crlf", b"a\r\nb", b"a\r\nb\r\nc"), ("mixed", b"a\r\nb\rb", b"a\nb\nb\nc")]
 )
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_edit_keeps_crlf_or_says_that_it_does_not(
     page: Page, servers: LocalCluster, name: str, text: bytes, edited: bytes
 ) -> None:

@@ -23,7 +23,7 @@ from typing import Any
 
 import yaml
 
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 from .isolation import WAIT_S, Mount, connect, in_network, in_root, is_running, shell, spawn, terminate
 

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 CLONE = Path(__file__).resolve().parents[2]
 CODE = [

@@ -33,7 +33,7 @@ def type_under_load(host: Host, *scripts: str) -> None:
             host.type(script)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_the_procedures_lose_nothing(host: Host) -> None:
     page = install(host)
     host.type("ottla config set leader.replication.throttled.rate=50000")
@@ -41,7 +41,7 @@ def test_the_procedures_lose_nothing(host: Host) -> None:
     type_under_load(host, "".join(page.pop("Scale up and down")), *map("".join, page.values()))
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_changed_secret_is_refused_and_the_cluster_survives_a_reboot(host: Host) -> None:
     page = install(host)
     host.type(page["Upgrade"][0].splitlines(keepends=True)[0])  # defines roll
@@ -54,7 +54,7 @@ def test_a_changed_secret_is_refused_and_the_cluster_survives_a_reboot(host: Hos
     host.check_records()
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_the_cluster_recovers_from_two_lost_volumes(host: Host) -> None:
     page = install(host)
     host.type("for node in b c; do docker compose rm --stop --force $node; docker volume rm ottla_data-$node; done")

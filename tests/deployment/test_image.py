@@ -26,7 +26,7 @@ def test_the_build_fails_without_the_compiled_data_path() -> None:
 
 @pytest.mark.parametrize(
     "form",
-    [pytest.param("interpreted", marks=pytest.mark.real_system), pytest.param("compiled", marks=pytest.mark.slow)],
+    [pytest.param("interpreted", marks=pytest.mark.real_system), pytest.param("compiled", marks=pytest.mark.nightly)],
 )
 def test_the_image_runs_unprivileged_with_a_read_only_root(form: str, host: Host) -> None:
     build(host.state, form)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ottla.cli.generate.systemd import UNIT, settings_of
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 from .host import Host, blocks
 from .isolation import WAIT_S
@@ -84,7 +84,7 @@ def change_secret(host: Host, create: str, *rounds: str) -> None:
         assert type_on(host, name, "ottla cert ca").count("BEGIN CERTIFICATE") == 1
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_the_commands_of_the_page_work(host: Host) -> None:
     page = blocks("service.md") | blocks("three-machines.md")
     grow(host, page)
@@ -101,7 +101,7 @@ def test_the_commands_of_the_page_work(host: Host) -> None:
     assert page.keys() == {"Change the secret"}
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_the_old_secret_is_refused_after_its_change(host: Host) -> None:
     page = blocks("service.md")
     grow(host, page)

@@ -44,7 +44,7 @@ def sanitized_build() -> Iterator[dict[str, str]]:
         for marker in ROOT.glob("*/py.typed"):
             left_out = shutil.ignore_patterns("_extensions", "__pycache__")
             shutil.copytree(marker.parent, copy / marker.parent.name, ignore=left_out)
-        script = shutil.copy(ROOT / "compile_data_path.py", copy)
+        script = shutil.copytree(ROOT / "tools", copy / "tools") / "compile_data_path.py"
         # Without optimization it builds several times faster, and no access is optimized away.
         flags = f"{os.environ.get('CFLAGS', '')} -O0 -fsanitize=address -fno-omit-frame-pointer -g1"
         if subprocess.run([sys.executable, script], env=os.environ | {"CFLAGS": flags}, check=False).returncode:

@@ -14,7 +14,7 @@ def test_both_forms_have_the_same_outcomes() -> None:
         assert kinds["returned"] >= 20, f"{name} refuses nearly all of its inputs: {kinds}"
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_address_sanitizer_finds_no_invalid_access() -> None:
     if asan_library() is None or importlib.util.find_spec("Cython") is None:
         pytest.skip("Cython or a C compiler with AddressSanitizer is not installed")

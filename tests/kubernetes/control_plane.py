@@ -9,7 +9,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 from .network import GATEWAY, SERVICES, run
 

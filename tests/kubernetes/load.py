@@ -9,7 +9,7 @@ from pathlib import Path
 import confluent_kafka
 
 import ottla.client.sync as ottla
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 from .control_plane import NAMESPACE, WAIT_S
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from ottla.client.version import VERSION
 from ottla.raft.peers.feature_levels import KNOWN
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 from .control_plane import NAMESPACE, ROOT, WAIT_S, ControlPlane
 from .kubelet import MACHINES, Kubelet

@@ -16,9 +16,9 @@ from .control_plane import ROOT
     "steps",
     [
         "secure evict",
-        pytest.param("manifest secure", marks=pytest.mark.slow),
-        pytest.param("scale secret monitor recover reinstall", marks=pytest.mark.slow),  # founded secured
-        pytest.param("all", marks=pytest.mark.slow),
+        pytest.param("manifest secure", marks=pytest.mark.nightly),
+        pytest.param("scale secret monitor recover reinstall", marks=pytest.mark.nightly),  # founded secured
+        pytest.param("all", marks=pytest.mark.nightly),
     ],
 )
 def test_the_procedures_lose_no_acknowledged_record(steps: str, tmp_path: Path) -> None:

@@ -134,7 +134,7 @@ def check_not_dropped(log: PartitionLog, good: RecordBatch) -> None:
             raise AssertionError(f"{found.base_offset} for {good.base_offset}")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @given(st.data())
 @settings(max_examples=150)
 def test_any_bytes_in_any_file(data: st.DataObject) -> None:

@@ -114,7 +114,7 @@ def test_a_good_log_is_good() -> None:
 FILES = [name for name in a_log().listdir(DIRECTORY) if name.endswith((".log", ".index", ".timeindex", ".snapshot"))]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @settings(max_examples=400, deadline=None, derandomize=True)
 @given(st.sampled_from(FILES), st.integers(0, 10**6), st.integers(1, 255))
 def test_any_changed_byte_is_found(name: str, place: int, mask: int) -> None:

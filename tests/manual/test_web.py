@@ -4,7 +4,7 @@ import pytest
 
 from ottla.client.testing import cluster
 from tests.connect.postgres_server import server
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 from .pages import COMMAND, ROOT, Reader, blocks_of
 

@@ -10,7 +10,7 @@ from ottla.client.mirrors import MirrorReport, describe_mirrors, read_state
 from ottla.mirror import process
 from ottla.mirror.groups import _committed
 from ottla.mirror.settings import MirrorSettings
-from tests.polling import until
+from tests.helpers.polling import until
 from tests.simulation.signals import check
 from tests.simulation.world import CLIENT, SimulatedCluster, Violation
 

@@ -22,8 +22,8 @@ from ottla.mirror.way_back import _commit
 from ottla.protocol.mirror_state import GroupPosition
 from tests.compatibility.oracle import ApacheKafka
 from tests.connect.connectors.kafka.foreign_cluster import ALONE, confluent
-from tests.polling import until
-from tests.ports import free_ports
+from tests.helpers.polling import until
+from tests.helpers.ports import free_ports
 from tests.processes.harness import ottla
 
 pytestmark = pytest.mark.real_system

@@ -211,7 +211,7 @@ def test_a_schema_of_a_drill_is_named_when_its_id_collides() -> None:
     two_sites(story)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_permanently_deleted_schema_is_named_and_a_removed_setting_follows() -> None:
     async def story(s: Sites) -> None:
         await s.a.admin.create_topic("t", 1)

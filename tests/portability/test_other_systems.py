@@ -12,7 +12,7 @@ from kafka import KafkaConsumer, TopicPartition
 
 from ottla.cli.cluster.dev_state import require_state
 from ottla.client.testing import cluster
-from tests.ports import dev_port_options
+from tests.helpers.ports import dev_port_options
 
 pytestmark = [pytest.mark.processes, pytest.mark.skipif(not shutil.which("ps"), reason="needs ps")]
 
@@ -44,7 +44,7 @@ def read_as_kafka_client(address: str, count: int) -> list[str]:
         consumer.close()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_development_cluster_serves_both_protocols_and_survives_a_kill(tmp_path: Path) -> None:
     data = ("--data", str(tmp_path))
     values = [os.urandom(50_000).hex() for _ in range(40)]  # more than a socket takes at once
@@ -88,7 +88,7 @@ def round_trip(servers):
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_fixture_starts_a_cluster(tmp_path: Path) -> None:
     (tmp_path / "test_user.py").write_text(f"{ROUND_TRIP}\ndef test_it(ottla_cluster): round_trip(ottla_cluster)\n")
     pytest_alone = ("-m", "pytest", "-q", "-p", "ottla.client.pytest_plugin")

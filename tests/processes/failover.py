@@ -15,7 +15,7 @@ import time
 from pathlib import Path
 
 from ottla.client.client import connect
-from tests.polling import until
+from tests.helpers.polling import until
 
 from .harness import Cluster
 from .load import Load, LoadReport, verify

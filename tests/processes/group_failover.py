@@ -18,7 +18,7 @@ from pathlib import Path
 from ottla.client.client import Client, connect
 from ottla.client.cluster.coordinator import GroupCoordinatorClient
 from ottla.client.group_consumer import GroupConsumer
-from tests.polling import until
+from tests.helpers.polling import until
 
 from .failover import make_topic, until_in_sync
 from .harness import Cluster, NodeProcess

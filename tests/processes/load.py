@@ -15,7 +15,7 @@ from typing import Any
 from ottla.client.client import Client, connect
 from ottla.client.consumer import ConsumerRecord
 from ottla.client.errors import OttlaError
-from tests.polling import until
+from tests.helpers.polling import until
 
 PIPELINE = 32
 

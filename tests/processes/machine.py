@@ -5,7 +5,7 @@ import os
 import signal
 from pathlib import Path
 
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 from .harness import NodeProcess, cpu_seconds_of
 

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 import aiohttp
 
 from ottla.client.client import Client, connect
-from tests.polling import until
+from tests.helpers.polling import until
 
 from .harness import NodeProcess
 

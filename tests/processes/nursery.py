@@ -140,7 +140,7 @@ def _main() -> None:
 
     import_module("ottla.broker.main")
     if os.environ.get("TESTS_DELAY_METADATA"):
-        import_module("tests.delayed_metadata").install()
+        import_module("tests.helpers.delayed_metadata").install()
     make_app()
     gc.freeze()
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # for nodes, the tests decide about Ctrl-C

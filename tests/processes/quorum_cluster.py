@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 WAIT_S = 60.0
 """Only a hang lasts so long."""

@@ -19,7 +19,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.polling import until
+from tests.helpers.polling import until
 
 from .quorum_cluster import QuorumCluster, Voter
 

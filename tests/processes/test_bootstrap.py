@@ -7,8 +7,8 @@ import shutil
 import pytest
 
 from ottla.client.client import connect
-from tests.polling import until
-from tests.ports import free_ports
+from tests.helpers.polling import until
+from tests.helpers.ports import free_ports
 
 from .harness import Cluster, NodeProcess
 from .node_checks import TIMEOUT_S, refusal, started, writes_and_reads
@@ -113,7 +113,7 @@ async def test_a_voter_with_another_list_is_refused(cluster):
     await writes_and_reads(cluster.servers, "after")
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 async def test_a_cluster_is_found_again_after_all_its_addresses_have_changed(cluster, tmp_path):
     """The new addresses are in --join. A fourth node, an observer, finds the voters there, too."""
     ports = free_ports(6)

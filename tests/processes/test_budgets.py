@@ -12,8 +12,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from ottla.client.client import connect
 from ottla.client.errors import OttlaError
-from tests.certificates import node_files, trusting
-from tests.polling import until
+from tests.helpers.certificates import node_files, trusting
+from tests.helpers.polling import until
 
 from .crowd import KINDS, SINK, kafka_request, prepared, read_kafka, reset_peak, status_bytes
 from .harness import Cluster, is_ready, ottla, with_file_limit
@@ -25,7 +25,7 @@ MB = 1 << 20
 TIME_S = 240
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_crowd_of_slow_and_fast_clients_stays_within_the_budget(tmp_path) -> None:
     budget = 96 * MB
     certificate, _, ca = node_files(tmp_path)
@@ -58,7 +58,7 @@ async def test_a_crowd_of_slow_and_fast_clients_stays_within_the_budget(tmp_path
         node.assert_no_logged_error()
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 async def test_a_node_rejoins_a_leader_whose_files_a_crowd_has_taken(tmp_path) -> None:
     certificate, _, ca = node_files(tmp_path)
     cluster = Cluster(tmp_path, 3, "--set", f"tls.cert={certificate}", "--set", f"tls.ca={ca}", kafka=True)
@@ -81,7 +81,7 @@ async def test_a_node_rejoins_a_leader_whose_files_a_crowd_has_taken(tmp_path) -
         node.assert_no_logged_error()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_clients_and_partitions_beyond_the_limit_of_files_are_refused(tmp_path) -> None:
     cluster = Cluster(tmp_path, 1, kafka=True)
     cluster.node(1).command = with_file_limit(256)

@@ -16,7 +16,7 @@ from tests.upgrade.releases import PACKAGES, ROOT
 
 from .harness import Cluster, ottla
 
-pytestmark = [pytest.mark.processes, pytest.mark.long]
+pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
 NAME = "example.delay.ms"
 LOG_CONFIG = f"""

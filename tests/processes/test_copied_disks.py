@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 
 from ottla.client.client import Client, connect
-from tests.polling import freeze, until
-from tests.ports import free_ports
+from tests.helpers.polling import freeze, until
+from tests.helpers.ports import free_ports
 
 from .harness import Cluster, NodeProcess
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = [pytest.mark.processes, pytest.mark.nightly]
 
 
 async def follower_and_leader(cluster: Cluster, client: Client) -> tuple[NodeProcess, NodeProcess]:

@@ -11,7 +11,7 @@ from tests.simulation.damage.files import HARMS, REAL_KINDS, harmed, unknown_kin
 
 from .harness import Cluster, NodeProcess
 
-pytestmark = [pytest.mark.processes, pytest.mark.long]
+pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
 LOGIN = {"user": "admin", "password": "a long password"}
 

@@ -24,14 +24,14 @@ async def test_kill_nine_of_each_node_in_turn(cluster):
     assert not report.errors
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_rolling_restart_shows_no_client_error(cluster):
     report = await roll(cluster, "rolls", 1)
     await verify(cluster.servers, "rolls", report)
     assert not report.errors
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 async def test_kill_nine_of_all_nodes_at_once(cluster):
     """For each change, test_flush_kills.py does the same, with a topic of each flush policy."""
     report, _ = await kill_all(cluster, "all")

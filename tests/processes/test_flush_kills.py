@@ -11,7 +11,7 @@ from .flush_kills import cluster_quarantined, kill_all
 from .harness import Cluster
 from .load import verify
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.nightly
 
 
 @pytest.mark.quick_cases(kills=1)

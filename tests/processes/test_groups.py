@@ -32,7 +32,7 @@ def get(node: NodeProcess, path: str) -> dict:
         return json.load(response)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_group_is_set_shown_kept_and_removed(tmp_path: Path) -> None:
     async with Cluster(tmp_path, 1) as cluster:
         node = cluster.node(1)

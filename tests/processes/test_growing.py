@@ -6,7 +6,7 @@ import shutil
 import pytest
 
 from ottla.client.client import Client, connect
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 from .harness import Cluster, NodeProcess
 from .node_checks import started, until_voters

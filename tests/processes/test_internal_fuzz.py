@@ -15,7 +15,7 @@ from ottla.common.randomness import SystemRandomSource
 from ottla.raft.consensus.codec import RequestVote, encode
 from ottla.raft.membership.bootstrap import PROOF_HEADER
 from ottla.raft.peers.handshake import ClientHandshake, PeerIdentity, introduce
-from tests.polling import until
+from tests.helpers.polling import until
 
 from ..broker.internal_input import mutate, pickles, raft_message, valid_frames
 from .harness import Cluster, NodeProcess

@@ -26,7 +26,7 @@ async def leaders(client: Client, topic: str) -> Counter[int | None]:
     return Counter(partition.leader for partition in found.partitions)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_node_gets_a_second_process_and_gives_it_up(tmp_path: Path) -> None:
     machine = Machine(tmp_path / "m", 1)
     async with started(machine):

@@ -32,8 +32,8 @@ async def until_logged(node: NodeProcess, event: str, count: int = 1) -> None:
             await asyncio.sleep(0.05)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("kind", ["directory", pytest.param("bucket", marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["directory", pytest.param("bucket", marks=pytest.mark.nightly)])
 async def test_a_new_cluster_is_restored_from_the_periodic_backup(
     kind: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -94,7 +94,7 @@ def log_in_everywhere(node: NodeProcess) -> tuple[str, str]:
     return token, session_token(node.address)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_no_secret_is_written_anywhere(tmp_path: Path) -> None:
     secret, password = tmp_path / "cluster.key", tmp_path / "password"
     secret.write_text(SECRET)
@@ -122,7 +122,7 @@ async def test_no_secret_is_written_anywhere(tmp_path: Path) -> None:
             assert not any(trace in data for trace in traces(each)), f"secret {number} is in {place}"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_node_does_not_start_if_others_can_read_the_secret(tmp_path: Path) -> None:
     secret, password = tmp_path / "cluster.key", tmp_path / "password"
     secret.write_text(SECRET)

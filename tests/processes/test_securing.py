@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from ottla.cli.cluster.dev_nodes import DevNodes, write_secret
 from ottla.cli.cluster.dev_state import new_state, write_state
 from ottla.client import sync
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 pytestmark = pytest.mark.processes
 

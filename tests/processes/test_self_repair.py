@@ -8,7 +8,7 @@ from itertools import pairwise
 import pytest
 
 from ottla.client.client import Client, connect
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 from .harness import NodeProcess
 from .load import Load, verify
@@ -42,7 +42,7 @@ async def until_all_write(load: Load) -> None:
         await asyncio.sleep(0.05)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize(("first", "second"), [(0, 1), (1, 0), (2, 1)])
 async def test_an_empty_node_takes_over_and_a_second_loss_stops_no_writes(tmp_path, first: int, second: int) -> None:
     ports = free_ports(3)

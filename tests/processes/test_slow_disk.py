@@ -19,7 +19,7 @@ from .failover import make_topic, resumed, until_in_sync
 from .harness import Cluster, NodeProcess
 from .load import Load, verify
 
-pytestmark = [pytest.mark.slow, pytest.mark.processes]
+pytestmark = [pytest.mark.nightly, pytest.mark.processes]
 
 SYNC_S = "2"
 SLOW_SYNCS = 3

@@ -25,7 +25,7 @@ runpy.run_module("ottla.cli.main", run_name="__main__")
 """
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 async def test_three_nodes_share_a_directory(tmp_path: Path) -> None:
     async with Cluster(tmp_path, 3, "--remote", str(tmp_path / "store"), *SMALL, kafka=True) as cluster:
         await fill(cluster)
@@ -37,7 +37,7 @@ async def test_three_nodes_share_a_directory(tmp_path: Path) -> None:
         await asyncio.to_thread(check_with_librdkafka, cluster.kafka_servers)
 
 
-@pytest.mark.parametrize("server", ["moto", pytest.param("seaweedfs", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("server", ["moto", pytest.param("seaweedfs", marks=pytest.mark.nightly)])
 async def test_a_node_uses_a_bucket_and_shows_its_keys_nowhere(server: str, tmp_path: Path) -> None:
     with servers.moto() if server == "moto" else servers.seaweedfs(tmp_path) as endpoint:
         async with Cluster(tmp_path, 1, *bucket_at(endpoint, tmp_path), *SMALL) as cluster:

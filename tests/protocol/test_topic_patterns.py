@@ -27,7 +27,7 @@ def test_what_both_libraries_know_means_the_same_whole_names(pattern: str, topic
     assert matching(pattern, topics) == tuple(sorted(name for name in topics if re.fullmatch(pattern, name)))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @settings(max_examples=200, derandomize=True, database=None, deadline=None)
 @given(st.lists(st.tuples(patterns, names), max_size=12))
 def test_what_is_cached_from_one_image_to_the_next_equals_a_fresh_computation(

@@ -21,9 +21,9 @@ def test_all_bugs_are_caught_and_two_thirds_soon() -> None:
     assert 3 * sum(each.median <= QUICK_MEDIAN for each in caught.values()) >= 2 * len(BUGS)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.quick_cases(name=20)
-@pytest.mark.parametrize("name", [pytest.param(n, marks=[pytest.mark.slow] * (n in COSTLY)) for n in BUGS])
+@pytest.mark.parametrize("name", [pytest.param(n, marks=[pytest.mark.nightly] * (n in COSTLY)) for n in BUGS])
 def test_a_recorded_seed_fails_with_its_bug_and_holds_without(name: str) -> None:
     seeds = [recorded()[name].seed, *range(SEEDS)]  # a change of the product's timing may move the catch
     seed = next((seed for seed in seeds if failure_with(name, seed) is not None), None)
@@ -41,7 +41,7 @@ def test_histories_hold(history: Callable[[int], object], first: int) -> None:
         history(seed)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.parametrize("history", [live_through_restore, live_with_damage, live_with_quorum_roles])
 def test_histories_of_whole_nodes_hold(history: Callable[[int], object], seed: int) -> None:

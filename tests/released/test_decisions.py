@@ -26,7 +26,7 @@ def test_the_transcripts_of_a_release_are_unchanged(release: str) -> None:
     assert {path.name: transcript_digest(path) for path in TRANSCRIPTS if path.name in recorded} == recorded
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("release", LEVELS)
 def test_random_commands_are_decided_as_a_release_decided_them(release: str) -> None:
     digests = [digest_of_history(seed, LEVELS[release]) for seed in range(SEEDS)]

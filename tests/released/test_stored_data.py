@@ -98,9 +98,13 @@ def raise_to_the_newest_level(server: str, directory: Path) -> None:
 
 def cases() -> Iterator[object]:
     """CI has few cases. The programs from 6f1a666 on take much longer than the others."""
-    marks = {("aedb104", "killed"): (), ("6f1a666", "clean"): pytest.mark.slow, ("ec5eefca", "clean"): pytest.mark.slow}
+    marks = {
+        ("aedb104", "killed"): (),
+        ("6f1a666", "clean"): pytest.mark.nightly,
+        ("ec5eefca", "clean"): pytest.mark.nightly,
+    }
     for case in itertools.product(COMMITS, ("clean", "killed")):
-        yield pytest.param(*case, marks=marks.get(case, pytest.mark.long))
+        yield pytest.param(*case, marks=marks.get(case, pytest.mark.slow))
 
 
 @pytest.mark.parametrize(("commit", "stopped"), list(cases()))

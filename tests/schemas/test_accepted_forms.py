@@ -103,7 +103,7 @@ def test_a_version_stays_while_a_deleted_one_refers_to_it() -> None:
     assert registry.ask("GET", "/subjects/inner/versions?deleted=true") == [1, 2]
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_protobuf_as_java_writes_it() -> None:
     def file(content: str) -> SchemaText:
         return SchemaText(f'syntax = "proto3"; message M {{ {content} }}')

@@ -69,7 +69,7 @@ async def test_references_are_fetched_from_the_context_of_their_schema(node: Loc
     assert schemas.schema(schema_id).others == (("money", '{"title":"staging"}'),)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_copy_has_the_settings_of_contexts_and_names_the_modes(
     node: LocalCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:

@@ -1,7 +1,7 @@
 """The second port of a node, which has only the schema registry."""
 
 from ottla.client.testing import cluster
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 from .registry_requests import add, ask
 

@@ -24,7 +24,7 @@ from pydantic import BaseModel
 
 import ottla.client as ottla
 from ottla.client import sync
-from tests.polling import until
+from tests.helpers.polling import until
 from tests.released.releases import TYPED_RECORDS
 from tests.released.typed_records import CAMEL, ByName, Camel, Required
 from tests.schemas.record_classes import Address, Everything, Order, Size
@@ -223,7 +223,7 @@ async def send_one_of_each(servers, topic, *sent):
                 await producer.send(topic, value)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_people_see_json(servers, registry):
     """In HTTP's answers and in the output of `ottla consume`. Bytes that only look like a record with a schema stay."""
     order, log = Order(1, "tea"), LogDescriptor(name="log", labels=[{"key": "k"}])

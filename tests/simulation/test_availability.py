@@ -8,7 +8,7 @@ import pytest
 from .workload import Workload
 from .world import Outcome, SimulatedCluster, seeded, simulate
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.nightly
 
 SEEDS = range(2)
 

@@ -18,7 +18,7 @@ def run(seed: int, *scenes: str) -> Counter[str]:
     return outcome.result
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.quick_cases(seed=2)
 @pytest.mark.parametrize("seed", range(300))
 def test_moves_keep_the_rules_and_end_with_all_replicas_in_sync(seed: int) -> None:

@@ -31,7 +31,7 @@ LONG = (
 
 
 def marks_of(run: Run) -> list[pytest.MarkDecorator]:
-    return [] if run in QUICK else [pytest.mark.long] if run in LONG else [pytest.mark.slow]
+    return [] if run in QUICK else [pytest.mark.slow] if run in LONG else [pytest.mark.nightly]
 
 
 @pytest.mark.parametrize("run", [pytest.param(run, id=str(run), marks=marks_of(run)) for run in all_runs()])
@@ -52,13 +52,13 @@ def test_the_matrix_has_every_kind_of_file() -> None:
     assert {*QUICK, *LONG} <= set(all_runs())
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_every_kind_of_file_has_cells() -> None:
     assert not unknown_kinds(name for stop in STOPS for name in scene_of(stop).versions), "add these to KINDS"
     assert {run.kind for run in all_runs() if run.changes()} == {*KINDS, *GROUPS}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.quick_cases(bug=2)
 @pytest.mark.parametrize("bug", PLANTED)
 def test_a_planted_bug_is_caught(bug: str) -> None:

@@ -96,7 +96,7 @@ async def elect_and_read(client: Client) -> list[int]:
     return [offset for offset, *_ in await read(client, "t", "read_committed")]
 
 
-@pytest.mark.parametrize("brokers", [1, pytest.param(3, marks=pytest.mark.long)])
+@pytest.mark.parametrize("brokers", [1, pytest.param(3, marks=pytest.mark.slow)])
 def test_if_no_replica_has_its_first_segment_the_rest_waits_for_an_operator(brokers: int) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         cluster.start_all()
@@ -118,7 +118,7 @@ def test_if_no_replica_has_its_first_segment_the_rest_waits_for_an_operator(brok
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
 
 
-@pytest.mark.parametrize("brokers", [1, pytest.param(3, marks=pytest.mark.long)])
+@pytest.mark.parametrize("brokers", [1, pytest.param(3, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("is_running", [False, True])
 def test_deleting_old_files_leaves_nothing_in_quarantine(brokers: int, is_running: bool) -> None:
     async def story(cluster: SimulatedCluster) -> None:

@@ -10,7 +10,7 @@ from ottla.broker.server.startup import read_run_record
 from .workload import Workload
 from .world import Outcome, SimulatedCluster, seeded, simulate
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.nightly
 
 DISKS = {"log_dirs": "/disk1,/disk2"}
 SEEDS = range(4)

@@ -30,7 +30,7 @@ async def move_for_ever(cluster: SimulatedCluster, seed: int, arrived: set[tuple
         await asyncio.sleep(0.2)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(4))
 def test_no_acknowledged_record_is_lost(seed: int) -> None:
     async def story(cluster: SimulatedCluster) -> None:
@@ -56,7 +56,7 @@ def test_no_acknowledged_record_is_lost(seed: int) -> None:
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("flush", ["os", "ack"])
 @pytest.mark.parametrize("seed", range(4))
 def test_the_only_replica_keeps_its_acknowledged_records(seed: int, flush: str) -> None:

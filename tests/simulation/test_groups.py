@@ -89,7 +89,7 @@ def test_who_waits_to_be_let_in_does_not_wait_for_a_host_without_power() -> None
     assert outcome.result < 25.0, outcome.result
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(4))
 def test_the_last_acknowledged_commit_is_what_a_later_fetch_returns(seed: int) -> None:
@@ -211,7 +211,7 @@ def test_members_share_the_partitions_whatever_their_coordinator_does(seed: int)
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(4))
 def test_a_group_changes_over_and_back_while_its_coordinators_die(seed: int) -> None:

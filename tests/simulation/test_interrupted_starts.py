@@ -33,7 +33,7 @@ def dying(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     return plan
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(3))
 def test_the_one_replica_that_has_everything_may_die_while_it_starts(seed: int, dying: dict[str, Any]) -> None:

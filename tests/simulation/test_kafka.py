@@ -76,6 +76,6 @@ def test_what_was_acknowledged_to_a_kafka_client_holds(seed: int) -> None:
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_one_seed_is_one_history() -> None:
     assert run_seed(1).digest == run_seed(1).digest

@@ -12,7 +12,7 @@ from .workload import Workload
 from .world import SimulatedCluster, simulate
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_followers_old_stream_does_not_speak_for_it_once_it_has_a_new_one() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         workload = Workload(cluster)

@@ -11,7 +11,7 @@ from ottla.broker.resources.file_budget import FileBudget
 from ottla.client.administration.group_admin import LATEST, GroupAdmin
 from ottla.client.errors import OttlaError
 from ottla.raft.metadata.commands import Command, CreateTopic5, DeleteTopic, encode_command
-from tests.calls import counted_calls
+from tests.helpers.calls import counted_calls
 
 from . import large_cluster
 from .signals import as_client, check, image_of, until_settled

@@ -11,7 +11,7 @@ from .signals import check
 from .world import CLIENT, SimulatedCluster
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [True, False])
 def test_no_job_stays_locked_by_nobody(restarts: bool) -> None:
     sent, done = [], set()

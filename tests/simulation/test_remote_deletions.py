@@ -432,7 +432,7 @@ def test_a_deleted_topic_with_many_later_parts_is_held() -> None:
     assert deletions._has_later_parts(note, [f"c/t/0/{8:012d}-x"])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_taken_over_folder_stays_for_the_grace_period_and_left_out_parts_until_they_are_purged(
     monkeypatch: Any,
 ) -> None:
@@ -453,7 +453,7 @@ def test_a_taken_over_folder_stays_for_the_grace_period_and_left_out_parts_until
     run_new(story, old.objects)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_left_out_parts_stay_when_new_parts_with_their_numbers_expire(monkeypatch: Any) -> None:
     old = lost()
 

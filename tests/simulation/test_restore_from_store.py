@@ -88,7 +88,7 @@ def test_a_restore_copies_no_part_and_never_deletes_those_of_the_old_cluster() -
     assert run_new(story, old.objects) == old.objects
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_replica_without_the_store_does_not_copy_the_old_producers_and_a_recovery_keeps_the_old_parts() -> None:
     old = lost()
 
@@ -119,7 +119,7 @@ def test_a_replica_without_the_store_does_not_copy_the_old_producers_and_a_recov
     run_new(story, old.objects)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_take_over_passes_from_cluster_to_cluster_and_only_once() -> None:
     old, second = lost(), {}
 
@@ -153,7 +153,7 @@ def test_a_take_over_passes_from_cluster_to_cluster_and_only_once() -> None:
     assert not [name for name in left if name.startswith((old.folder, second["folder"]))]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_cluster_whose_topic_was_taken_over_deletes_nothing_and_keeps_its_new_records_on_disk() -> None:
     async def story(t: Tiered) -> None:
         await t.write(40)

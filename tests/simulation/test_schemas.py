@@ -20,7 +20,7 @@ from .world import CLIENT, SimulatedCluster, simulate
 NEWEST = SchemasRequest("GET", ("subjects", "orders-value", "versions", "latest"), {}, b"")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(6))
 def test_an_id_keeps_its_meaning_whatever_happens(seed):

@@ -49,7 +49,7 @@ async def outrun_unnoticed(scene: Scene, away: Member) -> None:
         await scene.cluster.until(scene.cluster.in_sync, "in sync")
 
 
-@pytest.mark.parametrize("leads", [True, pytest.param(False, marks=pytest.mark.long)])
+@pytest.mark.parametrize("leads", [True, pytest.param(False, marks=pytest.mark.slow)])
 def test_a_deleted_key_and_an_aborted_record_on_one_replica_are_found_and_removed(leads: bool) -> None:
     async def story(scene: Scene) -> None:
         away = scene.members[2]
@@ -83,7 +83,7 @@ def loses_its_start(member: Member) -> None:
     replica_on(member).log.detach_first(3)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("harm", "words"),
     [(forgets_aborts, "aborted transactions"), (awaits_a_marker, "has ended on"), (loses_its_start, "records below")],
@@ -105,7 +105,7 @@ def test_what_no_crc_shows_is_found(harm: Callable[[Member], None], words: str) 
     play(story, config=PLAIN)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_without_a_majority_nothing_is_changed_and_the_difference_is_reported() -> None:
     async def story(scene: Scene) -> None:
         first, second, third = scene.members
@@ -130,7 +130,7 @@ def test_without_a_majority_nothing_is_changed_and_the_difference_is_reported() 
     play(story)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_replicas_that_lack_records_do_not_outvote_the_one_that_has_them() -> None:
     async def story(scene: Scene) -> None:
         await scene.fill(20, key=None)
@@ -141,7 +141,7 @@ def test_replicas_that_lack_records_do_not_outvote_the_one_that_has_them() -> No
     play(story, config=PLAIN)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("victim", [0, 1], ids=["leader", "follower"])
 def test_changed_bytes_are_reported(victim: int) -> None:
     async def story(scene: Scene) -> None:
@@ -154,7 +154,7 @@ def test_changed_bytes_are_reported(victim: int) -> None:
     play(story, config=PLAIN)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_scrub_outlasts_all_timeouts_and_a_change_of_the_leader() -> None:
     scrub_one = Scrubber.scrub_one
 
@@ -173,7 +173,7 @@ def test_a_scrub_outlasts_all_timeouts_and_a_change_of_the_leader() -> None:
     play(story, config=PLAIN)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_below_the_level_every_replica_is_named_as_unchecked() -> None:
     async def story(scene: Scene) -> None:
         with mock.patch.object(client_scrub, "REPLICA_COMPARISON_LEVEL", 99):
@@ -184,7 +184,7 @@ def test_below_the_level_every_replica_is_named_as_unchecked() -> None:
     play(story, config=PLAIN)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_periodic_scrub_compares_on_nodes_that_restart_more_often() -> None:
     async def story(scene: Scene) -> None:
         away = scene.members[2]
@@ -203,7 +203,7 @@ def test_the_periodic_scrub_compares_on_nodes_that_restart_more_often() -> None:
     play(story, settings={"log_scrub_interval_ms": 60_000})
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_slow_comparison_holds_compaction_and_then_releases_it() -> None:
     read = scrub_steps.ScrubSteps._read
 
@@ -225,7 +225,7 @@ def test_a_slow_comparison_holds_compaction_and_then_releases_it() -> None:
     play(story)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_replicas_that_were_compacted_differently_under_an_earlier_policy_are_sound() -> None:
     async def story(scene: Scene) -> None:
         parts(scene.members[1]).log_cleaner._must_rest = lambda: True
@@ -238,7 +238,7 @@ def test_replicas_that_were_compacted_differently_under_an_earlier_policy_are_so
     play(story, ends_equal=False)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_with_permissions_only_who_may_alter_the_cluster_scrubs() -> None:
     password = "a long password"
 
@@ -271,12 +271,12 @@ POLICIES = {
 }
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.parametrize(
     "policy",
-    [pytest.param(each, marks=pytest.mark.slow) if each not in ("compact", "time") else each for each in POLICIES],
+    [pytest.param(each, marks=pytest.mark.nightly) if each not in ("compact", "time") else each for each in POLICIES],
 )
 def test_no_alarm_while_records_are_written_aborted_compacted_and_deleted(policy: str, seed: int) -> None:
     async def write(scene: Scene, name: str) -> None:

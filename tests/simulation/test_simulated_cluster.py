@@ -26,13 +26,13 @@ def test_what_was_acknowledged_survives_whatever_happens(seed: int) -> None:
     assert all(outcome.result.kafka.get(kind) for kind in ("pipelined", "retried", "incremental", "full", "commits"))
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_hundred_nodes_keep_their_promises() -> None:
     outcome = run_seed(0, FAULTY_S, nodes=100)
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_one_seed_is_one_history_in_every_process_and_under_every_hash_seed() -> None:
     here = run_seed(2, 3.0)
     assert run_seed(2, 3.0).digest == here.digest

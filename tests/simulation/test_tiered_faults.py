@@ -282,7 +282,7 @@ def test_a_consumer_neither_jumps_nor_spins_while_records_are_missing(missing: s
     run_tiered(story, replication=1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["missing", "damaged"])
 def test_a_lost_footer_hides_no_other_part_and_stops_neither_uploads_nor_retention(fault: str) -> None:
     """Only the newest footer names the groups, and only that of part 31 names the parts before it."""
@@ -466,7 +466,7 @@ def test_a_leader_with_an_old_high_watermark_begins_at_the_remote_end() -> None:
 # --- long runs --------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("outage", ["fail", "hang"])
 @pytest.mark.parametrize("seed", range(3))
 def test_ten_minutes_without_the_store_and_a_killed_leader_lose_nothing(outage: str, seed: int) -> None:

@@ -21,7 +21,7 @@ class Abort(Exception):
     pass
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_records_leave_the_disks_and_are_read_from_the_store() -> None:
     async def story(t: Tiered) -> None:
         await t.write(160)
@@ -352,7 +352,7 @@ def test_a_reader_waits_for_the_store_and_writes_go_on(outage: str) -> None:
     run_tiered(story)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(30))
 def test_nothing_is_lost_with_a_faulty_store_and_dying_nodes(seed: int) -> None:
@@ -377,7 +377,7 @@ def test_nothing_is_lost_with_a_faulty_store_and_dying_nodes(seed: int) -> None:
     run_tiered(story, seed)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(20))
 def test_a_tiered_topic_and_a_local_one_give_the_same_results(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -16,7 +16,7 @@ from ottla.log.model import TopicPartition
 from ottla.streams import App, Count, tumbling
 from ottla.streams.registry.announcer import task_lags
 from ottla.streams.runtime.transactional_engine import TransactionalEngine
-from tests.polling import until
+from tests.helpers.polling import until
 
 REPARTITION = "sales-minutes-repartition"
 

@@ -67,7 +67,7 @@ def example(monkeypatch):
     del sys.modules["events"], sys.modules["queries"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(5))
 def test_each_query_equals_sqlite(example, seed):

@@ -35,7 +35,7 @@ from ottla.common.clock import SystemClock
 from ottla.connect.configuration import read_file
 from ottla.connect.run import run
 from tests.connect.postgres_server import postgres
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 CAPTURED = ["in_postgres", "in_sqlite"]
 TOPICS = ["in_arrow", "in_polars", "in_pandas", "in_csv", "in_jsonl", "in_produce", *CAPTURED]

@@ -6,7 +6,7 @@ from ottla.broker.kafka.versions import ApiKey
 from ottla.client import NotAuthorized
 from ottla.common.dead_letters import PER_TOPIC_CONFIG, TOPIC_CONFIG
 from tests.broker.kafka.kio_bytes import inner, request_class
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 from .shared_cluster import Shared, shared
 

@@ -31,7 +31,7 @@ from tests.broker.kafka.examples import example as kafka_example
 from tests.broker.kafka.kio_bytes import frame_of, request_class
 from tests.broker.security.sample_requests import example
 from tests.cli.command_names import commands_with, without_row
-from tests.polling import until
+from tests.helpers.polling import until
 
 from .shared_cluster import Shared, shared
 

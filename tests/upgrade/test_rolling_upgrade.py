@@ -13,7 +13,7 @@ from ottla.protocol.metadata import BrokerEndpoint
 from ottla.raft.peers.feature_levels import KNOWN
 from tests.compatibility.stored import codecs_of
 from tests.conftest import NIGHTLY
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 from tests.processes.failover import make_topic, resumed, until_in_sync
 from tests.processes.harness import Cluster, NodeProcess, ottla
 from tests.released.releases import COMMITS

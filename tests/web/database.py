@@ -6,7 +6,7 @@ from enum import IntEnum
 
 import psycopg
 
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 
 class Step(IntEnum):

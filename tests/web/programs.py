@@ -8,7 +8,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 TIMEOUT_S = 120.0
 WEB_WORKERS = 2

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import psycopg
 
-from tests.polling import wait_until
-from tests.ports import free_ports
+from tests.helpers.polling import wait_until
+from tests.helpers.ports import free_ports
 
 from .database import Database, Step
 from .programs import TIMEOUT_S, WEB_WORKERS, Program, Relay, WebServer

@@ -16,8 +16,8 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, TopicPartiti
 
 import ottla.client.sync as ottla
 from tests.connect import postgres_server
-from tests.examples import examples
-from tests.polling import wait_until
+from tests.helpers.examples import examples
+from tests.helpers.polling import wait_until
 from tests.processes.harness import Cluster
 
 from .load import Load

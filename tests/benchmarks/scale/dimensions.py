@@ -14,7 +14,7 @@ from ottla.client.client import connect
 from ottla.log.model import TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.subscriptions import MemberSubscription, encode_assignment, encode_subscription
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 from tests.processes.harness import cpu_seconds_of, rss_bytes_of
 
 from .kafka import LONG, ConsumerMember, KafkaConnection, batch_of, frame, pipelined

@@ -16,8 +16,8 @@ import aiohttp
 
 from ottla.broker.kafka.versions import ApiKey
 from ottla.protocol.error_codes import ErrorCode
-from tests.polling import until
-from tests.ports import free_ports
+from tests.helpers.polling import until
+from tests.helpers.ports import free_ports
 from tests.processes.harness import NodeProcess, rss_bytes_of
 from tests.processes.machine import Machine
 

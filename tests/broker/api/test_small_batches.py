@@ -17,7 +17,7 @@ from ottla.log.model import TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.primitives import NO_TAGS, Malformed
 from ottla.protocol.produce import ProduceRequest, ProduceResult
-from tests.calls import counted_calls
+from tests.helpers.calls import counted_calls
 from tests.simulation.crashing_storage import SeededRandomSource
 
 from ..kafka.kio_bytes import frame_of, inner, request_class

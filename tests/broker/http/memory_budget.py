@@ -10,7 +10,7 @@ import aiohttp
 from ottla.broker.node import Node
 from ottla.broker.resources.memory_budget import MemoryBudget
 from ottla.broker.settings import Settings
-from tests.polling import until
+from tests.helpers.polling import until
 
 MB = 1 << 20
 RECORDS = "/v1/topics/t/records"

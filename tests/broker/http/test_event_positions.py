@@ -16,7 +16,7 @@ from ottla.common.clock import SystemClock
 from ottla.connect.workers.rest.problems import problems
 from tests.client.consumers import fill
 from tests.client.fake_broker import FakeCluster
-from tests.polling import until
+from tests.helpers.polling import until
 
 from .event_stream import EVENTS, parsed
 from .memory_budget import MB, RECORDS, body_of, exhausted, post, served, waiting

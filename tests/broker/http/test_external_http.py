@@ -19,7 +19,7 @@ from ottla.common.errors import ConfigError
 from ottla.protocol.group_admin import FindCoordinatorRequest
 from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.nodes import DescribeNodeRequest
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 
 @pytest.fixture(scope="module")

@@ -13,7 +13,7 @@ from ottla.client.client import connect
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
 from tests.broker.http.memory_budget import MB, RECORDS, body_of, exhausted, post, served, waiting
-from tests.polling import until
+from tests.helpers.polling import until
 from tests.processes.crowd import batch_of, kafka_produce, read_kafka
 
 

@@ -13,8 +13,8 @@ from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from tests.broker.transaction_markers import wait_for_markers
-from tests.inside_node import one_node
-from tests.polling import wait_until
+from tests.helpers.inside_node import one_node
+from tests.helpers.polling import wait_until
 
 from .record_requests import JSON, ask
 

@@ -32,7 +32,7 @@ from ottla.protocol.admin import (
 )
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import BrokerEndpoint, MetadataResponse, PartitionMetadata, TopicMetadata
-from tests.calls import counted_lines
+from tests.helpers.calls import counted_lines
 
 from .fake_view import TOPIC_ID, FakeView, handled, milliseconds
 from .kio_bytes import frame_of, inner, read_response, request_class

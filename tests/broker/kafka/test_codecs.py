@@ -31,8 +31,8 @@ from ottla.protocol.fetch import DivergingEpoch, FetchResult
 from ottla.protocol.metadata import BrokerEndpoint, MetadataResponse, PartitionMetadata, TopicMetadata
 from ottla.protocol.primitives import NO_TAGS, Cursor, Malformed, nullable_string, string, topic_id_bytes, topic_id_of
 from ottla.protocol.produce import ProduceResult
+from tests.helpers.examples import examples
 
-from ...examples import examples
 from .examples import example
 from .kio_bytes import body_of, every_version, read_response, request_class, split_header
 

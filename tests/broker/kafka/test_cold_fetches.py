@@ -5,8 +5,8 @@ import asyncio
 from ottla.broker.api import fetch as fetch_module
 from ottla.log.environment import page_cache
 from ottla.protocol.error_codes import ErrorCode
+from tests.helpers.calls import counted_calls
 
-from ...calls import counted_calls
 from .fetch_sessions import WAIT, Consumer, Node, by_partition, request
 
 

@@ -12,8 +12,8 @@ import pytest
 from ottla.broker.kafka.versions import OF_LOGINS, OF_TELEMETRY, SUPPORTED_VERSIONS, ApiKey, advertised
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
+from tests.helpers.first_level import founding_at_the_first_level
 
-from ...first_level import founding_at_the_first_level
 from .examples import TOPIC, example
 from .kio_bytes import every_version, frame_of, read_response, request_class, split_header
 from .node import Raw

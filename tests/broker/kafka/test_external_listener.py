@@ -16,9 +16,9 @@ from ottla.broker.metrics.node_metrics import Metrics
 from ottla.broker.node import Node
 from ottla.client.testing import cluster
 from ottla.raft.metadata.image import KAFKA, KAFKA_EXTERNAL, MetadataImage
-from tests.budgets import budgets
-from tests.polling import until
-from tests.ports import free_ports
+from tests.helpers.budgets import budgets
+from tests.helpers.polling import until
+from tests.helpers.ports import free_ports
 
 WITHOUT = 3
 """The node that has no external listener."""

@@ -150,7 +150,7 @@ def any_commit(topics: list[Topic], rng: random.Random) -> Any:
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_commits_get_the_same_bytes_and_state_on_both_paths(
     servers: LocalCluster, topics: list[Topic], path: FastPath
 ) -> None:

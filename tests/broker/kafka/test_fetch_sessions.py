@@ -18,8 +18,8 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchRequest
 from ottla.raft.metadata.commands import DeleteTopic
 from ottla.raft.metadata.image import Security
+from tests.helpers.calls import counted_calls
 
-from ...calls import counted_calls
 from ..small_quorum import OTHER, A, a_batch
 from .fetch_sessions import TOPIC, WAIT, Consumer, Node, by_partition, request
 

@@ -19,8 +19,8 @@ from ottla.broker.kafka.codec.messages import decode
 from ottla.broker.kafka.versions import ApiKey
 from ottla.client.testing import cluster
 from ottla.protocol.primitives import Malformed
+from tests.helpers.examples import examples
 
-from ...examples import examples
 from .damaged_frames import spoilt
 from .examples import example
 from .kio_bytes import every_version, frame_of, on_the_wire, request_class

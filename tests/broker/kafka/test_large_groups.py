@@ -67,7 +67,7 @@ def codes(response: Any) -> dict[int, int]:
     return {each.partition_index: int(each.error_code) for each in response.topics[0].partitions}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_offsets_of_very_many_partitions(raw: Raw) -> None:
     """Programs that watch the lag of groups ask for every partition of the cluster."""
     some = range(35_000)

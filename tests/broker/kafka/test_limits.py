@@ -14,9 +14,9 @@ from structlog.testing import capture_logs
 
 from ottla.broker.kafka.versions import ApiKey
 from ottla.client.testing import LocalCluster, cluster
-from tests.polling import wait_until
+from tests.helpers.examples import examples
+from tests.helpers.polling import wait_until
 
-from ...examples import examples
 from .kio_bytes import frame_of, inner, read_response, request_class, split_header
 from .node import Raw
 
@@ -152,7 +152,7 @@ def code_of_large(connection: Raw, entity: Any) -> int:
     return int(read_response(key, version, split_header(key, version, response)[1]).error_code)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_client_that_reads_no_responses_is_dropped_and_blocks_no_other() -> None:
     with cluster(kafka=True, stream_send_timeout_ms=500) as running:
         host, port = running.kafka_servers[0].split(":")

@@ -20,7 +20,7 @@ from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.model import ProducerEpoch, ProducerId
-from tests.budgets import budgets
+from tests.helpers.budgets import budgets
 
 from .kio_bytes import request_class
 from .node import Raw

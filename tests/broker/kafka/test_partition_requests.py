@@ -144,7 +144,7 @@ def test_the_new_leader_is_named_with_its_address_where_the_client_can_reach_it(
 async def test_the_port_that_is_advertised_is_the_one_that_is_registered() -> None:
     from ottla.broker.config import load_settings
     from ottla.broker.metrics.node_metrics import Metrics
-    from tests.budgets import budgets
+    from tests.helpers.budgets import budgets
 
     settings = load_settings({"insecure": True, "kafka": "127.0.0.1:0", "kafka_advertise": "outside:9999"})
     opened = await open_kafka(settings, Metrics(), budgets())

@@ -16,7 +16,7 @@ from ottla.broker.kafka.server import KafkaComponents, KafkaServer
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.metrics.node_metrics import Metrics
 from ottla.broker.security.quotas import QuotaManager
-from tests.budgets import budgets
+from tests.helpers.budgets import budgets
 
 from .fake_server import FakeServer, Story
 from .kio_bytes import frame_of, request_class

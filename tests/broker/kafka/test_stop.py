@@ -16,8 +16,8 @@ from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.metrics.node_metrics import Metrics
 from ottla.broker.node import Node
 from ottla.broker.server.components import Components
-from tests.budgets import budgets
-from tests.polling import until
+from tests.helpers.budgets import budgets
+from tests.helpers.polling import until
 
 from .kio_bytes import frame_of, inner, on_the_wire, read_response, request_class, split_header
 

@@ -13,8 +13,8 @@ from ottla.client.errors import RequestFailed
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.streams_groups import MISSING_INTERNAL_TOPICS
+from tests.helpers.first_level import founding_at_the_first_level
 
-from ...first_level import founding_at_the_first_level
 from .node import Raw
 from .streams_member import CHANGELOG, REPARTITION, ask_coordinator, heartbeat, subtopology
 

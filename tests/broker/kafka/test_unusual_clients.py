@@ -11,7 +11,7 @@ from ottla.broker.kafka.versions import ApiKey
 from ottla.client import sync
 from ottla.client.testing import cluster
 from ottla.log.batch.batch_format import MAX_DECOMPRESSED_BYTES
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 from ...compatibility.differential.batches import GZIP, ZSTD, Batch, Record, decode
 from ...compatibility.differential.pair import CLOSED, Broker, creation, errors_in
@@ -79,7 +79,7 @@ def test_the_response_names_invalid_records(broker, topic, version):
     assert (result["error_code"], result["record_errors"]) == (87, [{"batch_index": 1}, {"batch_index": 3}])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_batch_that_no_reader_would_decompress_is_refused(broker, topic):
     name = topic()
     assert produce(broker, name, Batch([Record(NOW_MS, value=bytes(MAX_DECOMPRESSED_BYTES))], ZSTD))["error_code"] == 10

@@ -27,8 +27,8 @@ from ottla.cli.main import run
 from ottla.client.testing import cluster
 from ottla.raft.consensus.wal import WriteAheadLog
 from ottla.raft.metadata.image import Broker, Token, empty_image
-from tests.certificates import node_files
-from tests.polling import wait_until
+from tests.helpers.certificates import node_files
+from tests.helpers.polling import wait_until
 
 DEADLINE_S = 60.0
 
@@ -148,7 +148,7 @@ def test_a_node_reports_its_certificate_and_its_syncs(tmp_path: Path) -> None:
     assert 0 < found["ottla_disk_free_ratio"] <= 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_metrics_and_commands_agree_while_voters_fail(capfd: pytest.CaptureFixture[str]) -> None:
     def output(*words: str, code: int = 0) -> Any:
         assert run([*words, "--servers", address]) == code

@@ -14,8 +14,8 @@ import pytest
 from ottla.cli.generate.monitoring import RULES
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
-from tests.polling import wait_until
-from tests.ports import free_ports
+from tests.helpers.polling import wait_until
+from tests.helpers.ports import free_ports
 
 PROMETHEUS = shutil.which("prometheus")
 pytestmark = [

@@ -37,7 +37,7 @@ def test_young_garbage_is_freed_as_before(collecting) -> None:
     assert gone() is None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_frozen_garbage_is_freed_once_there_is_much(collecting) -> None:
     survivor = Node()
     gone = weakref.ref(survivor)

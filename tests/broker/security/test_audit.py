@@ -24,7 +24,7 @@ from ottla.log.model import BrokerId
 from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
 from tests.broker.security.audit_log import lines
-from tests.polling import until
+from tests.helpers.polling import until
 
 A: Any = SimpleNamespace(principal="User:a", host="h", program="p", port="sdk")
 READ = MissingPermission("read", "topic", "orders")

@@ -18,9 +18,9 @@ from ottla.client import AuthenticationFailed, RequestFailed, sync
 from ottla.client.testing import LocalCluster, cluster
 from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 SECRET, PREVIOUS = b"0123456789abcdef" * 2, b"fedcba9876543210" * 2
 OLD, NEW = "the-old-password", "the-new-password"
 _names = count()

@@ -8,7 +8,7 @@ import pytest
 
 from ottla.cli.main import run
 from ottla.client import sync
-from tests.inside_node import one_node
+from tests.helpers.inside_node import one_node
 
 
 @pytest.fixture(autouse=True)

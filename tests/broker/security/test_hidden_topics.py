@@ -21,7 +21,7 @@ from ottla.raft.metadata.image import AclEntry, Security
 from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
 from tests.broker.kafka.streams_member import ask_coordinator
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 from .accounts import Cluster
 

@@ -16,7 +16,7 @@ from ottla.broker.security.issuer.verification import ALGORITHMS
 from ottla.broker.security.tokens import Tokens
 from ottla.broker.tls.contexts import CertificateFiles
 from ottla.common.errors import ConfigError
-from tests.certificates import node_files
+from tests.helpers.certificates import node_files
 from tests.log.builders import HandClock
 
 from .accounts import Cluster, user

@@ -18,7 +18,7 @@ from ottla.client import AuthenticationFailed, ConnectFailed, NotAuthorized, syn
 from ottla.client.testing import LocalCluster, cluster
 from tests.broker.kafka.kio_bytes import inner, request_class
 from tests.broker.kafka.node import Raw
-from tests.certificates import node_files
+from tests.helpers.certificates import node_files
 
 from .issuer import Issuer
 

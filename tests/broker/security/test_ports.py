@@ -37,7 +37,7 @@ from ottla.raft.metadata.image import NO_SECURITY, Security
 from ottla.wire.upgrade import open_stream
 from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
-from tests.budgets import budgets
+from tests.helpers.budgets import budgets
 
 
 class Secured(NamedTuple):
@@ -317,7 +317,7 @@ def test_commands_log_in(secured: Secured, tmp_path: Path, capsys: pytest.Captur
         pass
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_cluster_is_secured_step_by_step(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with cluster() as open_one:
         assert run(["secure", "--generate", "--servers", *open_one]) == 1

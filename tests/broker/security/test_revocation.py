@@ -117,7 +117,7 @@ def test_a_stream_of_events_ends(
         assert last in rest_of(stream)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_password_that_changes_while_all_nodes_die_is_old_or_new_everywhere(tmp_path: Any) -> None:
     file = tmp_path / "cluster.key"
     file.write_text("0123456789abcdef0123456789abcdef\n")

@@ -24,8 +24,8 @@ from ottla.client.testing import QUICK, cluster
 from ottla.raft.membership.bootstrap_rules import BootstrapResponse, LocalState, Wait, decide_bootstrap
 from ottla.raft.peers.feature_levels import KNOWN, SupportedLevels
 from tests.broker.kafka.node import Raw
-from tests.polling import until, wait_until, while_running
-from tests.ports import free_ports
+from tests.helpers.polling import until, wait_until, while_running
+from tests.helpers.ports import free_ports
 
 PASSWORD = "first-password-of-admin"
 
@@ -75,7 +75,7 @@ async def mode_of(node: Node, **login: Any) -> str:
         return await client.admin.security_mode()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_one_founder_secures_all_nodes_from_their_first_moment(
     tmp_path: Path, secret: dict[str, Any], secured: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -120,7 +120,7 @@ async def test_one_founder_secures_all_nodes_from_their_first_moment(
     assert not [path for path in stored if PASSWORD.encode() in path.read_bytes()]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_setting_changes_no_existing_cluster(
     tmp_path: Path, secret: dict[str, Any], secured: dict[str, Any]
 ) -> None:
@@ -178,7 +178,7 @@ def test_a_secured_cluster_is_not_founded_with_an_earlier_release() -> None:
     assert decision == Wait(("b:1 (its release cannot found a secured cluster)",))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_restore_brings_all_but_the_password_of_admin(tmp_path: Path, secured: dict[str, Any]) -> None:
     login = ["--user", "admin", "--password-file", secured["admin_password_file"]]
     with cluster(**secured) as servers, sync.connect(servers, user="admin", password=PASSWORD) as client:
@@ -198,7 +198,7 @@ def test_a_restore_brings_all_but_the_password_of_admin(tmp_path: Path, secured:
             pass
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_secured_standby_follows_its_primary(tmp_path: Path, secured: dict[str, Any]) -> None:
     own, theirs = secured["admin_password_file"], tmp_path / "mirror.password"
     theirs.write_text("mirror-password")
@@ -231,7 +231,7 @@ def test_a_secured_standby_follows_its_primary(tmp_path: Path, secured: dict[str
                 mirror.kill()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["open", "insecure", "secured"])
 def test_an_open_cluster_on_a_network_warns(
     kind: str,

@@ -101,7 +101,7 @@ async def port_of(tls: WorkerTls) -> AsyncIterator[str]:
 # --- the ports -------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("as_admin")
 async def test_a_connect_worker_serves_tls(secured: Secured, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", "ottla.connect")
@@ -121,7 +121,7 @@ async def test_a_connect_worker_serves_tls(secured: Secured, caplog: pytest.LogC
             await running
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("as_admin")
 async def test_workers_of_an_application_ask_each_other_over_tls(
     secured: Secured, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -5,7 +5,7 @@ import pytest
 from ottla.client import sync
 from ottla.client.errors import OttlaError
 from ottla.client.testing import cluster
-from tests.first_level import founding_at_the_first_level
+from tests.helpers.first_level import founding_at_the_first_level
 
 
 def test_a_topic_has_as_many_replicas_as_there_are_machines() -> None:

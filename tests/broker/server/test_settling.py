@@ -14,7 +14,7 @@ from ottla.broker.server.readiness import IsrCatchUp
 from ottla.client.testing import cluster
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch, TopicId
 from ottla.raft.metadata.image import Partition, Topic
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 ME, OTHER = BrokerId(1), BrokerId(2)
 

@@ -10,7 +10,7 @@ from ottla.broker.share.record_states import AcknowledgeType
 
 from . import histories
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.nightly
 
 
 def first_failure(seeds):

@@ -24,8 +24,8 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.raft.peers import session as module
 from ottla.raft.peers.session import NONCE_HEADER, TLS_HEADER, PeerSession, is_relayed
 from ottla.wire.stream import WebSocketStream
-from tests.certificates import SECRET, node_files
-from tests.ports import free_ports
+from tests.helpers.certificates import SECRET, node_files
+from tests.helpers.ports import free_ports
 
 
 class Policy:
@@ -173,7 +173,7 @@ def streams(monkeypatch: pytest.MonkeyPatch) -> list[WebSocketStream]:
     return made
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_loaded_cluster_is_secured_without_a_restart_or_an_error(
     tmp_path: Path, streams: list[WebSocketStream], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -219,7 +219,7 @@ def test_a_loaded_cluster_is_secured_without_a_restart_or_an_error(
         assert second.error is None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_cluster_in_mode_on_starts_again_and_takes_a_new_node_by_tls(
     tmp_path: Path, streams: list[WebSocketStream], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -259,7 +259,7 @@ def test_a_cluster_in_mode_on_starts_again_and_takes_a_new_node_by_tls(
     assert all(stream.server_certificate for stream in streams)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("last_seen", ["open", "trial"])
 def test_a_node_on_the_same_machine_returns_after_it_has_missed_mode_on(tmp_path: Path, last_seen: Any) -> None:
     key = tmp_path / "cluster.key"

@@ -17,8 +17,8 @@ from structlog.testing import capture_logs
 from ottla.broker.tls import certificates as module
 from ottla.broker.tls.certificates import Certificates, ConfiguredFiles
 from ottla.broker.tls.contexts import BadCertificate
-from tests.certificates import SECRET, node_files, trusting
-from tests.ports import free_ports
+from tests.helpers.certificates import SECRET, node_files, trusting
+from tests.helpers.ports import free_ports
 
 TIME_S = 60
 
@@ -86,7 +86,7 @@ def served_by(port: int, ca: Path) -> bytes:
         return private.getpeercert(binary_form=True) or b""
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.processes
 def test_sighup_reads_the_certificate_again(tmp_path: Path) -> None:
     files = node_files(tmp_path)

@@ -16,7 +16,7 @@ from ottla.client.testing import cluster
 from ottla.common.errors import ConfigError
 from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
-from tests.certificates import SECRET, node_files, trusting
+from tests.helpers.certificates import SECRET, node_files, trusting
 
 OF_KAFKAS_DOCS = (
     "RULE:^CN=(.*?),OU=ServiceUsers.*$/$1/, RULE:^CN=(.*?),OU=(.*?),O=(.*?),L=(.*?),ST=(.*?),C=(.*?)$/$1@$2/L, "
@@ -71,7 +71,7 @@ def topics_seen(address: str, context: ssl.SSLContext) -> Any:
         return [topic.name for topic in raw.ask(request_class(ApiKey.METADATA, 1)(topics=None)).topics]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_certificate_is_a_login(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "cluster.key").write_bytes(SECRET)
     ca = node_files(tmp_path).ca

@@ -16,7 +16,7 @@ from ottla.client import RequestFailed, sync
 from ottla.client.testing import LocalCluster, cluster
 from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
-from tests.certificates import SECRET, node_files, trusting
+from tests.helpers.certificates import SECRET, node_files, trusting
 
 
 @pytest.fixture
@@ -52,7 +52,7 @@ def get(server: str, path: str, ca: Path | None = None, user: str = "") -> int:
             return response.status
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_serves_tls_from_mode_trial_on(secret_file: str, tmp_path: Path) -> None:
     ca = node_files(tmp_path).ca
     assert ca is not None

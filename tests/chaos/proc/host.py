@@ -11,7 +11,7 @@ from pathlib import Path
 
 import msgspec
 
-from tests import forms
+from tests.helpers import forms
 
 from .fault_control import NodeReport, Order
 from .network import address_of

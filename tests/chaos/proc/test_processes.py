@@ -28,7 +28,7 @@ def a_room() -> None:
         pytest.skip(reason)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.processes
 def test_kills_pauses_and_cuts_lose_nothing(a_room, tmp_path):
     acts = [Act(0.0, kind, seed, True) for kind, seed in SUFFERED]

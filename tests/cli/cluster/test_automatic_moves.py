@@ -24,7 +24,7 @@ from ottla.raft.controller.balance_planner import Obstacle
 from ottla.raft.controller.sessions import DirectoryStatus, DiskUsage, Heartbeat, PauseReason
 from ottla.raft.metadata.commands import AutomaticMove, RetireNode
 from ottla.raft.metadata.image import MoveReason, empty_image
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 from tests.raft.controller.planned_cluster import Cluster
 
 from .descriptions import node, three, topic
@@ -183,7 +183,7 @@ def test_audit_lines_of_automatic_changes() -> None:
     assert automatic_change(RetireNode(2), image) == ("delete", "node:2", "reason=replace")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_pins_more_replicas_and_a_lost_disk(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     def ottla(words: str, code: int = 0) -> str:
         assert run([*words.split(), "--servers", running.servers[0]]) == code

@@ -13,7 +13,7 @@ import pytest
 from ottla.cli.main import run
 from ottla.cli.manage.nodes import removal_blocker
 from ottla.client.testing import LocalCluster, cluster as running_cluster
-from tests.first_level import founding_at_the_first_level
+from tests.helpers.first_level import founding_at_the_first_level
 
 from .mixed_releases import NEW, cluster
 
@@ -67,7 +67,7 @@ def test_a_cluster_at_level_1_lists_it_and_the_doctor_accepts_that(
         assert "n2" not in capfd.readouterr().out
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.processes
 def test_a_cluster_at_level_2_forgets_it(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     with running_cluster(nodes=1) as running:
@@ -92,7 +92,7 @@ def test_a_cluster_at_level_2_forgets_it(tmp_path: Path, capfd: pytest.CaptureFi
             assert '"node": 3' in capfd.readouterr().out
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.processes
 def test_another_node_takes_over_all_replicas(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     def replace(*words: str) -> tuple[int, str]:
@@ -112,7 +112,7 @@ def test_another_node_takes_over_all_replicas(tmp_path: Path, capfd: pytest.Capt
             assert [each["replicas"] for each in json.loads(capfd.readouterr().out)] == [[2]] * 3
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.processes
 def test_a_node_that_hung_meanwhile_ends_when_it_sees_that(tmp_path: Path) -> None:
     with running_cluster(nodes=1) as running, second_node(tmp_path, running) as second:

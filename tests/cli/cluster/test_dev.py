@@ -16,7 +16,7 @@ from urllib.request import urlopen
 import pytest
 
 from ottla.cli.cluster.dev_state import require_state
-from tests.ports import dev_port_options
+from tests.helpers.ports import dev_port_options
 
 pytestmark = pytest.mark.processes
 
@@ -99,7 +99,7 @@ def _take_its_port(address: str, data: Path) -> None:
     assert re.match(rf"OTTLA-PORT-IN-USE: {re.escape(address)} is taken by pid \d+ \(.+\)\. Use --http", last)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_worker_for_connectors_runs_beside_the_nodes(tmp_path: Path) -> None:
     environment = {**os.environ, "TMPDIR": str(tmp_path)}
     command = [*OTTLA, "dev", "-n", "1", "--ephemeral", "--base-http", "0", "--connect"]
@@ -127,7 +127,7 @@ def wiped(*directories: Path) -> Iterator[None]:
             ottla("dev", "wipe", "-y", "--data", str(directory))
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_second_cluster_leaves_the_first_alone_and_its_advice_on_ports_works(tmp_path: Path) -> None:
     first, second = tmp_path / "first", tmp_path / "second"
     with wiped(first, second):
@@ -151,7 +151,7 @@ def test_a_second_cluster_leaves_the_first_alone_and_its_advice_on_ports_works(t
         assert {each.alive for each in (*require_state(first).nodes, *require_state(second).nodes)} == {True}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_closing_the_terminal_stops_the_nodes(tmp_path: Path) -> None:
     command = [*OTTLA, "dev", "-n", "1", "--base-http", "0", "--data", str(tmp_path)]
     with wiped(tmp_path), subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as dev:
@@ -177,7 +177,7 @@ def test_closing_the_terminal_drains_a_single_node(tmp_path: Path) -> None:
         assert node.returncode == 0
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_stopped_cluster_is_verified_and_a_node_that_waits_for_others_explains_how_to_start_them(
     tmp_path: Path,
 ) -> None:
@@ -205,7 +205,7 @@ def test_a_stopped_cluster_is_verified_and_a_node_that_waits_for_others_explains
             assert first.wait(TIMEOUT_S) == 0
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_secure_cluster_prints_commands_that_work(tmp_path: Path) -> None:
     data = ("--data", str(tmp_path / "a b"))
     with wiped(tmp_path / "a b"):
@@ -235,7 +235,7 @@ def test_a_secure_cluster_prints_commands_that_work(tmp_path: Path) -> None:
     assert not (tmp_path / "a b").exists()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_cluster_keeps_its_remote_store(tmp_path: Path) -> None:
     data, store = tmp_path / "data", tmp_path / "store"
     command = ("dev", "-n", "1", *dev_port_options(1), "--detach", "--data", str(data))

@@ -25,8 +25,7 @@ from ottla.cli.main import run
 from ottla.cli.problems import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_USAGE
 from ottla.client import sync
 from ottla.client.testing import LocalCluster
-
-from ...nobody import NOBODY
+from tests.helpers.nobody import NOBODY
 
 LEAVE_SCREEN, SHOW_CURSOR = b"\x1b[?1049l", b"\x1b[?25h"
 
@@ -130,7 +129,7 @@ def test_snapshots_of_a_cluster(ottla_cluster: LocalCluster, capsys: pytest.Capt
     assert document["groups"][0]["lag"] == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_ctrl_c_leaves_the_terminal_as_it_was(ottla_cluster: LocalCluster) -> None:
     command = [sys.executable, "-m", "ottla.cli.main", "top", "-i", "0.1", "--servers", ",".join(ottla_cluster)]
     ours, theirs = pty.openpty()

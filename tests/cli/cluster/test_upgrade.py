@@ -13,8 +13,8 @@ from ottla.cli.main import run
 from ottla.client.errors import OttlaError
 from ottla.client.testing import LocalCluster, cluster as running_cluster
 from ottla.protocol.admin import ConfigEntry
+from tests.helpers.first_level import founding_at_the_first_level
 
-from ...first_level import founding_at_the_first_level
 from .mixed_releases import DAY_S, NEW, OLD, cluster
 
 
@@ -91,7 +91,7 @@ def test_settings_that_one_release_does_not_know_are_named() -> None:
     assert "old release does not know rack. Add" in upgrade_check._settings({1: entries("data")}, {"rack"}).detail
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.processes
 def test_an_upgrade_is_finished_and_what_it_brings_works(capfd: pytest.CaptureFixture[str]) -> None:
     with founding_at_the_first_level(), running_cluster(nodes=3) as nodes:

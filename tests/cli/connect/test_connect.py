@@ -12,8 +12,8 @@ import pytest
 from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
-from tests import connector_settings
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
+from tools import connector_settings
 
 CONFIGURATION = """
 [logs]
@@ -57,7 +57,7 @@ def wait_for(path: Path, text: str) -> None:
     wait_until(lambda: path.read_text() if path.exists() else None, accept=lambda found: found == text)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_files_are_copied_through_a_topic_though_the_process_dies(
     servers: LocalCluster, configuration: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -78,7 +78,7 @@ def test_files_are_copied_through_a_topic_though_the_process_dies(
             process.communicate(timeout=30)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_record_that_is_too_large_becomes_a_dead_letter(servers: LocalCluster, configuration: Path) -> None:
     configuration.write_text(CONFIGURATION.format(directory=configuration.parent).replace("lines", "large"))
     (configuration.parent / "in" / "a.log").write_text("one\n" + "x" * 2_000_000 + "\ntwo\n")
@@ -100,7 +100,7 @@ def offsets(name: str, servers: LocalCluster, *options: str) -> int:
     return run(["connect", "offsets", name, *options, "--servers", ",".join(servers)])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_source_that_was_reset_starts_from_scratch(
     servers: LocalCluster, configuration: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -167,7 +167,7 @@ def test_a_system_that_does_not_respond_is_explained(
 def test_the_page_of_settings_is_that_of_the_source() -> None:
     pytest.importorskip("psycopg")
     assert connector_settings.PAGE.read_text() == connector_settings.page(), (
-        "python -m tests.connector_settings --write"
+        "python -m tools.connector_settings --write"
     )
 
 

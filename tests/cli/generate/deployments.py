@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 import yaml
 
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 START_S = 90.0
 

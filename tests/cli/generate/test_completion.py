@@ -124,7 +124,7 @@ def offered(directory: Path, questions: list[tuple[str, ...]]) -> list[list[str]
     return [line.split() for line in done.stdout.splitlines()]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_every_command_has_its_commands_and_options(tmp_path: Path) -> None:
     commands: list[CliCommand] = list(ROOT.walk())
     expected = [[name for option in command.options for name in option.names] for command in commands]

@@ -77,7 +77,7 @@ def test_positions_are_parsed_or_named_in_an_error() -> None:
         assert output in str(refused.value)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("act", ["--dry-run", "-y"])
 def test_a_dry_run_of_seek_reports_what_the_real_one_would(shell: Shell, act: str) -> None:
     assert shell(f"group seek {GROUP} --to orders:0:2 -y")[0] == EXIT_DONE
@@ -108,7 +108,7 @@ def shell_hint(output: str) -> str:
     return " Create it: ottla topic create nope, or list all topics: ottla topic ls\n" if "nope" in output else "\n"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_dry_run_shows_what_would_be_and_changes_nothing(shell: Shell) -> None:
     assert shell(f"group seek {GROUP} --to orders:0:2 -y")[0] == EXIT_DONE
     (row,) = shell.json(f"group seek {GROUP} --to end --dry-run")

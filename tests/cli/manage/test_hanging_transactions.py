@@ -7,7 +7,7 @@ import pytest
 from ottla.broker.coordinator.transaction import hanging
 from ottla.cli.main import run
 from ottla.client import sync
-from tests.inside_node import one_node
+from tests.helpers.inside_node import one_node
 
 
 def test_a_hanging_transaction_is_shown_and_aborted(

@@ -6,7 +6,7 @@ from ottla.cli.main import run
 from ottla.cli.manage.losses import setting_losses
 from ottla.client import sync
 from ottla.client.testing import cluster
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 BEFORE = {"cleanup.policy": "delete", "retention.ms": "1000", "retention.bytes": "-1"}
 

@@ -13,8 +13,7 @@ from ottla.common.command_errors import UsageProblem
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import BrokerEndpoint, PartitionMetadata, TopicMetadata
-
-from ...nobody import NOBODY
+from tests.helpers.nobody import NOBODY
 
 
 def test_nodes_are_numbers_with_commas_between() -> None:

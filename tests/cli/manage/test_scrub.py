@@ -8,7 +8,7 @@ import pytest
 from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import cluster
-from tests.first_level import founding_at_the_first_level
+from tests.helpers.first_level import founding_at_the_first_level
 
 
 def test_a_sound_topic_a_damaged_one_and_a_missing_one(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

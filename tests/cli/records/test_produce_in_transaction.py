@@ -10,7 +10,7 @@ import pytest
 from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import cluster
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 
 @pytest.fixture(scope="module")
@@ -29,7 +29,7 @@ def values(servers: str, topic: str) -> list[bytes | None]:
         return [record.value for record in consumer.read_to_end()]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_all_lines_are_committed_together(servers: str) -> None:
     done = produce(servers, "whole", "--key", "k", text=b"one\ntwo\nthree\n")
     assert done.returncode == 0, done.stderr
@@ -38,7 +38,7 @@ def test_all_lines_are_committed_together(servers: str) -> None:
     assert wait_until(lambda: values(servers, "whole")) == [b"one", b"two", b"three"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_bad_line_leaves_nothing(servers: str) -> None:
     text = io.BytesIO()
     text.writelines(b'{"value": "%d", "partition": 0}\n' % number for number in range(50_000))

@@ -18,7 +18,7 @@ from tests.schemas.registry_requests import ask
 ORDER = {"type": "record", "name": "Order", "fields": [{"name": "number", "type": "long"}]}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_schema_is_checked_registered_shown_and_deleted(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     file, other, none = tmp_path / "order.avsc", tmp_path / "new.avsc", tmp_path / "none.avsc"
     file.write_bytes(json.dumps(ORDER, indent=2).replace("\n", "\r\n").encode("utf-16"))
@@ -106,7 +106,7 @@ def dying_after(count: int) -> Callable[..., Awaitable[Any]]:
     return ask
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_another_registry_is_taken_over(
     tmp_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -10,10 +10,10 @@ from ottla.cli.main import run
 from ottla.connect.connectors.iceberg import data_files, reader
 from tests.cli.sql.sample_topics import servers, sql  # noqa: F401
 from tests.connect.lake import captured, lake  # noqa: F401
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 # ruff: noqa: F811
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

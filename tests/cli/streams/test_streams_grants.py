@@ -11,7 +11,7 @@ from ottla.cli.main import run
 from ottla.cli.streams.run import load_app
 from ottla.client import NotAuthorized, connect, sync
 from ottla.client.testing import cluster
-from tests.polling import until
+from tests.helpers.polling import until
 from tests.streams.runtime.stopping import stopped
 
 PROGRAM = """

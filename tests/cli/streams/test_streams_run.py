@@ -16,7 +16,7 @@ from ottla.cli.main import run
 from ottla.cli.streams.run import http_of, load_app
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
-from tests.polling import read_until
+from tests.helpers.polling import read_until
 
 PROGRAM = """
 from ottla.streams import App
@@ -42,7 +42,7 @@ def program(tmp_path: Path) -> Path:
     return path
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("workers", [1, 2])
 def test_workers_process_the_topic_until_a_signal(servers: LocalCluster, program: Path, workers: int) -> None:
     command = [sys.executable, "-m", "ottla.cli.main", "streams", "run", str(program), "--workers", str(workers)]
@@ -139,7 +139,7 @@ def children_of(process: int) -> list[int]:
     return [int(child) for child in Path(f"/proc/{process}/task/{process}/children").read_text().split()]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_killed_worker_starts_again_and_none_survives_the_command(servers: LocalCluster, program: Path) -> None:
     # It has its own application and topics, since what it leaves uncommitted would count in another test's metrics.
     program.write_text(PROGRAM.replace('"words"', '"killed"').replace('"lines"', '"killed-lines"'))
@@ -164,7 +164,7 @@ def test_a_killed_worker_starts_again_and_none_survives_the_command(servers: Loc
         started.communicate()  # stderr ends when the last worker does
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_worker_that_fails_ends_the_command(servers: LocalCluster, tmp_path: Path) -> None:
     path = tmp_path / "fails.py"
     path.write_text(PROGRAM.replace('"words"', '"fails"').replace("str.lower", "int").replace("lines", "bad-lines"))

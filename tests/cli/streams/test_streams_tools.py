@@ -98,7 +98,7 @@ async def test_dead_letters_go_through_the_corrected_step_again(
         await asyncio.wait([worker])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @limited
 async def test_a_reset_application_starts_from_scratch(servers: LocalCluster, program: Path, tmp_path: Path) -> None:
     address = ["--servers", ",".join(servers)]

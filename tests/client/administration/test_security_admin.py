@@ -11,7 +11,7 @@ from ottla.client.errors import ConfigError
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
-from tests.first_level import founding_at_the_first_level
+from tests.helpers.first_level import founding_at_the_first_level
 
 
 @pytest.fixture(scope="module")

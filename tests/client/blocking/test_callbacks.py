@@ -13,7 +13,7 @@ from ottla.client.testing import cluster
 from ottla.log.model import TopicPartition
 from tests.client.consumers import SECONDS_MAX, fill, take_away
 from tests.client.fake_broker import FakeCluster
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 KEY = TopicPartition("t", 0)
 

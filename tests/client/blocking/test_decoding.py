@@ -14,7 +14,7 @@ from ottla.client.serializers import UndecodableRecord, UnencodableRecord
 from ottla.client.sync import connect
 from tests.client.consumers import SECONDS_MAX, fill, take_away
 from tests.client.fake_broker import FakeCluster
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 Offsets = list[int]
 Read = Callable[[Any], Iterator[int]]

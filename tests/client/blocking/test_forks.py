@@ -58,7 +58,7 @@ def servers() -> Iterator[LocalCluster]:
         yield running
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("fork", [MULTIPROCESSING, PRELOADED])
 @pytest.mark.parametrize(("use", "printed"), [(USED, ["forked"] * 2 + ["OTTLA-OTHER-LOOP"] * 2), (UNUSED, ["forked"])])
 def test_a_client_after_a_fork(servers: LocalCluster, fork: str, use: str, printed: list[str]) -> None:

@@ -17,8 +17,8 @@ from ottla.client.blocking import handover
 from ottla.client.blocking.handover import Handover, SendFuture
 from ottla.client.produce.waiters import UNOBSERVED, Receipt
 from ottla.client.testing import cluster
-from tests.calls import counted_calls
-from tests.polling import DEADLINE_S, wait_until
+from tests.helpers.calls import counted_calls
+from tests.helpers.polling import DEADLINE_S, wait_until
 
 
 @pytest.fixture(scope="module")

@@ -62,7 +62,7 @@ producer.send_nowait(topic, b"at exit")
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("topic", ["patched", "preloaded"])
 def test_greenlets_share_a_client(servers, topic):
     """gunicorn --preload imports the application, forks, and patches only then."""
@@ -76,7 +76,7 @@ def test_greenlets_share_a_client(servers, topic):
 # --- event loops of others --------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_cells_of_a_notebook_share_a_client(servers, tmp_path, monkeypatch):
     for variable in ("IPYTHONDIR", "JUPYTER_RUNTIME_DIR"):
         monkeypatch.setenv(variable, str(tmp_path))

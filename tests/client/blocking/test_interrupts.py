@@ -10,7 +10,7 @@ import pytest
 
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 
 @pytest.fixture(scope="module")

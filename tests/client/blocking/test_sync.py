@@ -26,9 +26,8 @@ from ottla.log.model import TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from tests.client.consumers import fill
 from tests.client.fake_broker import FakeCluster
-from tests.polling import wait_until
-
-from ...nobody import NOBODY
+from tests.helpers.nobody import NOBODY
+from tests.helpers.polling import wait_until
 
 PAIRS = [
     (admin.Admin, sync.Admin),

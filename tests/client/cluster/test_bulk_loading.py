@@ -72,7 +72,7 @@ def loaded_by(program: str) -> set[str]:
     return {*modules, *(module.split(".")[0] for module in modules)}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_first_cluster_of_a_process_loads_no_more_than_its_node_needs() -> None:
     unwanted = NEVER | OF_COMMANDS | OF_PEOPLE | OF_KAFKA | OF_COLD_REQUESTS | OF_CLIENTS | OF_OBSERVERS
     assert not loaded_by(FIRST_CLUSTER) & unwanted

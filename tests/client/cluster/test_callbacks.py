@@ -14,7 +14,7 @@ from ottla.client.testing import cluster as real_cluster
 from ottla.log.model import TopicPartition
 from tests.client.consumers import QUICK, fill, soon, take, take_away
 from tests.client.fake_broker import FakeCluster
-from tests.polling import until, wait_until
+from tests.helpers.polling import until, wait_until
 
 
 def broken(*_: Any) -> Any:

@@ -10,7 +10,7 @@ import pytest
 
 from ottla.client import connect, sync
 from ottla.client.testing import LocalCluster, cluster
-from tests.nobody import NOBODY
+from tests.helpers.nobody import NOBODY
 
 LATE = {
     f"ottla.client.{name}"

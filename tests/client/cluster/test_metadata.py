@@ -20,8 +20,7 @@ from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
 from ottla.protocol.requests import ErrorResponse
 from tests.client.fake_broker import FakeCluster
-
-from ...nobody import NOBODY
+from tests.helpers.nobody import NOBODY
 
 
 async def test_metadata_never_regresses() -> None:

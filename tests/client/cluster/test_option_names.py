@@ -14,8 +14,7 @@ from ottla.client.records import ConsumerRecord
 from ottla.common.randomness import SystemRandomSource
 from ottla.connect import testing
 from ottla.connect.testing import MemoryLedger, MemoryOffsetStore
-
-from ...nobody import NOBODY
+from tests.helpers.nobody import NOBODY
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from ottla.client.testing import LocalCluster, cluster
-from tests.polling import read_until
+from tests.helpers.polling import read_until
 
 CONSUMER = """
 import sys
@@ -53,7 +53,7 @@ def hears_of_the_return(process: "subprocess.Popen[str]") -> bool:
     return read_until(process.stderr, "answers again").startswith("The cluster answers again, after ")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_readers_get_an_error() -> None:
     """All readers share one outage, since each needs seconds to be sure of it."""
     with cluster(num_partitions=1) as servers, ExitStack() as programs:
@@ -71,7 +71,7 @@ def test_readers_get_an_error() -> None:
         assert [reader.stdout.readline() for reader in readers if reader.stdout] == ["two\n"] * 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_writer_gets_an_error() -> None:
     with (
         cluster(num_partitions=1) as servers,

@@ -38,7 +38,7 @@ async def read_until_error(servers, name: str, has_read: asyncio.Event) -> str:
     return "no error"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("old", "new"), [(40, 0), (0, 40)], ids=["lower metadata index", "higher metadata index"])
 async def test_every_reader_stops_with_the_cause(tmp_path, old: int, new: int) -> None:
     async with AsyncExitStack() as stack, asyncio.timeout(120), asyncio.TaskGroup() as tasks:

@@ -10,9 +10,8 @@ from ottla.client.consume.options import NotAssigned
 from ottla.client.errors import ConfigError, OttlaError
 from tests.client.consumers import QUICK, fill, in_group, soon
 from tests.client.fake_broker import FakeCluster
-from tests.polling import until
-
-from ...nobody import NOBODY
+from tests.helpers.nobody import NOBODY
+from tests.helpers.polling import until
 
 GROUPED = pytest.mark.parametrize("grouped", [{}, {"group": "g", **QUICK}], ids=["alone", "in a group"])
 NO_OFFSETS = [-1, 1 << 63, 1 << 70, 1.5, True, None, b"1", "1", "middle"]

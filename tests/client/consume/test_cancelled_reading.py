@@ -15,7 +15,7 @@ from ottla.client.consumer import Consumer
 from ottla.client.group_consumer import GroupConsumer
 from tests.client.consumers import SECONDS_MAX, fill, in_group, soon
 from tests.client.fake_broker import FakeCluster
-from tests.polling import until
+from tests.helpers.polling import until
 
 PARTITIONS, RECORDS = 2, 40
 AnyConsumer = Consumer[Any, Any] | GroupConsumer[Any, Any]

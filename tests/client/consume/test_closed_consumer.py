@@ -15,7 +15,7 @@ from ottla.client.cluster.tasks import CallbackFailed
 from ottla.client.errors import OttlaError
 from tests.client.consumers import QUICK, SECONDS_MAX, fill, in_group, soon
 from tests.client.fake_broker import FakeCluster
-from tests.polling import until
+from tests.helpers.polling import until
 
 GROUPED = pytest.mark.parametrize("grouped", [{}, {"group": "g", **QUICK}], ids=["alone", "in a group"])
 ONE = ("t", 0)

@@ -12,7 +12,7 @@ from ottla.common.clock import SystemClock
 from ottla.log.model import TopicPartition
 from tests.client.consumers import QUICK, fill, in_group, soon
 from tests.client.fake_broker import FakeCluster
-from tests.polling import until
+from tests.helpers.polling import until
 
 
 @pytest.mark.parametrize("kind", [bytes, str])

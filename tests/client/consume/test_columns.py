@@ -13,7 +13,7 @@ from ottla.client.serializers import UndecodableRecord
 from ottla.log.batch.batch_builder import BatchBuilder
 from tests.client.consumers import QUICK, fill, in_group, soon, take
 from tests.client.fake_broker import FakeCluster, Partition
-from tests.polling import until
+from tests.helpers.polling import until
 
 HEADERS = (("h", b"x"), ("none", None))
 

@@ -16,7 +16,7 @@ from ottla.client.consume import runner
 from ottla.log.model import TopicPartition
 from tests.client.consumers import QUICK, SECONDS_MAX, fill, in_group, soon, take_away
 from tests.client.fake_broker import FakeCluster
-from tests.polling import until, wait_until
+from tests.helpers.polling import until, wait_until
 
 PARTITIONS, RECORDS, STUCK_AT = 4, 10, 3
 ALL = list(range(RECORDS))

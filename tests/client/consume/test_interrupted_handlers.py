@@ -10,7 +10,7 @@ import pytest
 from ottla.client import ConfigError, UndecodableRecord, connect, sync
 from tests.client.consumers import SECONDS_MAX, fill, in_group, soon
 from tests.client.fake_broker import FakeCluster
-from tests.polling import until
+from tests.helpers.polling import until
 
 STUCK_AT = 3
 

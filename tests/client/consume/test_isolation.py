@@ -8,7 +8,7 @@ import pytest
 
 from ottla.client import sync
 from ottla.client.errors import ConfigError
-from tests.inside_node import OneNode, one_node
+from tests.helpers.inside_node import OneNode, one_node
 
 
 def make(client: sync.Client, topic: str) -> None:

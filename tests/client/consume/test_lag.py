@@ -13,7 +13,7 @@ from ottla.client.consume.offsets import send_to_leaders
 from ottla.client.group_consumer import GroupConsumer
 from tests.client.consumers import QUICK, fill, in_group, soon
 from tests.client.fake_broker import FakeCluster
-from tests.polling import until
+from tests.helpers.polling import until
 
 ONE = ("t", 0)
 

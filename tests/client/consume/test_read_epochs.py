@@ -14,7 +14,7 @@ from ottla.log.model import LeaderEpoch, Offset, TopicId
 from ottla.protocol.fetch import FetchRequest
 from tests.client.consumers import fill, in_group, soon, take
 from tests.client.fake_broker import FakeCluster
-from tests.polling import until
+from tests.helpers.polling import until
 
 BATCH = st.tuples(st.integers(1, 4), st.integers(0, 1))  # the number of records, and the rise of the epoch
 STEPS = st.lists(st.one_of(BATCH, st.integers(0, 30)), max_size=30)  # a batch, or a jump to an offset

@@ -12,7 +12,7 @@ from ottla.client.client import connect
 from ottla.client.consume.single_reader import ConsumerBusy
 from tests.client.consumers import QUICK, SECONDS_MAX, fill, soon
 from tests.client.fake_broker import FakeCluster
-from tests.polling import until
+from tests.helpers.polling import until
 
 GROUPED = pytest.mark.parametrize("grouped", [{}, {"group": "g", **QUICK}], ids=["alone", "in a group"])
 READS: dict[str, Callable[[Any], Awaitable[Any]]] = {

@@ -71,7 +71,7 @@ def test_a_search_by_time_does_not_pass_it(node):
         assert [consumer.offsets_for_times({0: NOW_MS + ms})[0] for ms in (1, 2)] == [1, 4]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_command_line(node):
     stopped, skipped = ottla(node, "consume", "t"), ottla(node, "consume", "t", "--skip-unreadable")
     assert (stopped.returncode, stopped.stdout, "--skip-unreadable" in stopped.stderr) == (1, "before\n", True)
@@ -90,7 +90,7 @@ def test_http(node):
         assert b"seek to offset 4" in response.read()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_queue_stops_before_it_until_the_group_is_moved(node):
     with sync.connect(node.servers) as client:
         for expected in b"before", b"after":

@@ -20,7 +20,7 @@ from ottla.protocol.subscriptions import (
     encode_assignment,
     encode_subscription,
 )
-from tests.calls import counted_lines
+from tests.helpers.calls import counted_lines
 
 TOPICS = ("a", "b", "c")
 assignors = st.sampled_from(list(ASSIGNORS.values()))

@@ -9,7 +9,7 @@ import pytest
 from ottla.client.client import Client, connect
 from ottla.client.group import classic_membership, silent_members
 from ottla.client.testing import LocalCluster, cluster
-from tests.polling import until
+from tests.helpers.polling import until
 
 
 @pytest.fixture(scope="module")

@@ -276,7 +276,7 @@ with pytest.raises(ConfigError, match="not a connection"):
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @cases(["sqlite3"], ["postgresql"])
 def test_django_needs_atomic_and_its_savepoints_count(database: Database, kind: str) -> None:
     pytest.importorskip("django")

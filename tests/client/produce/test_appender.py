@@ -14,8 +14,8 @@ from ottla.client import Client, OttlaError, connect, murmur2, partition_for_key
 from ottla.client.serializers import Unframed
 from ottla.client.testing import cluster
 from ottla.common.compiled import IS_COMPILED
-from tests.calls import counted_calls
 from tests.client.fake_broker import FakeCluster
+from tests.helpers.calls import counted_calls
 
 
 @pytest.fixture

@@ -8,9 +8,9 @@ import pytest
 from ottla.client import Client, connect, sync
 from ottla.client.testing import cluster
 from ottla.protocol.produce import ProduceRequest
-from tests.calls import counted_calls
 from tests.client.fake_broker import FakeCluster
-from tests.polling import until
+from tests.helpers.calls import counted_calls
+from tests.helpers.polling import until
 
 FOREVER = {"linger_ms": 600_000, "delivery_timeout_s": 20}
 

@@ -8,7 +8,7 @@ import pytest
 
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
-from tests.nobody import NOBODY
+from tests.helpers.nobody import NOBODY
 
 BLOCKING = """
 import sys
@@ -105,7 +105,7 @@ def test_in_an_outage_an_exit_handler_waits_once_and_its_records_are_named() -> 
     assert (printed.count("not acknowledged when the program ended"), printed.count("exit handlers")) == (1, 1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_flushed_records_cause_no_warning(servers: LocalCluster) -> None:
     assert stderr_of(BLOCKING + "producer.flush()", servers) == ""
     assert stderr_of(BLOCKING + "producer.close()", servers) == ""

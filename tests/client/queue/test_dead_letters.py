@@ -10,7 +10,7 @@ import ottla.client as ottla
 from ottla.client import dead_letters as shared, sync
 from ottla.client.testing import cluster
 from tests.broker.http.record_requests import JSON, ask
-from tests.polling import until
+from tests.helpers.polling import until
 
 from .queues import client as client, put
 

@@ -63,7 +63,7 @@ async def test_a_worker_keeps_its_job(servers, role, fault):
         getattr(servers, {"kill": "start", "pause": "resume"}[fault])(node)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_every_job_is_done_while_nodes_restart(servers):
     done, over = Counter(), asyncio.Event()
 

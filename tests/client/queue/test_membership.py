@@ -14,7 +14,7 @@ from ottla.client.queue.membership import ShareMembership
 from ottla.client.testing import cluster
 from ottla.protocol.error_codes import ErrorCode
 from tests.broker.http.record_requests import JSON, ask
-from tests.polling import until, wait_until
+from tests.helpers.polling import until, wait_until
 
 from .queues import client as client, put
 

@@ -15,7 +15,7 @@ from ottla.cli.main import run
 from ottla.client import dead_letters
 from ottla.client.administration.group_requests import send_to_coordinator
 from ottla.protocol.share_groups import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
-from tests.polling import freeze, until
+from tests.helpers.polling import freeze, until
 
 from .queues import client, servers
 
@@ -128,7 +128,7 @@ async def test_kafkas_consumers_create_an_ordered_group_with_the_defaults_of_que
         assert ("has no dead-letter topic" in caplog.text) is not ordered
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_worker_that_was_frozen_begins_no_job_that_another_has_finished(client, servers):
     await fill(client, "thaw", [], lock_s=1)
     program = (

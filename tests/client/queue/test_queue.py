@@ -9,7 +9,7 @@ import pytest
 
 import ottla.client as ottla
 from ottla.client import sync
-from tests import polling
+from tests.helpers import polling
 
 from .queues import SECONDS_MAX, client, dead_letters, put, servers
 
@@ -31,7 +31,7 @@ async def work(client, topic, handler, *, until, workers=1, **options):
         assert isinstance(ended, asyncio.CancelledError), ended
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_each_job_goes_to_one_of_many_workers(client):
     await put(client, "many", *(b"%d" % number for number in range(500)))
     done, over = Counter(), asyncio.Event()

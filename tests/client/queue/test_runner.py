@@ -212,7 +212,7 @@ async def test_jobs_begin_no_faster_than_the_rate(client):
     assert min(later - earlier for earlier, later in pairwise(planned_s)) > 0.0199
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_stop_finishes_running_jobs_and_gives_back_the_others_uncounted(client):
     await put(client, "stopping", *(b"%d" % number for number in range(600)))
     seen, ahead = [], []

@@ -26,7 +26,7 @@ from ottla.client.tables.table import pandas_converter, polars_converter
 from ottla.protocol.schemas import prefix_of
 from ottla.schemas.model import SchemaText
 from ottla.schemas.protobuf.protoc import compiled
-from tests.examples import examples
+from tests.helpers.examples import examples
 
 NO_SCHEMAS = {}.get
 

@@ -19,7 +19,7 @@ from ottla.client import ConfigError
 from ottla.client.serializers import codec_for
 from tests.client.typed.formats import TOPICS, stored
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 NAMES = ["a", "b", "item_count", "unit_price"]
 SCALARS = [

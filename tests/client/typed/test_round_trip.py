@@ -291,7 +291,7 @@ def test_a_codec_may_be_made_before_its_class_is_complete(monkeypatch):
     assert codec.decode(codec.encode(Early(Later=CAMEL))).later == CAMEL
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_pydantic_is_not_imported_for_other_classes():
     program = """
 import dataclasses, sys, ottla.streams, ottla.client as ottla

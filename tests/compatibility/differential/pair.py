@@ -10,7 +10,7 @@ from uuid import UUID
 from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey
 from tests.broker.kafka.kio_bytes import frame_of, inner, read_response, request_class, split_header
 from tests.broker.kafka.node import Raw
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 CLOSED = "the connection was closed"
 LOADING = {5, 6, 14, 15, 16, 51}

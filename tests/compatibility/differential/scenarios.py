@@ -3,7 +3,7 @@
 import time
 
 from ottla.broker.kafka.versions import ApiKey
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 from .batches import CODECS, CONTROL, DELETE_HORIZON, LOG_APPEND_TIME, TRANSACTIONAL, ZSTD, Batch, Record, decode
 from .odd_batches import DAY_MS, ODDITIES

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.examples import NIGHTLY
+from tests.helpers.examples import NIGHTLY
 from tests.processes.harness import Cluster
 
 from ..oracle import ApacheKafka

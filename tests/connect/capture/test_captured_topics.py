@@ -143,7 +143,7 @@ async def test_a_topic_that_expires_is_reported_and_not_altered(client, name, tm
     assert "the first copy is gone" in caplog.text
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @limited
 async def test_only_a_table_with_a_key_is_compacted(client, name, tmp_path):
     await drain(client, sqlite_source(name, tmp_path / "db", name, USERS))
@@ -154,7 +154,7 @@ async def test_only_a_table_with_a_key_is_compacted(client, name, tmp_path):
     assert await config_of(client, f"{name}-log") == {}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @limited
 async def test_the_topic_after_transforms_is_compacted(client, name, tmp_path):
     route = {"type": "RegexRouter", "regex": "unrouted", "replacement": name}
@@ -164,7 +164,7 @@ async def test_the_topic_after_transforms_is_compacted(client, name, tmp_path):
     assert "unrouted" not in [topic.name for topic in await client.admin.list_topics()]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @limited
 async def test_a_stream_of_a_tap_is_compacted(client, name, tmp_path, caplog):
     messages = [{"type": "SCHEMA", "key_properties": ["id"]}]
@@ -178,7 +178,7 @@ async def test_a_stream_of_a_tap_is_compacted(client, name, tmp_path, caplog):
     assert f"The first records of {name} were deleted" in caplog.text
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @limited
 async def test_a_source_works_without_the_optional_permissions(client, name, tmp_path, monkeypatch, caplog):
     async def refuse(*arguments):
@@ -198,7 +198,7 @@ async def test_a_source_works_without_the_optional_permissions(client, name, tmp
 # --- owners -----------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @limited
 async def test_a_topic_belongs_to_one_table(client, name, tmp_path, caplog):
     sources = [sqlite_source(name + file, tmp_path / file, name, USERS) for file in "ab"]
@@ -263,7 +263,7 @@ async def test_a_regular_expression_reaches_workers_and_previews(client, servers
     assert await preview(checked("c", properties), servers, 5) == [f"{name}-a:0:0 None b'1'"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @limited
 async def test_a_running_sink_follows_new_deleted_and_empty_topics(client, name, tmp_path):
     copy, file, topic = tmp_path / "copy", tmp_path / "db", f"{name}.{{table}}"
@@ -280,7 +280,7 @@ async def test_a_running_sink_follows_new_deleted_and_empty_topics(client, name,
         await until(lambda: rows(copy, "SELECT * FROM late") == [(1, "a")])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["load", "check", "claim", "commit"])
 @limited
 async def test_a_sink_continues_if_a_topic_is_deleted_while_it_joins_or_commits(client, name, monkeypatch, step):
@@ -303,7 +303,7 @@ async def test_a_sink_continues_if_a_topic_is_deleted_while_it_joins_or_commits(
     assert not doomed
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @limited
 async def test_a_renamed_source_warns_of_the_earlier_rows(client, name, url, database, caplog):
     await database.execute(USERS)

@@ -10,8 +10,8 @@ from ottla.connect.tasks import copy_ends
 from ottla.connect.tasks.copy_ends import CopyEnds
 from ottla.connect.tasks.sink_positions import finished_offset
 from ottla.protocol.mirrors import TopicOrigin
-from tests import polling
 from tests.connect.tasks.harness import Appending, client, drain, name, of, recreate, send, servers  # noqa: F401
+from tests.helpers import polling
 
 # ruff: noqa: F811
 

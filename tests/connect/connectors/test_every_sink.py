@@ -17,13 +17,13 @@ from urllib.request import Request, urlopen
 import pytest
 
 from ottla.connect import dead_letters
-from tests import polling
 from tests.connect import servers as real
 from tests.connect.postgres_server import postgres
 from tests.connect.tasks.harness import client, grow, name, recreate, servers  # noqa: F401
+from tests.helpers import polling
 
 # ruff: noqa: F811
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.nightly
 
 
 class Destination(NamedTuple):

@@ -10,10 +10,10 @@ from ottla.connect.configuration import check_connector
 from tests.connect.connectors.http.recording_server import server  # noqa: F401
 from tests.connect.connectors.objects.object_store import endpoint, objects, settings, store  # noqa: F401
 from tests.connect.tasks.harness import client, drain, name, recreate, running, servers  # noqa: F401
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 # ruff: noqa: F811
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.nightly
 
 
 @pytest.mark.parametrize("use", ["http-sink", "objects-sink"])

@@ -15,8 +15,8 @@ import pyarrow as pa
 import pytest
 
 from tests.connect.servers import program, running
-from tests.polling import wait_until
-from tests.ports import free_ports
+from tests.helpers.polling import wait_until
+from tests.helpers.ports import free_ports
 
 QUICK_START = ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
 

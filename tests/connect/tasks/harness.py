@@ -17,7 +17,7 @@ from ottla.connect.run import make_task
 from ottla.connect.tasks import group_inputs
 from ottla.connect.tasks.dead_letters import write_dead_letters
 from ottla.connect.tasks.offset_store import ClusterOffsetStore
-from tests import polling
+from tests.helpers import polling
 
 NUMBERS = itertools.count()
 

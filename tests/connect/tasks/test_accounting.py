@@ -39,7 +39,7 @@ from tests.connect.tasks.harness import (
     stored,
     yielding,
 )
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 __all__ = ["client", "name", "servers"]  # fixtures
 

@@ -24,7 +24,7 @@ from ottla.connect.tasks.transforms import UNCHANGED, chain
 from ottla.connect.testing import MemoryOffsetStore, check_sink, check_source
 from tests.client.time_limit import limited
 from tests.connect.tasks.background import running
-from tests.polling import until
+from tests.helpers.polling import until
 from tests.simulation.loop import SimulatedLoop
 
 

@@ -19,7 +19,7 @@ from ottla.client import OttlaError
 from ottla.client.testing import LocalCluster
 from ottla.connect.workers.task_process import PROCESSES
 from ottla.connect.workers.task_program import listen
-from tests.polling import wait_until
+from tests.helpers.polling import wait_until
 
 WAIT_S = 120.0
 ROOT = str(Path(__file__).parents[3])

@@ -9,7 +9,7 @@ from ottla.client.testing import LocalCluster
 from ottla.connect.workers.configs import TargetState, created
 from ottla.connect.workers.groups import group_of
 from ottla.connect.workers.overview import change, read_configs
-from tests.polling import until
+from tests.helpers.polling import until
 
 
 async def test_a_change_is_visible_to_other_clients_when_it_returns(ottla_cluster: LocalCluster, monkeypatch) -> None:

@@ -24,7 +24,7 @@ from ottla.streams import App
 from ottla.streams.runtime.worker import ApplicationWorker
 from tests.connect.teams import Shared, in_background, shared_cluster, values
 from tests.connect.workers.running import workers
-from tests.polling import until
+from tests.helpers.polling import until
 
 MARKER = "zebra"
 MONITORED = {
@@ -120,7 +120,7 @@ async def ask_route(user: str, port: str, route: str, connector: str, key: str) 
     return await ask(user, method, port + path + "?expand=status" * (path == "/connectors"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_nothing_of_one_team_reaches_the_other(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,

@@ -48,7 +48,7 @@ def newest(log: PartitionLog) -> dict[bytes | None, Record]:
     return {record.key: record for record in records_of(whole(log))}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("power", [False, True])
 @pytest.mark.parametrize("seed", range(3))

@@ -43,7 +43,7 @@ def died(moving: Moving, power: bool) -> CrashingStorage:
     return moving.storage.crash(moving.storage.changes) if power else moving.storage.kill()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("power", [False, True])
 @pytest.mark.parametrize("seed", range(8))

@@ -11,9 +11,8 @@ from ottla.log.environment import page_cache, system_file
 from ottla.log.environment.page_cache import CHUNK_BYTES, PageLoader, ReadPending
 from ottla.log.environment.storage import SystemStorage
 from ottla.log.environment.system_file import SystemFile
-
-from ...calls import counted_calls
-from ...eviction import evict
+from tests.helpers.calls import counted_calls
+from tests.helpers.eviction import evict
 
 DATA = os.urandom(16 * CHUNK_BYTES)
 

@@ -13,7 +13,7 @@ from unittest import mock
 
 import pytest
 
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 KEYS = {"access_key_id": "dummy-key-id", "secret_access_key": "dummy-secret"}
 ENVIRONMENT = {f"AWS_{name.upper()}": value for name, value in KEYS.items()}

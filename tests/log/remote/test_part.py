@@ -46,7 +46,7 @@ class History:
         return self.footers[part.number]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @given(HISTORIES, st.integers(2, 4), TIMES)
 def test_a_search_finds_what_a_list_has(shapes, base, time):
     history = History(shapes, base)
@@ -57,7 +57,7 @@ def test_a_search_finds_what_a_list_has(shapes, base, time):
         assert list(late) == [each for each in kept if each.largest_timestamp_ms >= time]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @given(HISTORIES, st.integers(2, 4))
 def test_the_largest_timestamp_is_that_of_a_list(shapes, base):
     history = History(shapes, base)

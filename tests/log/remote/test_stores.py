@@ -22,7 +22,7 @@ from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededR
 from tests.simulation.remote_store import SimulatedStore, StoreFaults
 
 ROOT = Path("/mount/store")
-BUCKETS = ["moto", pytest.param("seaweedfs", marks=pytest.mark.slow)]
+BUCKETS = ["moto", pytest.param("seaweedfs", marks=pytest.mark.nightly)]
 
 
 @pytest.fixture(scope="module")
@@ -217,7 +217,7 @@ async def test_a_missing_bucket_looks_like_a_missing_object(kind, request, threa
             await store.read("a")
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 async def test_a_wrong_secret_is_refused(seaweedfs, threads):
     with pytest.raises(AccessDenied):
         await in_bucket(seaweedfs, threads, keys=servers.KEYS | {"secret_access_key": "wrong"}).read("a")

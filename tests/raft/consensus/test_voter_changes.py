@@ -119,7 +119,7 @@ def test_records_of_voters() -> None:
     assert history.newest == VoterRecord(0, set_of(1))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.quick_cases(seeds=1)
 @pytest.mark.parametrize("seeds", [range(first, first + 10) for first in range(0, 40, 10)], ids=str)
 def test_random_histories_lose_nothing(seeds: range) -> None:

@@ -7,7 +7,7 @@ from ottla.raft.metadata.commands import AllocateProducerIds, Command, encode_co
 from ottla.raft.metadata.digests import DIGEST_EVERY, KEPT, DigestVotes, ImageDigest
 from ottla.raft.metadata.image import MetadataImage, Partition, Topic
 from ottla.raft.metadata.state_machine import MetadataStateMachine
-from tests.calls import counted_calls
+from tests.helpers.calls import counted_calls
 
 A, B, C = BrokerId(1), BrokerId(2), BrokerId(3)
 

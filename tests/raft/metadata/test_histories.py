@@ -24,8 +24,8 @@ from ottla.raft.metadata.feature_levels import NEWEST
 from ottla.raft.metadata.image import Topic, empty_image
 from ottla.raft.metadata.image_codec import UnreadableImage, decode_image, encode_image, image_pieces
 from ottla.raft.metadata.state_machine import MetadataStateMachine
+from tests.helpers.examples import examples
 
-from ...examples import examples
 from ..metadata_cluster import TOPIC, Cluster, code
 from .random_histories import History, check_replay_from_scratch, check_second_machine
 
@@ -34,7 +34,7 @@ STEPS = st.lists(
 )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @settings(
     max_examples=examples(400, quick=100),
     deadline=None,

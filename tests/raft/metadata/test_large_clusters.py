@@ -20,7 +20,7 @@ from ottla.raft.metadata.commands import (
 )
 from ottla.raft.metadata.large_placements import with_placement
 from ottla.raft.metadata.results import PartitionsAltered
-from tests.calls import counted_calls
+from tests.helpers.calls import counted_calls
 
 from ..metadata_cluster import TOPIC, Cluster, code, topic_id
 

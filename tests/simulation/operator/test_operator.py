@@ -23,46 +23,46 @@ def test_procedures_and_mistakes_lose_nothing(seed: int) -> None:
     run(seed, Plan.of(seed), f"again: python -m tests.simulation.operator --seeds {seed} --trace FILE")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_disks_are_replaced_in_turn() -> None:
     play("replace_disks")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_founder_without_its_mount_begins_no_second_cluster() -> None:
     play("founder_mount")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_grown_cluster_is_settled_when_its_internal_topics_are_replicated() -> None:
     run(0, Plan((), nodes=3, is_grown=True, is_throttled=False, has_snapshots=False))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_late_mount_hides_no_only_replica() -> None:
     play("mount")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_week_off_brings_no_deleted_or_aborted_record_back() -> None:
     play("week")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_voter_that_was_replaced_during_a_week_off_returns() -> None:
     play("week", seed=1, nodes=4)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_deleted_segment_is_fetched_again() -> None:
     play("oldest_segment")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_deleted_transaction_indexes_are_rebuilt() -> None:
     play("txn_index")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_decommissioned_voter_is_replaced_when_the_command_ends() -> None:
     play("decommission")

@@ -21,11 +21,11 @@ def test_uploaded_records_can_be_restored_and_no_garbage_stays(seed: int) -> Non
     play(seed, scenes_of(seed))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_deleted_topic_is_brought_back() -> None:
     play(0, ["delete_topic"])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_cluster_that_was_rolled_back_keeps_the_later_parts() -> None:
     play(0, ["roll_back_cluster"])

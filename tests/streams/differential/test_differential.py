@@ -75,7 +75,7 @@ BUGS = {
 """Each planted bug, with the first seed that shows it."""
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("plant", BUGS, ids=lambda plant: plant.__name__)
 def test_a_planted_bug_gives_a_wrong_result(plant, monkeypatch: pytest.MonkeyPatch) -> None:
     assert difference(BUGS[plant]) is None

@@ -24,7 +24,7 @@ from ottla.streams.registry.entries import RUNNING, TaskEntry, WorkerEntry
 from ottla.streams.registry.reader import WorkerRegistry, read_registry
 from ottla.streams.state.store import Store, StoreSpec
 from tests.client.time_limit import limited
-from tests.polling import until
+from tests.helpers.polling import until
 from tests.streams.queries.serving import until_registered, working
 
 

@@ -13,7 +13,7 @@ import ottla.client as ottla
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App, Record, Store, hopping, session, sliding, tumbling
 from tests.client.time_limit import limited
-from tests.polling import until
+from tests.helpers.polling import until
 
 from .serving import until_registered, working
 

@@ -118,7 +118,7 @@ def test_one_key_in_two_partitions_of_a_store_is_reported(caplog: pytest.LogCapt
     assert "orders has the same key in several partitions" in caplog.text
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @limited
 async def test_the_remedy_in_the_log_joins_a_table_that_librdkafka_has_written(
     tmp_path: Path, caplog: pytest.LogCaptureFixture

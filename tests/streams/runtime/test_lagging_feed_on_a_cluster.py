@@ -27,7 +27,7 @@ def meters() -> App:
     return app
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("has_expired", [False, True])
 @limited
 async def test_windows_close_although_another_worker_has_the_empty_partition(

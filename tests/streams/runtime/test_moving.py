@@ -35,7 +35,7 @@ from ottla.streams.state.storage import ChangelogBounds
 from ottla.streams.state.store import EntryChange
 from ottla.streams.state.task_file import StoreCache, TaskFile
 from tests.client.time_limit import limited
-from tests.polling import until
+from tests.helpers.polling import until
 from tests.streams.queries.serving import until_registered
 from tests.streams.state.stores import open_store, spec_of
 
@@ -216,7 +216,7 @@ def servers() -> Iterator[LocalCluster]:
         yield running
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @limited
 async def test_a_new_worker_copies_stores_before_it_gets_their_tasks(
     servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -14,7 +14,7 @@ from ottla.streams.registry.entries import WorkerEntry
 from ottla.streams.registry.reader import read_registry
 from ottla.streams.runtime import engine, internal_topics
 from tests.client.time_limit import limited
-from tests.polling import until
+from tests.helpers.polling import until
 from tests.streams.runtime.stopping import stopped
 
 

@@ -48,7 +48,7 @@ async def until_all(client: ottla.Client, topic: str, count: int) -> list[int]:
     return found
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @limited
 async def test_workers_share_the_partitions_and_lose_nothing(servers: LocalCluster) -> None:
     app = App("shared")
@@ -120,7 +120,7 @@ async def test_a_missing_topic_is_named(servers: LocalCluster) -> None:
         await app.serve(",".join(servers))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @limited
 async def test_counts_are_exact_though_nodes_and_workers_die(servers: LocalCluster, tmp_path: Path) -> None:
     app = App("exact")
@@ -181,7 +181,7 @@ async def test_a_worker_that_starts_again_has_its_stores(
     assert missing == [0] * 12, "the files have everything up to the ends of the changelogs"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @limited
 async def test_a_standby_continues_without_reading_everything(
     servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

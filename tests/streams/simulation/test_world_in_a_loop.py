@@ -50,7 +50,7 @@ with app.test() as world:
 )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_world_stays_open_across_the_cells_of_a_notebook(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("ipykernel")
     from jupyter_client.manager import start_new_kernel

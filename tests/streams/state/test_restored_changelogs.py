@@ -9,16 +9,16 @@ from ottla.streams import App
 from ottla.streams.runtime.worker import ApplicationWorker
 from ottla.streams.state.changelog import ClusterChangelogs
 from ottla.streams.state.task_file import TaskFile
-from tests import polling
 from tests.client.time_limit import limited
 from tests.connect.tasks.harness import client, name, send, servers, stored
 from tests.connect.tasks.restores import back_up, bring_back, id_of, set_origin
+from tests.helpers import polling
 from tests.streams.runtime.stopping import stopped
 
 __all__ = ["client", "name", "servers"]  # fixtures
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", [0, 2])
 @limited
 async def test_a_count_is_exact_and_only_a_store_beyond_the_fork_is_rebuilt(

@@ -100,7 +100,7 @@ def restarted(store: Store[Any, Any], value: Any, key: Any = str) -> Store[Any, 
     return other
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_values_read_back_the_same_in_any_container() -> None:
     for value in VALUES:
         for kind, given in (

@@ -97,7 +97,7 @@ def servers() -> Iterator[LocalCluster]:
         yield running
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("guarantee", ["at_least_once", "exactly_once"])
 @limited
 async def test_a_worker_that_has_stopped_at_a_second_format_stops_again(
@@ -117,7 +117,7 @@ async def test_a_worker_that_has_stopped_at_a_second_format_stops_again(
                 await app.serve(address, data=str(tmp_path))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("guarantee", ["at_least_once", "exactly_once"])
 @limited
 async def test_a_worker_sends_nothing_in_a_format_that_another_has_overtaken(

@@ -147,7 +147,7 @@ def test_each_record_keeps_its_key_if_others_cannot_be_written(kinds: list[Any])
         assert world.read("out") == [(number, kinds[number % len(kinds)]) for number in written]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_asynchronous_calls_run_at_once_and_keep_the_order() -> None:
     app = App("order")
     running = most = 0

@@ -257,7 +257,7 @@ async def test_the_stores_of_all_kinds_of_steps_pass_the_checks(servers: LocalCl
     assert {name for name, row in stores.items() if row.advice.endswith(": 0.")} == {"seen", "pairs-right-pending"}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @limited
 async def test_missing_permissions_are_foreseen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (secret := tmp_path / "cluster.key").write_text("0123456789abcdef" * 2)

@@ -226,7 +226,7 @@ async def test_a_retry_refuses_a_step_before_it_runs_any(servers, tmp_path, chan
     assert effects == [Order(5)]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @limited
 async def test_a_retried_result_of_another_application_keeps_its_window(servers, tmp_path):
     def program(is_fixed: bool) -> App:

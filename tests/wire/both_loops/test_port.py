@@ -20,10 +20,10 @@ from ottla.log.environment.page_cache import PageLoader
 from ottla.log.environment.storage import SystemStorage
 from ottla.wire.port import HANDSHAKES_AT_ONCE, UNPROVED_MAX, Port, PortLimits
 from ottla.wire.tls import DRAIN_INTERVAL, has_tls, server_certificate
-from tests.calls import counted_calls
-from tests.certificates import node_files
-from tests.eviction import evict
-from tests.polling import until
+from tests.helpers.calls import counted_calls
+from tests.helpers.certificates import node_files
+from tests.helpers.eviction import evict
+from tests.helpers.polling import until
 
 TIME_S = 30
 

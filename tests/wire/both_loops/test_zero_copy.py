@@ -18,8 +18,8 @@ from ottla.log.environment.page_cache import PageLoader
 from ottla.log.environment.storage import SystemStorage
 from ottla.log.environment.system_file import SystemFile
 from ottla.wire.zero_copy import PROBE_BYTES, MessagePart, PartWriter
-from tests.certificates import node_files
-from tests.eviction import evict
+from tests.helpers.certificates import node_files
+from tests.helpers.eviction import evict
 
 TIME_S = 30
 SIZE = 3_000_000

@@ -27,8 +27,8 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import DeleteGroupsRequest, ListGroupsRequest
 from ottla.protocol.subscriptions import MemberSubscription, encode_subscription
 from tests.broker.small_quorum import A, B, C
-from tests.calls import counted_calls, counted_lines
-from tests.polling import until
+from tests.helpers.calls import counted_calls, counted_lines
+from tests.helpers.polling import until
 
 from .coordinating import GROUP as BILLING, TOPIC, Coordinating, here
 from .worlds import GROUP, Reader, World, topic_id

@@ -27,7 +27,7 @@ from ottla.protocol.share_groups import (
     ShareStart,
 )
 from ottla.raft.metadata.commands import CreatePartitions, DeleteTopic
-from tests.polling import until
+from tests.helpers.polling import until
 
 from .share_world import JOBS, MAILS, Sharing, sharing
 

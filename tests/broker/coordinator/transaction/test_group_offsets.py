@@ -14,7 +14,7 @@ from ottla.protocol.committed_offsets import (
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import FindCoordinatorRequest
 from ottla.protocol.transactions import EndTransactionRequest, InitTransactionsRequest
-from tests.polling import until
+from tests.helpers.polling import until
 
 STARTING = (ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.NOT_COORDINATOR)
 

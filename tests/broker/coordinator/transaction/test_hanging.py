@@ -17,8 +17,8 @@ from ottla.protocol.transactions import HangingTransaction
 from tests.broker.kafka.kio_bytes import inner, request_class
 from tests.broker.kafka.node import Raw
 from tests.broker.transaction_markers import wait_for_markers
-from tests.first_level import founding_at_the_first_level
-from tests.inside_node import OneNode, append, one_node
+from tests.helpers.first_level import founding_at_the_first_level
+from tests.helpers.inside_node import OneNode, append, one_node
 
 
 @pytest.fixture

@@ -144,7 +144,7 @@ def test_transactions_of_a_kafka_client(three: LocalCluster, make: Callable[[str
     successor.close()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_transactions_stay_whole_while_nodes_die(three: LocalCluster) -> None:
     """Each node in turn dies with an open transaction, and returns: coordinators and leaders change every time."""
     producer = Confluent(",".join(three.kafka_servers), "bills")

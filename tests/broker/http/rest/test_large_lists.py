@@ -11,7 +11,7 @@ from ottla.broker.http.rest.cluster_metrics import ClusterSample, SamplePair, bu
 from ottla.broker.http.rest.context import ListQuery, PartQuery, part_of
 from ottla.broker.http.rest.topics import list_topics
 from ottla.broker.metrics.kafka_names import encode_labels
-from tests.calls import counted_calls, counted_lines
+from tests.helpers.calls import counted_calls, counted_lines
 
 NAMES = [f"t{number:05}" for number in range(8_000)]
 OFFLINE = SimpleNamespace(leader=None, under_replicated=True, replicas=(1,))

@@ -5,7 +5,7 @@ import urllib.request
 from typing import Any
 
 from ottla.client.testing import LocalCluster, cluster
-from tests.first_level import founding_at_the_first_level
+from tests.helpers.first_level import founding_at_the_first_level
 
 
 def unanswered(servers: LocalCluster, path: str) -> Any:

@@ -45,7 +45,7 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 async def test_an_incremental_resource_continues_where_it_was(directory: Path) -> None:
     offset_store = MemoryOffsetStore()
 
@@ -60,7 +60,7 @@ async def test_an_incremental_resource_continues_where_it_was(directory: Path) -
     assert (await read("shop"))[2:] == [("people", b"2", rows[2])]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_rows_are_merged_by_their_keys(directory: Path) -> None:
     duckdb = pytest.importorskip("duckdb", reason="duckdb is not installed")
     sink = configured(DltSink, {"destination": "duckdb", "dataset": "shop", "keys": "id"})
@@ -93,7 +93,7 @@ print(resolve_configuration(RuntimeConfiguration()).dlthub_telemetry)
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_dlt_reports_to_nobody(directory: Path) -> None:
     reported = subprocess.run([sys.executable, "-c", REPORTS], check=True, capture_output=True, text=True)
     assert reported.stdout.split() == ["False", "False"], "of the program that reads, and of the one that writes"
@@ -112,7 +112,7 @@ async def written(sink: DltSink, records: list[Record]) -> list[bytes]:
             return refused
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 async def test_a_value_is_stored_exactly_or_refused(directory: Path) -> None:
     duckdb = pytest.importorskip("duckdb", reason="duckdb is not installed")
     sink = configured(DltSink, {"destination": "duckdb", "dataset": "shop"})
@@ -143,7 +143,7 @@ async def test_a_value_is_stored_exactly_or_refused(directory: Path) -> None:
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 async def test_topics_do_not_replace_the_rows_of_each_other(directory: Path) -> None:
     pytest.importorskip("duckdb", reason="duckdb is not installed")
     sink = configured(DltSink, {"destination": "duckdb", "dataset": "shop", "keys": "id"})
@@ -171,7 +171,7 @@ def rows():
 """
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 async def test_a_resource_may_have_dynamic_hints_data_frames_and_any_number(directory: Path) -> None:
     pytest.importorskip("pandas", reason="pandas is not installed")
     (directory / "unusual.py").write_text(UNUSUAL)
@@ -204,7 +204,7 @@ def rows():
 """
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 async def test_an_item_that_json_cannot_represent_is_a_dead_letter(directory: Path) -> None:
     (directory / "odd.py").write_text(UNREPRESENTABLE)
     *dead, last = await read_source(configured(DltSource, {"resource": "odd:rows"}))

@@ -401,7 +401,7 @@ def random_table(rng, writer, separator):
     return text.getvalue()
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("writer", ["csv", "pandas"])
 @pytest.mark.parametrize("seed", range(15))
 async def test_random_tables_in_pieces_equal_what_csv_reads(seed, writer, tmp_path, monkeypatch, caplog):

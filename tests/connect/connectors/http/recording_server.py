@@ -7,7 +7,7 @@ import pytest
 from aiohttp import web
 
 from ottla.connect.tasks.pauses import PAUSES
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 
 class Server:

@@ -20,7 +20,7 @@ from ottla.connect.tasks.bisect_batch import write_bisecting
 from ottla.connect.tasks.source_task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore, check_sink, check_source
 from tests.client.time_limit import limited
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 
 class Site:

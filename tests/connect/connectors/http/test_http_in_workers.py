@@ -10,7 +10,7 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.connect.workers.task_process import TaskProcess
 from ottla.connect.workers.task_program import TaskSpec
 from tests.connect.connectors.http.recording_server import Server, server
-from tests.polling import until
+from tests.helpers.polling import until
 
 __all__ = ["server"]  # fixtures
 

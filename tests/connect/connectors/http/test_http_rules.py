@@ -28,7 +28,7 @@ from ottla.connect.tasks.source_task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore, check_sink, check_source, read_source
 from tests.client.time_limit import limited
 from tests.connect.connectors.http.recording_server import Server, server
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 __all__ = ["server"]  # fixtures
 

@@ -16,8 +16,8 @@ from ottla.connect.preview import preview
 from tests.client.time_limit import limited
 from tests.connect.lake import captured, lake  # noqa: F401
 from tests.connect.tasks.harness import client, name, running, servers  # noqa: F401
+from tests.helpers.ports import free_ports
 from tests.log.remote import servers as stores
-from tests.ports import free_ports
 
 # ruff: noqa: F811
 
@@ -27,7 +27,7 @@ def connector(lake, name, **settings):
     return check_connector(name, given | settings)
 
 
-@pytest.mark.parametrize("count", [3, pytest.param(100, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [3, pytest.param(100, marks=pytest.mark.nightly)])
 @limited
 async def test_one_sink_keeps_many_tables_current_and_commits_only_changes(lake, client, servers, name, count):
     topics, headers = [f"{name}.t{number}" for number in range(count)], captured({"id": "integer"})
@@ -57,7 +57,7 @@ class Order:
     tags: dict[str, int]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @limited
 async def test_keys_and_values_with_schemas(lake, client, name):
     topic = f"{name}.orders"
@@ -96,7 +96,7 @@ async def test_a_bucket_with_a_catalog_in_postgresql(lake, login, url, database,
     assert "unused files" in caplog.text
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 async def test_a_rest_catalog(lake, login, tmp_path, monkeypatch):
     import boto3
 
@@ -126,7 +126,7 @@ async def test_a_store_that_fails_holds_the_sink_and_loses_nothing(lake):
     assert lake.ids() == [1]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_only_a_running_sink_imports_the_libraries():
     program = """
 import sys, ottla.broker.main, ottla.cli.app

@@ -160,7 +160,7 @@ async def test_only_own_files_are_deleted_three_days_after_their_last_use(lake, 
 
 @pytest.mark.parametrize(
     ("commits", "keys"),
-    [(20, []), pytest.param(40, ["id"], marks=pytest.mark.long), pytest.param(2000, [], marks=pytest.mark.slow)],
+    [(20, []), pytest.param(40, ["id"], marks=pytest.mark.slow), pytest.param(2000, [], marks=pytest.mark.nightly)],
 )
 async def test_files_and_metadata_stay_bounded(lake, monkeypatch, commits, keys):
     """A commit's time depends on the metadata that it reads and writes, so that stands for it."""
@@ -194,7 +194,7 @@ async def test_a_preview_needs_no_tables_in_the_database_of_the_catalog(lake):
     assert not database.read_bytes()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_table_that_each_commit_replaces_keeps_few_copies(lake, monkeypatch, caplog):
     monkeypatch.setattr(expiry, "HISTORY_BYTES_MIN", 0)
     sink, paths = lake.sink(keys=["id"]), []

@@ -27,7 +27,7 @@ from tests.connect.lake_faults import (
 from tests.connect.postgres_server import postgres
 
 # ruff: noqa: F811
-FULL_SIZE = [pytest.mark.slow, pytest.mark.skipif(not find_spec("chdb"), reason="chdb-core is not installed")]
+FULL_SIZE = [pytest.mark.nightly, pytest.mark.skipif(not find_spec("chdb"), reason="chdb-core is not installed")]
 PARTITIONS = 3
 TYPE_CHANGES = [  # the old type, its values, the new type, USING, and the type in Iceberg
     ("numeric(8,2)", "id + 0.25", "numeric(12,4)", "{} * 1.0137", "decimal(12, 4)"),

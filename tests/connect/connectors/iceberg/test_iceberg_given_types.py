@@ -6,7 +6,7 @@ from ottla.client import ConfigError
 from tests.connect.lake import lake  # noqa: F401
 
 # ruff: noqa: F811
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 in_both_modes = pytest.mark.parametrize("keys", [[], ["id"]])
 
 

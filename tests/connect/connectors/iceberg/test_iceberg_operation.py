@@ -12,7 +12,7 @@ from ottla.connect.typed_sink import BadRecords
 from tests.connect.lake import lake  # noqa: F401
 
 # ruff: noqa: F811
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("mistake", [{"keys": ["ID"]}, {"keys": ["day"], "columns": {"day": "date"}}])

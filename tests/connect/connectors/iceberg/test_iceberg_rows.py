@@ -85,7 +85,7 @@ KEY_PARTS = {
 
 
 @pytest.mark.parametrize(
-    "key", [list(KEY_PARTS), *(pytest.param([kind], marks=pytest.mark.long) for kind in KEY_PARTS)]
+    "key", [list(KEY_PARTS), *(pytest.param([kind], marks=pytest.mark.slow) for kind in KEY_PARTS)]
 )
 async def test_a_tombstone_deletes_a_key_of_any_type(lake, key):
     sink, headers = lake.sink(), captured({kind: kind for kind in KEY_PARTS}, key)
@@ -161,7 +161,7 @@ TYPE_CHANGES = [
 
 
 @pytest.mark.parametrize(
-    "change", [*TYPE_CHANGES[:3], *(pytest.param(change, marks=pytest.mark.long) for change in TYPE_CHANGES[3:])]
+    "change", [*TYPE_CHANGES[:3], *(pytest.param(change, marks=pytest.mark.slow) for change in TYPE_CHANGES[3:])]
 )
 async def test_a_column_has_values_throughout_a_change_of_its_type(lake, change):
     old_type, old_value, new_type, new_value, iceberg_type, expected = change
@@ -308,7 +308,7 @@ async def test_types_that_iceberg_lacks_and_a_growing_scale(lake, caplog):
     assert "nanoseconds" in caplog.text
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("items", [[{"a": 1}, None], [[{"unit-price": 1}], None, []]])
 async def test_lists_of_objects_keep_nulls_and_fields_when_written_and_rewritten(lake, items):
     sink = lake.sink(keys=["id"])
@@ -317,7 +317,7 @@ async def test_lists_of_objects_keep_nulls_and_fields_when_written_and_rewritten
     assert lake.rows("id", "items") == [(1, items), (2, []), (3, None)]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_missing_map_of_objects_stays_null(lake):
     lake.catalog.create_namespace("default")
     prices = pa.map_(pa.string(), pa.struct({"a": pa.int64()}))

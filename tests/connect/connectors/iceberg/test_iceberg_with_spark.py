@@ -38,7 +38,7 @@ from tests.connect.postgres_server import postgres
 from tests.connect.spark.engines import Spark, SparkError, rest_catalog
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.nightly,
     pytest.mark.skipif(not find_spec("chdb"), reason="chdb-core is not installed"),
     pytest.mark.filterwarnings("ignore:Iceberg scan planning"),  # Polars advises a plugin
 ]

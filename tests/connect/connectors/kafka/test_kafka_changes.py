@@ -20,7 +20,7 @@ from tests.client.time_limit import limited
 from tests.compatibility.oracle import ApacheKafka
 from tests.connect.connectors.kafka.foreign_cluster import ALONE, confluent
 from tests.connect.tasks.background import running as running_task
-from tests.polling import freeze, until
+from tests.helpers.polling import freeze, until
 from tests.processes.harness import ottla
 
 pytestmark = pytest.mark.real_system

@@ -16,7 +16,7 @@ from ottla.connect.run import make_task
 from ottla.connect.tasks.encoding import unit_key
 from ottla.connect.tasks.offset_store import ClusterOffsetStore, change_positions, read_positions
 from tests.connect.connectors.kafka.foreign_cluster import confluent
-from tests.polling import until, while_running
+from tests.helpers.polling import until, while_running
 
 SOURCE, CUTOVER = (f"ottla.connect.connectors.kafka.{name}" for name in ("source", "cutover"))
 COMPACTED = {"cleanup.policy": "compact"}

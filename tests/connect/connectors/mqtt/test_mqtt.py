@@ -13,9 +13,9 @@ from ottla.connect.configuration import check_connector
 from ottla.connect.settings import configured
 from ottla.connect.tasks.source_task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore, MemorySourceOutputs
-from tests import polling
 from tests.client.time_limit import limited
 from tests.connect.servers import mosquitto
+from tests.helpers import polling
 
 
 class FailingOffsetStore(MemoryOffsetStore):

@@ -21,7 +21,7 @@ from ottla.connect.testing import check_sink
 from tests.client.time_limit import limited
 from tests.connect.connectors.objects.object_store import LOGIN, endpoint, objects, settings, store
 from tests.connect.servers import AZURITE_KEY, azurite
-from tests.ports import free_ports
+from tests.helpers.ports import free_ports
 
 pytest.importorskip("obstore", reason="obstore is not installed")
 
@@ -32,7 +32,7 @@ __all__ = ["endpoint", "settings", "store"]  # fixtures
 DAY_MS = 86_400_000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @limited
 async def test_a_killed_sink_writes_each_record_once(store: Any, settings: dict[str, Any]) -> None:
     async def read() -> dict[str, list[bytes]]:
@@ -95,7 +95,7 @@ async def test_two_processes_cut_objects_at_midnight(store: Any, settings: dict[
             await first.write(Batch([record]))
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @limited
 async def test_a_store_that_refuses_for_a_while_gets_each_day_once(store: Any, settings: dict[str, Any]) -> None:
     @asynccontextmanager

@@ -86,7 +86,7 @@ async def test_json_values_get_a_wider_or_a_new_column(lake, values, columns):
     assert lake.read() == columns
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("in_one_file", [False, True])
 @pytest.mark.parametrize(
     ("old", "before", "new", "after", "column", "cell"),
@@ -196,7 +196,7 @@ def random_value(rng, depth):
     return rng.choice([None, None, 1, 2, 0.5, LARGE, 2**70, "text", "Infinity", True])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 async def test_any_json_fits_and_all_readers_agree(lake, seed):
     rng = random.Random(seed)

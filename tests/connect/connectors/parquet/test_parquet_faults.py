@@ -106,7 +106,7 @@ def pause_once(archive, monkeypatch, suffix):
     return paused, resume
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @limited
 async def test_lost_responses_and_a_paused_writer_repeat_nothing(archive, monkeypatch):
     await lose_responses(archive, monkeypatch, 3)
@@ -144,7 +144,7 @@ async def test_two_tasks_give_a_column_the_same_type(archive, monkeypatch):
     assert rows == [(None, "text"), (1, None)]
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 async def test_fifty_kills_a_paused_process_and_lost_responses_repeat_nothing(archive, servers, monkeypatch):
     from tests.connect.parquet_writer import write
 

@@ -8,7 +8,7 @@ from ottla.connect import Record
 from ottla.connect.settings import configured
 from ottla.connect.tasks.source_task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore
-from tests import polling
+from tests.helpers import polling
 
 
 def source(url: str, **settings: Any) -> Any:

@@ -16,9 +16,9 @@ from ottla.connect.secrets import Secret
 from ottla.connect.settings import configured
 from ottla.connect.tasks.bisect_batch import write_bisecting
 from ottla.connect.testing import MemoryOffsetStore, check_sink
-from tests import polling
 from tests.client.time_limit import limited
 from tests.connect.connectors.postgres.capturing import begin, end, source, until
+from tests.helpers import polling
 
 TABLE = """
 CREATE TABLE things (

@@ -13,10 +13,10 @@ from ottla.connect.configuration import check_connector
 from ottla.connect.tasks.encoding import position_value, unit_key
 from ottla.connect.tasks.source_task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore
-from tests import polling
 from tests.client.time_limit import limited
 from tests.connect.connectors.postgres.sessions import THINGS, session
 from tests.connect.postgres_server import server
+from tests.helpers import polling
 
 LARGE = "(SELECT string_agg(md5(n::text), '') FROM generate_series(1, 200) n)"
 

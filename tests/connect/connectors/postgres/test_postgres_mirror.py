@@ -10,8 +10,8 @@ import ottla.client as sdk
 from ottla.client.testing import cluster
 from ottla.connect.capture.topics import CaptureTopics
 from ottla.connect.tasks.offset_store import forget_positions
-from tests import polling
 from tests.connect.postgres_server import server
+from tests.helpers import polling
 
 pytest.importorskip("psycopg", reason="psycopg is not installed")
 
@@ -141,7 +141,8 @@ async def test_a_copy_is_published_although_its_source_dies_before_the_report(sy
 
 
 @pytest.mark.parametrize(
-    "seed", [pytest.param(each, marks=pytest.mark.real_system if each < 6 else pytest.mark.slow) for each in range(100)]
+    "seed",
+    [pytest.param(each, marks=pytest.mark.real_system if each < 6 else pytest.mark.nightly) for each in range(100)],
 )
 async def test_the_copies_equal_their_source(seed, systems, tmp_path):
     postgres, servers = systems

@@ -16,7 +16,7 @@ from ottla.connect.connectors.singer.protocol import messages
 from ottla.connect.settings import configured
 from ottla.connect.testing import MemoryOffsetStore, check_sink, read_source
 from tests.client.time_limit import limited
-from tests.polling import until
+from tests.helpers.polling import until
 
 TAP = """
 import argparse, json, subprocess, sys

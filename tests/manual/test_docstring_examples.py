@@ -10,8 +10,7 @@ import pytest
 import ottla.client
 import ottla.client.sync
 import ottla.streams
-
-from .reference_pages import ROOT
+from tools.reference_pages import ROOT
 
 BLOCKING = ("client/sync.py", "client/blocking/*.py")
 INPUTS = {"prices": ("tea", 3), "sales": ("tea", 2), "lines": (None, "green tea")}

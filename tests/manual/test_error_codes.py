@@ -2,7 +2,7 @@
 
 import ast
 
-from . import error_codes
+from tools import error_codes
 
 
 def test_every_code_in_the_source_is_explained_once_and_no_other() -> None:
@@ -11,7 +11,7 @@ def test_every_code_in_the_source_is_explained_once_and_no_other() -> None:
 
 
 def test_the_page_is_what_the_generator_writes() -> None:
-    assert error_codes.PAGE.read_text() == error_codes.page(), "python -m tests.error_codes --write"
+    assert error_codes.PAGE.read_text() == error_codes.page(), "python -m tools.error_codes --write"
 
 
 def test_codes_are_found_wherever_a_string_has_them() -> None:

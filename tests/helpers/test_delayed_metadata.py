@@ -7,10 +7,9 @@ import pytest
 
 from ottla.client.testing import cluster
 from ottla.raft.consensus.codec import AppendEntries, TimeoutNow
-
-from .delayed_metadata import DELAY_S, _reaches_a_cluster, delaying
-from .processes.harness import Cluster
-from .wire.virtual_time import on_virtual_time
+from tests.helpers.delayed_metadata import DELAY_S, _reaches_a_cluster, delaying
+from tests.processes.harness import Cluster
+from tests.wire.virtual_time import on_virtual_time
 
 
 class Link:

@@ -11,7 +11,7 @@ from ottla.broker.settings import Settings
 from ottla.protocol.message import CLUSTER_PARTITIONS_MAX, GROUP_SIZE_MAX, TOPIC_PARTITIONS_MAX
 from ottla.raft.metadata.topic_decisions import MAX_PARTITIONS, MAX_PARTITIONS_PER_TOPIC
 
-PAGE = (Path(__file__).parent.parent / "docs/reference/limits.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs/reference/limits.md").read_text()
 CONSTANTS = {
     "nodes": "raft.metadata.broker_decisions.MAX_BROKERS",
     "voters": "raft.consensus.voter_set.VOTERS_MAX",

@@ -1,4 +1,4 @@
-"""Writes the references of the Python API and of the metrics from the source: ``python -m tests.reference_pages``."""
+"""Writes the references of the Python API and of the metrics from the source: ``python -m tools.reference_pages``."""
 
 import ast
 import inspect
@@ -9,7 +9,7 @@ from importlib import import_module
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
-NOTE = "This page is generated from the source by `python -m tests.reference_pages`."
+NOTE = "This page is generated from the source by `python -m tools.reference_pages`."
 
 # --- the Python API ---------------------------------------------------------------------------------------------------
 
@@ -60,6 +60,7 @@ connected `Client`, and `app` is an `App`.
 
 
 def public_names(module):
+    """Return the names of a module that the reference describes."""
     return sorted({*getattr(import_module(module), "__all__", ()), *MODULES[module]}, key=str.lower)
 
 
@@ -138,6 +139,7 @@ def _entry(name, thing):
 
 
 def api_page():
+    """Return the text of python-api.md."""
     lines = [API_HEAD]
     for module in MODULES:
         lines.append(f"\n## {module}")
@@ -184,6 +186,7 @@ def _of_packages(*packages):
 
 
 def metric_sections():
+    """Return the metrics by the heading of their section."""
     from ottla.broker.metrics.kafka_names import FAMILIES
     from ottla.connect.metrics import COUNTERS, GAUGES
 
@@ -201,6 +204,7 @@ def metric_sections():
 
 
 def metrics_page():
+    """Return the text of metrics.md."""
     lines = [METRICS_HEAD]
     for title, metrics in metric_sections().items():
         rows = {

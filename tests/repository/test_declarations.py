@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 CLASS = re.compile(r"(?m)^cdef class (\w+)(?:\((?:\w+\.)*(\w+)\))?:.*\n((?:(?: .*)?\n)*)")
 FIELDS = re.compile(r"(?m)^    cdef ([^(\n]+)$")
 

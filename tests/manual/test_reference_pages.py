@@ -7,13 +7,12 @@ import pytest
 
 import ottla.client.sync as ottla
 from ottla.client.testing import cluster
-
-from .reference_pages import PAGES, ROOT
+from tools.reference_pages import PAGES, ROOT
 
 
 @pytest.mark.parametrize("path", PAGES, ids=lambda path: path.stem)
 def test_a_generated_page_is_current(path):
-    assert path.read_text() == PAGES[path](), "python -m tests.reference_pages"
+    assert path.read_text() == PAGES[path](), "python -m tools.reference_pages"
 
 
 def test_every_metric_of_a_running_node_is_on_the_page(tmp_path):

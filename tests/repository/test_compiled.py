@@ -16,10 +16,9 @@ from pathlib import Path
 import pytest
 
 from ottla.common import compiled
+from tests.conftest import REQUIRE_ALL
 
-from .conftest import REQUIRE_ALL
-
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 PIP = ("-m", "pip", "--disable-pip-version-check")
 WHEEL = (*PIP, "wheel", "--no-deps", "--no-build-isolation", "--no-index", "--no-cache-dir")
 SAMPLE = """\
@@ -58,14 +57,14 @@ def form(site: Path, first: str = "pass", **variables) -> str:
     return python("-c", program, cwd=site, PYTHONPATH=str(ROOT), **variables)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_continuous_integration_tests_compiled_nodes() -> None:
     if REQUIRE_ALL:
         assert python("-c", "from ottla.common import compiled; print(compiled.WHY_INTERPRETED)") == "None"
 
 
 def test_the_build_and_the_tests_use_one_version_of_cython() -> None:
-    for name in ("pyproject.toml", "setup.cfg", "constraints.txt", "constraints-lowest.txt"):
+    for name in ("pyproject.toml", "setup.cfg", "tools/constraints.txt", "tools/constraints-lowest.txt"):
         assert f"cython=={importlib.metadata.version('Cython')}" in (ROOT / name).read_text().lower()
 
 
@@ -98,10 +97,10 @@ def function(data, default=NONE):
     ],
 )
 def test_the_resolver_replaces_only_constants_and_keeps_the_lines(tmp_path, expression, resolved) -> None:
-    for name in ("compile_data_path.py", "common/compiled.py", "log/model.py", "log/batch/batch_format.py"):
+    for name in ("tools/compile_data_path.py", "common/compiled.py", "log/model.py", "log/batch/batch_format.py"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         shutil.copy(ROOT / name, tmp_path / name)
-    build = runpy.run_path(str(tmp_path / "compile_data_path.py"))
+    build = runpy.run_path(str(tmp_path / "tools/compile_data_path.py"))
     source = tmp_path / "log" / "module.py"
     source.write_text(MODULE.format('@failpoint("name")', expression), "utf-8")
     resolver = build["Resolver"](source, build["Constants"]().of(source))
@@ -143,7 +142,7 @@ def site(wheel: Path, tmp_path: Path) -> Path:
     return tmp_path
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_compiled_wheel_is_installed_and_removed_completely(wheel: Path, tmp_path: Path) -> None:
     assert f"-cp3{sys.version_info.minor}-" in wheel.name
     python("-m", "venv", "--without-pip", tmp_path)
@@ -156,7 +155,7 @@ def test_a_compiled_wheel_is_installed_and_removed_completely(wheel: Path, tmp_p
     assert not list(site.iterdir())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_without_a_compiler_the_source_distribution_gives_the_interpreted_form(clone: Path, tmp_path: Path) -> None:
     copy = shutil.copytree(clone, tmp_path / "clone")
     python("-c", "from setuptools import build_meta; build_meta.build_sdist('..')", cwd=copy)
@@ -168,7 +167,7 @@ def test_without_a_compiler_the_source_distribution_gives_the_interpreted_form(c
     assert (tmp_path / "ottla" / "log" / "primitives.pxd").exists()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_required_compilation_fails_the_installation(clone: Path, tmp_path: Path) -> None:
     output = python(*WHEEL, "-w", tmp_path, clone, code=1, CC="false", OTTLA_REQUIRE_COMPILED="1")
     assert "no working C compiler" in output
@@ -182,25 +181,25 @@ def cache(wheel: Path, tmp_path: Path) -> Path:
 
 def compiled_again(copy: Path, cache: Path, **variables: str) -> list[str]:
     """Build in a working tree, and return the C files that this needed."""
-    python(copy / "compile_data_path.py", OTTLA_BUILD_CACHE=cache, **variables)
+    python(copy / "tools/compile_data_path.py", OTTLA_BUILD_CACHE=cache, **variables)
     assert (copy / EXTENSION).exists()
     return sorted(file.name for file in (copy / "build" / "data-path" / "ottla").rglob("*.c"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_only_what_has_changed_is_compiled_again(clone: Path, cache: Path, tmp_path: Path) -> None:
     copy = shutil.copytree(clone, tmp_path / "clone")
     (copy / "log" / "sample_limits.py").write_text("LIMIT = 1\n")
     assert compiled_again(copy, cache) == ["sample.c"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_other_flags_compile_everything_again(clone: Path, cache: Path, tmp_path: Path) -> None:
     copy = shutil.copytree(clone, tmp_path / "clone")
     assert compiled_again(copy, cache, CFLAGS="-O0") == ["_cython_runtime.c", "sample.c"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_second_installation_compiles_nothing(clone: Path, wheel: Path, tmp_path: Path) -> None:
     cache = wheel.parent / "cache"
     entries = {file: file.stat().st_ino for file in cache.rglob("ottla.*")}
@@ -214,7 +213,7 @@ def test_a_second_installation_compiles_nothing(clone: Path, wheel: Path, tmp_pa
     assert form(tmp_path / "site") == "so None"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_damaged_entry_is_compiled_again(clone: Path, cache: Path, tmp_path: Path) -> None:
     [entry] = cache.glob("*.sample.*")
     entry.write_bytes(entry.read_bytes()[:-100])
@@ -222,10 +221,10 @@ def test_a_damaged_entry_is_compiled_again(clone: Path, cache: Path, tmp_path: P
     assert compiled_again(shutil.copytree(clone, tmp_path / "second"), cache) == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("wheel")
 def test_the_key_covers_the_compiler_its_flags_the_headers_and_the_build(clone: Path, tmp_path: Path) -> None:
-    for name in ("compile_data_path.py", "common/compiled.py"):
+    for name in ("tools/compile_data_path.py", "common/compiled.py"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         shutil.copy(clone / name, tmp_path / name)
     compiler, header = tmp_path / "cc", tmp_path / "headers" / "assert.h"
@@ -234,14 +233,14 @@ def test_the_key_covers_the_compiler_its_flags_the_headers_and_the_build(clone: 
     def key(version: str = "1", **variables: str) -> str:
         compiler.write_text(f'#!/bin/sh\ncase "$*" in *--version) echo {version};; *) exec cc "$@";; esac\n')
         compiler.chmod(0o700)
-        program = "import compile_data_path as build; print(build._toolchain(build.ROOT))"
+        program = "import tools.compile_data_path as build; print(build._toolchain(build.ROOT))"
         return python("-c", program, cwd=tmp_path, CC=compiler, CPATH=header.parent, **variables)
 
     keys = [key(), key("2"), key(CFLAGS="-O1")]
     assert key() == keys[0]
     header.write_text("#include_next <assert.h>\n#define UPDATED 1\n")
     keys.append(key())
-    with (tmp_path / "compile_data_path.py").open("a") as build:
+    with (tmp_path / "tools/compile_data_path.py").open("a") as build:
         build.write("# edited\n")
     keys.append(key())
     assert len(set(keys)) == len(keys)
@@ -253,7 +252,7 @@ def build_cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.delenv("XDG_CACHE_HOME", raising=False)
     monkeypatch.delenv("OTTLA_BUILD_CACHE", raising=False)
-    return runpy.run_path(str(ROOT / "compile_data_path.py"))["BuildCache"]
+    return runpy.run_path(str(ROOT / "tools/compile_data_path.py"))["BuildCache"]
 
 
 KEY, OTHER_KEY = (f"ottla.log.sample.{digit * 32}" for digit in "01")
@@ -297,7 +296,7 @@ def test_only_unused_entries_are_pruned(build_cache, tmp_path: Path) -> None:
     assert sorted(file.name for file in tmp_path.rglob("ottla.*")) == [KEY, "ottla.toml"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["client/sample.py", "client/sample.pxd", "log/sample_limits.py", EXTENSION])
 def test_a_changed_file_gives_the_interpreted_form(site: Path, name: str) -> None:
     file = site / "ottla" / name
@@ -305,14 +304,14 @@ def test_a_changed_file_gives_the_interpreted_form(site: Path, name: str) -> Non
     assert form(site) == f"py {name} has changed since it was compiled"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["client/sample.pxd", EXTENSION])
 def test_a_missing_file_gives_the_interpreted_form(site: Path, name: str) -> None:
     (site / "ottla" / name).unlink()
     assert form(site) == f"py {name} is missing or unreadable"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_foreign_extensions_or_a_partial_manifest_give_the_interpreted_form(site: Path) -> None:
     directory = site / "ottla" / compiled.DIRECTORY
     runtime, manifest = directory / compiled.LIBRARY, directory / compiled.MANIFEST
@@ -324,7 +323,7 @@ def test_foreign_extensions_or_a_partial_manifest_give_the_interpreted_form(site
     assert form(site) == "py the list of its extensions is incomplete"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("kept", ["os", "ottla.common.compiled"])
 def test_a_second_import_gives_the_interpreted_form(site: Path, kept: str) -> None:
     first = f"import sys, {kept}; before = set(sys.modules); import ottla.client.sample; "
@@ -332,7 +331,7 @@ def test_a_second_import_gives_the_interpreted_form(site: Path, kept: str) -> No
     assert form(site, first).startswith("py this process has imported Ottla before")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_simulator_is_interpreted_unless_it_is_told_otherwise(site: Path) -> None:
     assert form(site, "import tests.simulation") == "py tests patch it"
     assert form(site, "import ottla.client.sample, tests.simulation") == "so None", "the forms never mix"
@@ -353,6 +352,6 @@ for function, *arguments in calls:
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_compiled_layouts_have_the_results_and_errors_of_struct(site: Path) -> None:
     assert python("-c", LAYOUT_CASES, cwd=site) == python("-c", LAYOUT_CASES, cwd=site, OTTLA_INTERPRETED="1")

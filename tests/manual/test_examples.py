@@ -15,7 +15,7 @@ import ottla.client as ottla
 import ottla.client.sync as ottla_sync
 from ottla.client.testing import cluster
 
-EXAMPLES = Path(__file__).parents[1] / "examples"
+EXAMPLES = Path(__file__).parents[2] / "examples"
 
 
 @pytest.fixture(scope="module")

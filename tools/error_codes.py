@@ -1,4 +1,4 @@
-"""Writes docs/reference/errors.md: ``python -m tests.error_codes --write``.
+"""Writes docs/reference/errors.md: ``python -m tools.error_codes --write``.
 
 The codes are read from the source's syntax trees: every ``OTTLA-...`` in a string, and the members of ``ErrorCode``.
 ``SENTENCES`` has the meaning and the remedy of each. A code without sentences fails the test.
@@ -20,7 +20,7 @@ CODE = re.compile(r"OTTLA-[A-Z][A-Z0-9]*(?:-[A-Z0-9]+)*")
 INTRODUCTION = """\
 # Error codes
 
-This page is generated from the source by `python -m tests.error_codes --write`.
+This page is generated from the source by `python -m tools.error_codes --write`.
 
 An error has the same code on the command line, in the SDK (`error.code`), over HTTP (`code`) and in a node's log.
 A code with a number is Kafka's: the binary protocols use the number, and Kafka writes NOT_COORDINATOR for
@@ -612,6 +612,7 @@ def page() -> str:
 
 
 def main() -> int:
+    """Write the page, or check that it is current."""
     parser = argparse.ArgumentParser(description="The page of error codes, from the source.")
     parser.add_argument("--write", action="store_true", help="write docs/reference/errors.md rather than print it")
     if parser.parse_args().write:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 PACKAGES = sorted(path.parent.name for path in ROOT.glob("*/py.typed"))
 
 RETIRED = re.compile(
@@ -140,8 +140,8 @@ def test_each_form_of_importing_a_test_file_is_found(line):
 IN_VIRTUAL_TIME = ("tests/simulation/", "tests/chaos/workloads/", "tests/raft/kept_voters.py")
 """Their pauses are part of the history that a seed repeats."""
 POLLING_LOOPS = {
-    "tests/polling.py: until",
-    "tests/polling.py: wait_until",
+    "tests/helpers/polling.py: until",
+    "tests/helpers/polling.py: wait_until",
     # These produce load between the calls.
     "tests/benchmarks/bench_cluster.py: latencies",
     "tests/connect/connectors/parquet/test_parquet_faults.py: produce_until",
@@ -162,6 +162,6 @@ def polling_helpers(tree):
 
 
 def test_there_is_one_polling_helper():
-    """Use ``until`` or ``wait_until`` of tests/polling.py."""
+    """Use ``until`` or ``wait_until`` of tests/helpers/polling.py."""
     found = {f"{path}: {name}" for path, tree in modules_of_the_tests(r"sleep\(") for name in polling_helpers(tree)}
     assert {each for each in found if not each.startswith(IN_VIRTUAL_TIME)} == POLLING_LOOPS

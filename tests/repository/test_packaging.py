@@ -9,7 +9,7 @@ from pathlib import Path, PurePosixPath
 
 import pytest
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 DISTRIBUTION = "ottla"
 
 
@@ -74,7 +74,7 @@ def test_the_command_is_installed() -> None:
     assert [command.value for command in commands] == ["ottla.cli.main:main"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_installation_leaves_nothing_in_the_clone_and_takes_no_deleted_module(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -97,7 +97,7 @@ def test_an_installation_leaves_nothing_in_the_clone_and_takes_no_deleted_module
     assert "ottla" in files, "without a file of its own, uninstalling leaves the directory"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_editable_installation_needs_no_import_hook_and_has_new_files(tmp_path: Path) -> None:
     """Type checkers and editors read the paths in .pth files, and run no code."""
     pytest.importorskip("setuptools")

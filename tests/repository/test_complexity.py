@@ -4,7 +4,7 @@ from textwrap import indent
 
 import pytest
 
-from tests.complexity import problems_of
+from tools.complexity import problems_of
 
 REASON = "# Complexity: a flat table."
 

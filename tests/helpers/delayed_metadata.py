@@ -18,7 +18,7 @@ from functools import cache
 
 import pytest
 
-TESTS = os.path.dirname(__file__) + os.sep
+TESTS = os.path.dirname(os.path.dirname(__file__)) + os.sep
 DELAY_S = 0.1
 """Far more than a client needs for its next request, and far less than an election timeout."""
 VARIABLE = "TESTS_DELAY_METADATA"

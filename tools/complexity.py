@@ -1,4 +1,4 @@
-"""Refuses functions with a high cyclomatic complexity in the source packages: python -m tests.complexity
+"""Refuses functions with a high cyclomatic complexity in the source packages: python -m tools.complexity
 
 It uses radon because ruff's rule C901 does not count boolean operators or conditional expressions.
 """
@@ -17,6 +17,7 @@ REASON = re.compile(r"\s*# Complexity: \S")
 
 
 def functions_in(blocks: Iterable[Function | Class]) -> Iterator[Function]:
+    """Yield the functions and methods, also the nested ones."""
     for block in blocks:
         if isinstance(block, Class):
             yield from functions_in([*block.methods, *block.inner_classes])

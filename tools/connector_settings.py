@@ -1,4 +1,4 @@
-"""Writes docs/reference/connectors.md: ``python -m tests.connector_settings --write``."""
+"""Writes docs/reference/connectors.md: ``python -m tools.connector_settings --write``."""
 
 import argparse
 import sys
@@ -12,7 +12,7 @@ PAGE = Path(__file__).parents[1] / "docs/reference/connectors.md"
 INTRODUCTION = """\
 # Settings of the connectors
 
-This page is generated from the source by `python -m tests.connector_settings --write`.
+This page is generated from the source by `python -m tools.connector_settings --write`.
 
 Settings go into a [connector file](../guides/connect.md). A list can also be a comma-separated string.
 `ottla connect settings` shows this page, and with `MODULE:CLASS` the settings of a custom connector.

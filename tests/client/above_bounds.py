@@ -1,7 +1,7 @@
 """Ordinary jobs with more topics, partitions, groups and entries than the bounds of lowered_bounds.py.
 
 client/test_lowered_bounds.py runs them. To run one:
-``python -m pytest -p tests.lowered_bounds tests/above_bounds.py -k queue``.
+``python -m pytest -p tests.helpers.lowered_bounds tests/client/above_bounds.py -k queue``.
 """
 
 import asyncio
@@ -30,11 +30,10 @@ from ottla.protocol import frames
 from ottla.protocol.message import CLUSTER_PARTITIONS_MAX, TOPIC_PARTITIONS_MAX
 from ottla.protocol.requests import Request
 from ottla.streams import App
-
-from .broker.kafka.kio_bytes import inner, request_class
-from .broker.kafka.node import Raw
-from .lowered_bounds import LOWERED
-from .polling import until, wait_until
+from tests.broker.kafka.kio_bytes import inner, request_class
+from tests.broker.kafka.node import Raw
+from tests.helpers.lowered_bounds import LOWERED
+from tests.helpers.polling import until, wait_until
 
 NODES, REPLICAS = 3, 3
 TOPICS = [f"topic-{number:02}" for number in range(14)]
@@ -340,7 +339,7 @@ async def test_a_connector_reads_many_topics(servers: LocalCluster, client: ottl
     file = tmp_path / "sink.toml"
     file.write_text(f'[all]\nuse = "files-sink"\ntopics = {json.dumps(ALL)}\ndirectory = "{tmp_path}/out"\n')
     # The process imports the plugin first, so that it has the lowered bounds, too.
-    program = "import sys, tests.lowered_bounds; from ottla.cli.main import run; sys.exit(run(sys.argv[1:]))"
+    program = "import sys, tests.helpers.lowered_bounds; from ottla.cli.main import run; sys.exit(run(sys.argv[1:]))"
     words = ["connect", "run", str(file), "--servers", ",".join(servers)]
     process = await asyncio.create_subprocess_exec(sys.executable, "-c", program, *words)
     try:

@@ -10,9 +10,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from . import durations
-from .compatibility.__main__ import CASES
-from .tiers import BUDGET_S, REAL_SYSTEM_DIRECTORIES, SMOKE_TESTS, TESTS, TIERS, area_of, is_too_slow
+from tests import durations
+from tests.compatibility.__main__ import CASES
+from tests.helpers.tiers import BUDGET_S, REAL_SYSTEM_DIRECTORIES, SMOKE_TESTS, TESTS, TIERS, area_of, is_too_slow
 
 COLLECT = """
 import json, sys, pytest
@@ -37,7 +37,7 @@ def path_of(test: str) -> Path:
     return TESTS.parent / test.partition("::")[0]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_every_test_is_in_one_tier_and_every_area_is_in_make_test(tmp_path: Path) -> None:
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("OTTLA_", "PYTEST_"))}
     command = [sys.executable, "-c", COLLECT, str(tmp_path / "tests.json")]
@@ -68,7 +68,9 @@ def test_the_recorded_durations_fit_into_make_test() -> None:
     recorded = durations.read()
     smoke = [recorded[durations.function_of(test)] for test in SMOKE_TESTS.values()]
     quick_s = sum(duration.seconds for duration in recorded.values() if not is_too_slow(duration))
-    assert quick_s + sum(seconds / cases for seconds, cases in smoke) <= BUDGET_S, "lower the limits in tests/tiers.py"
+    assert quick_s + sum(seconds / cases for seconds, cases in smoke) <= BUDGET_S, (
+        "lower the limits in tests/helpers/tiers.py"
+    )
 
 
 @pytest.mark.parametrize(
@@ -130,7 +132,7 @@ async def test_hangs():
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_test_that_hangs_fails_with_the_stacks_of_threads_and_tasks(tmp_path: Path) -> None:
     (tmp_path / "test_hangs.py").write_text(HANGS)
     options = "--timeout=600", "--asyncio-mode=auto", "-p", "test_hangs"
@@ -144,7 +146,7 @@ def test_a_test_that_hangs_fails_with_the_stacks_of_threads_and_tasks(tmp_path: 
 
 def test_no_test_is_in_a_file_that_pytest_ignores() -> None:
     helpers = [path for path in TESTS.rglob("*.py") if not path.name.startswith(("test_", "bench_"))]
-    helpers.remove(TESTS / "above_bounds.py")  # test_lowered_bounds.py runs it
+    helpers.remove(TESTS / "client/above_bounds.py")  # test_lowered_bounds.py runs it
     assert [
         f"{path}: {node.name}"
         for path in helpers

@@ -1,6 +1,6 @@
 """Compiles the data path with Cython: each module that has a ``.pxd`` file with the C types of its fields and methods.
 
-    python compile_data_path.py     # in a working tree; it compiles only what has changed
+    python tools/compile_data_path.py     # in a working tree; it compiles only what has changed
 
 The sources are plain Python and import nothing of Cython. Cython gets a copy in which five things that Python looks up
 at run time are resolved. Each keeps its meaning and its line:
@@ -34,7 +34,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, NewType
 
-ROOT = Path(__file__).resolve().parent
+ROOT = Path(__file__).resolve().parents[1]
 LOADER = runpy.run_path(str(ROOT / "common" / "compiled.py"))
 RUNTIME = LOADER["RUNTIME"]
 DIRECTIVES = {

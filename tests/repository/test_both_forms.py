@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from .examples import examples
-from .forms import VARIABLE
+from tests.helpers.examples import examples
+from tests.helpers.forms import VARIABLE
 
 pytestmark = pytest.mark.usefixtures("_compiled_form")
 
@@ -34,7 +34,7 @@ def run_module(*arguments: str, is_compiled: bool) -> str:
     left_out = ("TESTS_NIGHTLY", "PYTEST_", "COV_CORE_")
     variables = {name: value for name, value in os.environ.items() if not name.startswith(left_out)}
     variables[VARIABLE] = str(int(is_compiled))
-    command, root = [sys.executable, "-m", *arguments], Path(__file__).parents[1]
+    command, root = [sys.executable, "-m", *arguments], Path(__file__).parents[2]
     ended = subprocess.run(command, cwd=root, env=variables, capture_output=True, text=True, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     return ended.stdout
@@ -44,7 +44,7 @@ def run_module(*arguments: str, is_compiled: bool) -> str:
     "paths",
     [
         *(pytest.param(paths, id=name) for name, paths in DATA_PATH_TESTS.items()),
-        *(pytest.param([name], id=f"all-of-{name}", marks=pytest.mark.slow) for name in PACKAGES),
+        *(pytest.param([name], id=f"all-of-{name}", marks=pytest.mark.nightly) for name in PACKAGES),
     ],
 )
 def test_the_tests_pass_compiled(paths: list[str]) -> None:

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from . import polling
-from .polling import until, wait_until, while_running
+from tests.helpers import polling
+from tests.helpers.polling import until, wait_until, while_running
 
 
 async def blocking(*arguments, **options):

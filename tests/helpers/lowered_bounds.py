@@ -1,4 +1,4 @@
-"""``python -m pytest -p tests.lowered_bounds PATH`` runs tests with the bounds of all messages and pages lowered.
+"""``python -m pytest -p tests.helpers.lowered_bounds PATH`` runs tests with lowered bounds of messages and pages.
 
 A small cluster then meets what otherwise only one with many thousand partitions does. The bounds are part of the
 messages' types, and other modules copy them at their import. So they are replaced in the source while it is imported,
@@ -60,5 +60,7 @@ class _LoweringFinder:
         return spec
 
 
-assert not LOWERED.keys() & sys.modules.keys(), "give -p tests.lowered_bounds to pytest, so that it is imported first"
+assert not LOWERED.keys() & sys.modules.keys(), (
+    "give -p tests.helpers.lowered_bounds to pytest, so that it is imported first"
+)
 sys.meta_path.insert(0, _LoweringFinder)

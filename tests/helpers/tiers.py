@@ -19,9 +19,9 @@ from types import ModuleType
 
 import pytest
 
-from . import durations
+from tests import durations
 
-TESTS = Path(__file__).parent
+TESTS = Path(__file__).parents[1]
 TIERS = ("unit", "integration", "extended", "long", "real_system", "nightly")
 REAL_SYSTEM_DIRECTORIES = tuple(
     TESTS / name for name in ("console", "compatibility/differential", "kubernetes", "upgrade", "web")
@@ -62,7 +62,7 @@ def tiers_of(items: Iterable[pytest.Item]) -> Iterator[tuple[pytest.Item, str]]:
     recorded = durations.read()
     for item in items:
         assert isinstance(item, pytest.Function)
-        if item.get_closest_marker("slow") or _is_beyond_quick_cases(item, seen):
+        if item.get_closest_marker("nightly") or _is_beyond_quick_cases(item, seen):
             yield item, "nightly"
         elif is_smoke_test(item):
             yield item, "integration"

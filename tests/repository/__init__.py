@@ -1,0 +1,1 @@
+"""Checks of the repository itself: its build, packaging, conventions and tiers."""
