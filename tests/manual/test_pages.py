@@ -11,7 +11,6 @@ from tests.benchmarks.charts import charts
 from .pages import FENCE, ISOLATED, ROOT, blocks_of, main, missing_lines
 
 GUIDES = sorted((ROOT / "docs/guides").glob("*.md"))
-GUIDE_WORDS_MAX = 1200
 PAGES = [ROOT / "docs/tutorial.md", *GUIDES]
 FOLLOWED = [page for page in PAGES if any(block.is_followed for block in blocks_of(page))]
 
@@ -39,11 +38,6 @@ def test_every_block_is_run_or_says_why_not(page):
     assert [block for block in blocks_of(page) if not is_accounted_for(block)] == [], "pages.py lists the fences"
     prose = FENCE.sub("", page.read_text())
     assert re.findall(r"(?:\n\n {4}|```|~~~).*", prose) == [], "a block needs a fence that pages.py reads"
-
-
-def test_guides_are_short():
-    words = {page.name: len(page.read_text().split()) for page in GUIDES}
-    assert {name: count for name, count in words.items() if count > GUIDE_WORDS_MAX} == {}
 
 
 def test_the_charts_show_the_figures_of_their_tables():

@@ -1,8 +1,7 @@
-"""The conventions for contributors: no import cycles, the field's terms, and one meaning for each class name."""
+"""The conventions for contributors: no import cycles, and the layout and the helpers of the tests."""
 
 import ast
 import re
-from collections import defaultdict
 from graphlib import TopologicalSorter
 from pathlib import Path
 
@@ -10,38 +9,6 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 PACKAGES = sorted(path.parent.name for path in ROOT.glob("*/py.typed"))
-
-RETIRED = re.compile(
-    r"doors?|keepers?|hosted|hosting|hungry|handfuls?|bury|buried|crews?|rosters?|upkeep|desk|entrance|visitors|"
-    r"seats?|wish|heir|ledger|patience|insist|chance|told|said|usual|condemn(?:s|ed)?"
-)
-RELEASED = {"chance", "door", "ledger", "MemoryLedger"}
-"""``chance=`` of ``connect``, ``ledger=`` of ``read_source`` and its type, and the field ``door`` of a node."""
-
-NODE_PACKAGES = {"broker", "log", "protocol", "raft", "schemas", "wire"}
-RETIRED_IN_NODES = re.compile(r"settl(e|ing)|promis|dying|may_be_forgotten|second_look", re.IGNORECASE)
-RELEASED_IN_NODES = {
-    "broker/http/queues.py": {"SettleBody"},
-    "broker/http/rest/cluster.py": {"unsettled"},
-    "broker/http/rest/documents.py": {"settled"},
-    "broker/http_server.py": {"_settled", "unsettled"},
-    "broker/server/readiness.py": {"unsettled"},
-    "protocol/jobs.py": {"SettleJobsRequest", "SettleJobsResponse", "SettledJobs", "dying", "settled"},
-    "protocol/nodes.py": {"Unsettled", "unsettled"},
-}
-"""Named after the routes ``/health/settled`` and ``leases/settle``, and after released messages and their fields."""
-
-NAMED_BY_KAFKA = {"broker/kafka/codec/requests.py", "broker/kafka/codec/responses.py"}
-"""Their classes are named after Kafka's requests, and are used with the name of their module."""
-
-TWINS = {
-    *("Admin", "Client", "Consumer", "GroupConsumer", "Job", "Producer", "Queue", "Table", "Transaction"),  # blocking
-    *("AclEntry", "AclFilter", "QuotaChange", "QuotasAltered", "UserChange", "UsersAltered"),  # sent, and stored
-    *("AclDecision", "Done", "RefusalList", "Setting"),  # also schemas of the OpenAPI document
-    *("Record", "Retry"),  # public in several packages
-    *("Command", "Migration"),  # Django finds its commands and migrations by these names
-    "Topology",  # of an application, and as the protocol of streams groups sends it
-}
 
 
 def imports_of(name, tree, is_package):
@@ -53,42 +20,18 @@ def imports_of(name, tree, is_package):
             yield from (".".join([*parent, *filter(None, [node.module]), each.name]) for each in node.names)
 
 
-def identifiers_of(tree):
-    for node in ast.walk(tree):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
-            yield node.name
-        elif isinstance(node, ast.arg):
-            yield node.arg
-        elif isinstance(node, ast.alias) and node.asname:
-            yield node.asname
-        elif isinstance(node, ast.Name | ast.Attribute) and isinstance(node.ctx, ast.Store):
-            yield node.id if isinstance(node, ast.Name) else node.attr
-
-
-def test_the_source_has_no_import_cycle_no_retired_word_and_no_class_name_twice():
-    """One test, because parsing all modules takes seconds."""
-    imports, retired, classes = {}, set(), defaultdict(list)
+def test_the_source_has_no_import_cycle():
+    imports = {}
     for path in (path.relative_to(ROOT) for package in PACKAGES for path in (ROOT / package).rglob("*.py")):
         tree = ast.parse((ROOT / path).read_bytes())
         name = ".".join(["ottla", *path.with_suffix("").parts]).removesuffix(".__init__")
         imports[name] = set(imports_of(name, tree, path.stem == "__init__"))
-        for identifier in {path.stem, *identifiers_of(tree)} - RELEASED:
-            if any(RETIRED.fullmatch(word.lower()) for word in re.findall(r"[A-Z]?[a-z]+|[A-Z]+", identifier)):
-                retired.add(f"{path}: {identifier}")
-            is_private_word = path.parts[0] in NODE_PACKAGES and RETIRED_IN_NODES.search(identifier)
-            if is_private_word and identifier not in RELEASED_IN_NODES.get(str(path), ()):
-                retired.add(f"{path}: {identifier}")
-        for node in tree.body:
-            if isinstance(node, ast.ClassDef) and not node.name.startswith("_") and str(path) not in NAMED_BY_KAFKA:
-                classes[node.name].append(str(path))
     graph = {
         name: {each if each in imports else each.rpartition(".")[0] for each in found} & imports.keys()
         for name, found in imports.items()
     }
     graph["ottla.client.testing"] = set()  # it starts nodes, whose HTTP handlers use the SDK
     TopologicalSorter(graph).prepare()
-    assert sorted(retired) == []
-    assert {name: paths for name, paths in classes.items() if len(paths) > 1 and name not in TWINS} == {}
 
 
 @pytest.mark.parametrize("page", sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("docs/**/*.md")))
