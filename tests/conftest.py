@@ -1,4 +1,4 @@
-"""Selects the tests by their tiers (tiers.py), and sets up what all of them share.
+"""Selects the tests by their tiers (helpers/tiers.py), and sets up what all of them share.
 
 Tests that need a system which is not installed are skipped. With OTTLA_REQUIRE_ALL=1 they fail instead.
 """
@@ -16,11 +16,10 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from ottla.common import compiled
-from tests import durations
 from tests.helpers import timeouts
 from tests.helpers.examples import NIGHTLY
 from tests.helpers.forms import select_form
-from tests.helpers.tiers import is_smoke_test, tiers_of
+from tests.helpers.tiers import TIERS, beyond_quick_cases, tier_of
 
 pytest_plugins = ["tests.helpers.delayed_metadata"]
 select_form()  # before anything imports the data path
@@ -56,16 +55,12 @@ COMPATIBILITY = Path(__file__).parent / "compatibility"
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--failures-at-once", action="store_true", help="also print each failure as soon as it happens")
     parser.addoption("--reverse", action="store_true", help="run the tests in reverse order")
-    parser.addoption("--record-durations", choices=("new", "all"), help="write those of these tests to durations.txt")
+    parser.addoption("--tier", action="append", choices=TIERS, help="run only this tier; may be repeated")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    if hasattr(config, "workerinput"):
-        return
-    if config.getoption("failures_at_once"):
+    if config.getoption("failures_at_once") and not hasattr(config, "workerinput"):
         config.pluginmanager.register(FailurePrinter(config))
-    if which := config.getoption("record_durations"):
-        config.pluginmanager.register(durations.Recorder(replace=which == "all"))
 
 
 class FailurePrinter:
@@ -98,17 +93,15 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Give each test its tier and timeout, and leave out those that need TESTS_NIGHTLY or the interpreted form."""
-    left = set()
-    for item, tier in tiers_of(items):
-        item.add_marker(tier)
-        if is_smoke_test(item):
-            item.add_marker("smoke")
+    """Give each test its timeout. Leave out other tiers, and what needs TESTS_NIGHTLY or the interpreted form."""
+    for item in beyond_quick_cases(items):
+        item.add_marker("nightly")
+    left, tiers = set(), config.getoption("tier") or TIERS
+    for item in items:
+        tier, is_nightly = tier_of(item), item.get_closest_marker("nightly") is not None
         if config.getoption("timeout") is None and not item.get_closest_marker("timeout"):
-            item.add_marker(pytest.mark.timeout(timeouts.TIMEOUTS_S["nightly" if NIGHTLY else tier]))
-        if tier != "long":  # the first rule that fits decides, also for -m
-            item.own_markers[:] = [marker for marker in item.own_markers if marker.name != "long"]
-        if tier == "nightly" and not NIGHTLY and COMPATIBILITY not in item.path.parents:
+            item.add_marker(pytest.mark.timeout(timeouts.TIMEOUTS_S["nightly" if NIGHTLY or is_nightly else tier]))
+        if tier not in tiers or (is_nightly and not NIGHTLY and COMPATIBILITY not in item.path.parents):
             left.add(item)
         if compiled.IS_COMPILED and item.get_closest_marker("interpreted"):
             left.add(item)

@@ -612,7 +612,7 @@ def page() -> str:
 
 
 def main() -> int:
-    """Write the page, or check that it is current."""
+    """Write or print the page."""
     parser = argparse.ArgumentParser(description="The page of error codes, from the source.")
     parser.add_argument("--write", action="store_true", help="write docs/reference/errors.md rather than print it")
     if parser.parse_args().write:

@@ -21,6 +21,8 @@ from tests.client.time_limit import limited
 
 from .backed_up import committed, committed_offsets, topic_of
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def servers() -> Any:
@@ -65,7 +67,6 @@ async def test_no_group_has_read_more_than_the_backup_has(
     assert offsets == {("billing", "orders", 0): log.end - 1}
 
 
-@pytest.mark.slow
 @limited
 async def test_a_transaction_is_in_all_its_partitions_or_in_none(
     client: ottla.Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -138,7 +139,6 @@ async def test_a_topic_may_be_deleted_meanwhile(
     assert "orders was deleted meanwhile" in capsys.readouterr().err
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("times", [1, create.ATTEMPTS])
 @pytest.mark.parametrize("is_new_topic", [False, True])
 @limited

@@ -19,6 +19,8 @@ from tests.client.time_limit import limited
 
 from .backed_up import bytes_of, committed, newest, topic_of
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def servers() -> Any:
@@ -163,7 +165,6 @@ def test_bytes_are_those_of_the_nodes(servers: LocalCluster, tmp_path: Path) -> 
     assert [record.value for record in committed(tmp_path, log)] == [b"%d" % number for number in range(100)]
 
 
-@pytest.mark.slow
 def test_old_backups_are_removed_with_the_files_that_only_they_have(
     servers: LocalCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

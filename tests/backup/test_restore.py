@@ -25,6 +25,8 @@ from tests.client.time_limit import limited
 
 from .backed_up import newest, topic_of
 
+pytestmark = pytest.mark.slow
+
 Row = dict[str, Any]
 Shell = Callable[..., tuple[int, str, str]]
 
@@ -84,6 +86,7 @@ def backup(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, Loc
         yield directory, servers
 
 
+@pytest.mark.smoke
 def test_records_offsets_and_groups_are_as_before(backup: tuple[Path, LocalCluster], shell: Shell) -> None:
     directory, old = backup
     with cluster(3) as new:
@@ -114,7 +117,6 @@ def test_records_offsets_and_groups_are_as_before(backup: tuple[Path, LocalClust
         assert (code, "OTTLA-TOPIC-ALREADY-EXISTS: there is a topic bills already" in err) == (1, True)
 
 
-@pytest.mark.slow
 def test_beside_the_topics_that_there_are(backup: tuple[Path, LocalCluster], shell: Shell) -> None:
     directory, old = backup
     assert shell(old, "backup restore DIR --topic orders|empty --as old. -c retention.ms=7d", DIR=directory)[0] == 0
@@ -142,7 +144,6 @@ class Stopped(Exception):
     """Somebody has pressed Ctrl-C."""
 
 
-@pytest.mark.slow
 def test_an_interrupted_restore_continues(
     backup: tuple[Path, LocalCluster], shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -188,7 +189,6 @@ def test_an_interrupted_restore_continues(
             assert client.admin.describe_topic("bills").configs == {}
 
 
-@pytest.mark.slow
 def test_a_finished_restore_is_finished_once(
     backup: tuple[Path, LocalCluster], shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -213,7 +213,6 @@ def test_a_finished_restore_is_finished_once(
             assert all("restore.backup" not in topic.configs for topic in client.admin.list_topics())
 
 
-@pytest.mark.slow
 @limited
 async def test_a_topic_takes_no_records_before_all_its_replicas_are_whole(
     backup: tuple[Path, LocalCluster], shell: Shell, monkeypatch: pytest.MonkeyPatch
@@ -258,7 +257,6 @@ def replace_by_link(path: Path) -> None:
     path.symlink_to(path.with_suffix(".moved"))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("spoil", "said"),
     [
@@ -324,7 +322,6 @@ def test_old_nodes_and_clients_are_refused(backup: tuple[Path, LocalCluster], sh
         assert asyncio.run(ask()) is ErrorCode.UNKNOWN_TOPIC_ID
 
 
-@pytest.mark.slow
 def test_a_restore_reports_what_differs_in_the_new_cluster(shell: Shell, tmp_path: Path) -> None:
     """It has fewer machines than replicas although it has two nodes, and it is open."""
     secret = tmp_path / "cluster.key"

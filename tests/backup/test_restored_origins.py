@@ -13,6 +13,8 @@ from tests.client.time_limit import limited
 from tests.connect.tasks.harness import client, name, send, servers
 from tests.connect.tasks.restores import back_up, bring_back, id_of, origin, set_origin
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["client", "name", "servers"]  # fixtures
 
 

@@ -16,6 +16,8 @@ from ottla.client.testing import cluster
 
 from .backed_up import newest
 
+pytestmark = pytest.mark.slow
+
 LONG_AGO_MS = 1_704_067_200_000
 
 
@@ -155,7 +157,6 @@ def attempts(client, group: str) -> str:
     return next(entry.value for entry in client.admin.group_config(group) if entry.name == "share.delivery.count.limit")
 
 
-@pytest.mark.slow
 def test_a_whole_restore_leaves_the_topics_users_and_groups_of_the_cluster(backup, tmp_path, monkeypatch) -> None:
     secret = tmp_path / "cluster.key"
     secret.write_text("0123456789abcdef" * 2)

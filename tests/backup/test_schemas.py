@@ -14,6 +14,8 @@ from tests.schemas.registry_requests import add, ask, schema
 
 from .backed_up import newest
 
+pytestmark = pytest.mark.slow
+
 
 def test_schemas_keep_their_ids(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     def backup(servers: LocalCluster, *words: str, code: int = 0) -> str:

@@ -13,6 +13,8 @@ from ottla.client.testing import LocalCluster, cluster
 from .backed_up import newest, topic_of
 from .clients import PARTITIONS, TOPICS, Clients, Row, read_all
 
+pytestmark = pytest.mark.slow
+
 SECONDS_MAX = 300
 COMPACTED = {"cleanup.policy": "compact", "segment.bytes": "2000", "min.cleanable.dirty.ratio": "0.01"}
 
@@ -62,7 +64,6 @@ async def prepare(servers: LocalCluster) -> None:
             await client.admin.undrain_node(node)
 
 
-@pytest.mark.slow
 async def test_everything_is_there_again(servers: LocalCluster, key: Path, tmp_path: Path) -> None:
     async with asyncio.timeout(SECONDS_MAX):
         await prepare(servers)

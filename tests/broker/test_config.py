@@ -7,6 +7,8 @@ from ottla.broker.settings import Settings, parse_address
 from ottla.client.cluster.connect_options import parse_servers
 from ottla.client.errors import ConfigError
 
+pytestmark = pytest.mark.slow
+
 
 def test_flags_win_over_the_environment_over_the_file_over_defaults():
     file = b'num.partitions = 1\nrack = "file"\nlog_level = "error"\n[replica.lag.time.max]\nms = 7\n'

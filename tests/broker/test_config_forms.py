@@ -7,6 +7,8 @@ import pytest
 from ottla.broker.config import load_settings
 from ottla.cli.main import run
 
+pytestmark = pytest.mark.slow
+
 CLEAN = '# süß\nnum.partitions = 12\nrack = "größe"\nlog.retention.check.interval.ms = 5000\n'
 FORMS = {
     "byte-order mark": CLEAN.encode("utf-8-sig"),

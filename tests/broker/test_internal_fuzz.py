@@ -39,6 +39,8 @@ from ..raft.lonely import Lonely
 from ..simulation.crashing_storage import SeededRandomSource
 from .internal_input import control_asks, deep, mutate, pickles, raft_message, valid_frames
 
+pytestmark = pytest.mark.slow
+
 SECRET = b"s" * 32
 A = PeerIdentity(node_id=1, cluster_id="c", directory_id="da")
 B = PeerIdentity(node_id=2, cluster_id="c", directory_id="db")
@@ -252,7 +254,6 @@ def body_of(data: bytes) -> StreamReader:
     return reader
 
 
-@pytest.mark.slow
 async def test_a_bootstrap_request_without_a_proof_learns_and_changes_nothing(
     nothing_is_made: Path, tmp_path: Path
 ) -> None:

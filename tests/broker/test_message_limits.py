@@ -12,6 +12,8 @@ from ottla.common.errors import ConfigError
 from ottla.protocol.metadata import MetadataRequest
 from tests.helpers.polling import until
 
+pytestmark = pytest.mark.slow
+
 JOIN = "127.0.0.1:7080,127.0.0.1:7081,127.0.0.1:7082"
 
 
@@ -30,7 +32,6 @@ def test_a_single_node_keeps_its_large_fetch_size_and_sends_what_fits() -> None:
     assert load_settings({"replica.fetch.max.bytes": "2GiB"}).replica_fetch_bytes == 2**31 - 1
 
 
-@pytest.mark.slow
 async def test_a_follower_reads_a_backlog_that_is_larger_than_frame_bytes_max() -> None:
     async with cluster(3, frame_bytes_max=200_000) as servers, ottla.connect(servers) as client:
         await client.admin.create_topic("backlog", 6, 3, {"min.insync.replicas": 1})

@@ -11,6 +11,8 @@ from ottla.common.errors import ConfigError
 from ottla.common.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
 
+pytestmark = pytest.mark.slow
+
 BUCKET = {"url": "s3://events/ottla", "endpoint": "http://127.0.0.1:1"}
 TYPOS = [
     "s3:/a/b",

@@ -9,6 +9,8 @@ from ottla.client.testing import LocalCluster, cluster
 
 from ..compatibility.stored import codecs_of
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[LocalCluster]:

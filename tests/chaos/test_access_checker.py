@@ -1,7 +1,11 @@
 """The checker of permissions: each anomaly is found, and allowed results are not reported."""
 
+import pytest
+
 from .checkers.access import LATE_S, UNSETTLED_S, check_access
 from .history import Fault, History
+
+pytestmark = pytest.mark.slow
 
 
 class Story:

@@ -5,6 +5,8 @@ import pytest
 from .checkers.calculated import check_calculated
 from .history import History
 
+pytestmark = pytest.mark.slow
+
 RIGHT = {
     "numbers": [(1, 10), (1, 11), (2, 15)],
     "counts": [(1, 1), (2, 1), (1, 2)],

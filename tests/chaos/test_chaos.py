@@ -18,21 +18,22 @@ from .run import CALM, read_acts, write_run
 from .shrink import shrink
 from .story import Config, run_seed
 
+pytestmark = pytest.mark.slow
+
 SHORT = Config(seconds=8.0)
 
 
-@pytest.mark.quick_cases(seed=1, workload=3)
+@pytest.mark.quick_cases(workload=3)
 @pytest.mark.parametrize("workload", ["queue", "txn", "meta", "access", "idem", "acks01", "copy"])
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", range(1))
 def test_what_is_promised_holds_under_faults(workload: str, seed: int) -> None:
     lived = run_seed(seed, Config(workload=workload, seconds=6.0))
     assert lived.verdict.valid is True, (lived.verdict.bad_error_types, lived.verdict.invalid_because)
 
 
-@pytest.mark.slow
-@pytest.mark.quick_cases(seed=1, workload=2)
+@pytest.mark.quick_cases(workload=2)
 @pytest.mark.parametrize("workload", ["txn", "deletion", "queue", "idem"])
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", range(1))
 def test_the_same_holds_for_tiered_topics_with_a_faulty_store(workload: str, seed: int) -> None:
     config = Config(workload=workload, seconds=8.0, nemeses=("kill", "power", "partition", "member"), remote=True)
     lived = run_seed(seed, config)
@@ -61,7 +62,6 @@ def test_a_seed_is_the_same_run_whatever_the_order_of_sets(tmp_path: Path) -> No
     assert traces("2") == found
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "kinds", [("kill", "pause", "partition", "coordinator"), ("member-cut", "lone-coordinator", "client-cut")]
 )
@@ -70,26 +70,22 @@ def test_groups_hold_under_faults(kinds: tuple[str, ...]) -> None:
     assert lived.verdict.valid is True, (lived.verdict.bad_error_types, lived.verdict.invalid_because)
 
 
-@pytest.mark.slow
 def test_deleted_records_and_topics_stay_away() -> None:
     lived = run_seed(1, Config(workload="deletion", seconds=20.0, nemeses=("kill-all", "comeback", "rolling")))
     assert lived.verdict.valid is True, (lived.verdict.bad_error_types, lived.verdict.invalid_because)
 
 
-@pytest.mark.slow
 def test_transactions_hold_while_requests_come_late_and_epochs_end() -> None:
     lived = run_seed(1, Config(workload="txn", seconds=8.0, nemeses=("held-request", "last-epochs"), punctual=False))
     assert lived.verdict.valid is True, (lived.verdict.bad_error_types, lived.verdict.invalid_because)
     assert lived.effects.keys() == {"held-request", "last-epochs"}
 
 
-@pytest.mark.slow
 def test_compaction_removes_no_committed_value_and_shows_no_aborted_one() -> None:
     lived = run_seed(1, Config(workload="compact-txn", seconds=8.0, nemeses=("kill",)))
     assert lived.verdict.valid is True, (lived.verdict.bad_error_types, lived.verdict.invalid_because)
 
 
-@pytest.mark.slow
 def test_reads_by_key_and_conditions_hold_while_leaders_change() -> None:
     lived = run_seed(1, Config(workload="keys", seconds=8.0, nemeses=("replaced-leader", "kill")))
     assert lived.verdict.valid is True, (lived.verdict.bad_error_types, lived.verdict.invalid_because)
@@ -101,7 +97,6 @@ def test_a_run_without_faults_holds() -> None:
     assert lived.effects == {}
 
 
-@pytest.mark.slow
 def test_one_seed_is_one_run_and_what_is_written_down_is_judged_the_same(tmp_path: Path) -> None:
     short = Config(seconds=3.0)
     first = run_seed(3, short)

@@ -19,6 +19,8 @@ from .planted import SECOND, Planted, Script, planted, seen
 from .selftest import Family, false_alarms, families, recall
 from .spans import spans_of
 
+pytestmark = pytest.mark.slow
+
 OPERATIONS = 250
 INJECTIONS = 5
 KINDS = [(family.name, kind) for family in families(OPERATIONS) for kind in family.mutations]

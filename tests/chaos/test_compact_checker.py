@@ -7,6 +7,8 @@ import pytest
 from .checkers.compact import KEPT_MIN, check_compact
 from .history import History, Op
 
+pytestmark = pytest.mark.slow
+
 PLACE = "compact-0"
 
 

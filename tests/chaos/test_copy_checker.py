@@ -5,6 +5,8 @@ import pytest
 from .checkers.copied import check_copy
 from .history import History
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     ("originals", "copies", "found"),

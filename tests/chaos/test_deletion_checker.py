@@ -5,6 +5,8 @@ import pytest
 from .checkers.deletion import LATE_S, RETENTION_S, SEGMENT_S, check_deletion
 from .history import History
 
+pytestmark = pytest.mark.slow
+
 LONG_S = RETENTION_S + SEGMENT_S + LATE_S + 1
 
 

@@ -12,6 +12,8 @@ from .planted import Script, seen
 from .report import write_report
 from .report.svg import Chart, round_ticks, tag
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def run(tmp_path: Path) -> Path:

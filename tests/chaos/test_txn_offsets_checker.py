@@ -7,6 +7,8 @@ import pytest
 from .checkers.txn_offsets import check_txn_offsets
 from .history import History, Op, OpType
 
+pytestmark = pytest.mark.slow
+
 GROUP = 0
 
 

@@ -10,6 +10,8 @@ import typer
 
 from ottla.cli.app import make_app
 
+pytestmark = pytest.mark.slow
+
 
 def commands(command: Any, path: str) -> Iterator[tuple[str, Any]]:
     """Yield a command and all below it, each with the words that call it."""

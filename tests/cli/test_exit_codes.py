@@ -22,6 +22,8 @@ from ottla.protocol.message import INTERNAL_TOPICS
 
 from .command_names import commands_with, without_row
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 from ottla.streams import App
 
@@ -290,7 +292,6 @@ DRY_RUNS = [
 """Commands in an order in which each finds its state, with the error that they end with."""
 
 
-@pytest.mark.slow
 def test_a_dry_run_ends_as_the_command_and_changes_nothing(ottla: Shell) -> None:
     for words, error in DRY_RUNS:
         before = error or ottla.state()

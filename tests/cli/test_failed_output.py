@@ -22,6 +22,7 @@ def servers() -> Iterator[str]:
         yield ",".join(servers)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "problem"),
     [

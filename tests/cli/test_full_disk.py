@@ -8,6 +8,8 @@ import pytest
 from ottla.cli.main import run
 from ottla.client.testing import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 RESERVE = 1 << 50  # more than any disk has
 
 

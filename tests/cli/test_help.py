@@ -10,6 +10,8 @@ import typer
 from ottla.cli.app import make_app
 from ottla.cli.help import TASKS
 
+pytestmark = pytest.mark.slow
+
 ROOT: Any = typer.main.get_command(make_app())
 
 

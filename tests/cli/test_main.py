@@ -19,6 +19,8 @@ from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.protocol.error_codes import ErrorCode
 from tests.helpers.nobody import NOBODY
 
+pytestmark = pytest.mark.slow
+
 
 def test_version_and_help(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["--version"]) == 0

@@ -19,6 +19,8 @@ from ottla.common.progress import Bar
 from ottla.protocol.error_codes import ErrorCode
 from tests.client.time_limit import limited
 
+pytestmark = pytest.mark.slow
+
 
 @limited
 async def prepare(servers: LocalCluster) -> None:

@@ -14,6 +14,8 @@ import pytest
 from ottla.cli.main import run
 from ottla.client.testing import LocalCluster, cluster
 
+pytestmark = pytest.mark.slow
+
 COMMAND = [sys.executable, "-m", "ottla.cli.main"]
 
 
@@ -72,7 +74,6 @@ def _interrupted(arguments: list[str], loaded: str) -> None:
     assert "KeyboardInterrupt" not in output
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGINT])
 def test_a_member_that_is_ended_commits_and_leaves_its_group(
     servers: LocalCluster, number: signal.Signals, capfd: pytest.CaptureFixture[str]

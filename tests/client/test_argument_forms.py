@@ -62,6 +62,7 @@ def client():
         yield connected
 
 
+@pytest.mark.slow
 def test_calls_accept_all_forms_of_durations(client):
     for number, form in enumerate(FORMS):
         name = f"durations-{number}"
@@ -91,6 +92,7 @@ def test_headers_accept_text(client):
     assert found == [(("text", "é".encode()), ("bytes", b"x"), ("none", None))] * 3
 
 
+@pytest.mark.slow
 def test_a_topic_may_exist(client):
     for partitions in (2, 3):
         assert len(client.admin.create_topic("twice", partitions, exist_ok=True).partitions) == 2

@@ -16,6 +16,8 @@ from tests.client.asked_coordinators import Asked, give_up_commit_soon
 from tests.client.time_limit import limited
 from tests.helpers.polling import until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[LocalCluster]:

@@ -58,6 +58,7 @@ def test_files_are_quoted_from_the_examples() -> None:
         assert any(code in source for source in sources), code
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", TESTS)
 def test_the_example_passes(code: str, tmp_path: Path) -> None:
     _run_tests(code, tmp_path)

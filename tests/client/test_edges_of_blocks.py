@@ -17,6 +17,8 @@ from ottla.client.testing import cluster
 from tests.client.consumers import SECONDS_MAX, soon
 from tests.helpers.polling import until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def servers():

@@ -17,6 +17,8 @@ from ottla.client import instrumentation, sync
 from ottla.client.instrumentation import instrument, processing
 from ottla.client.testing import LocalCluster, cluster
 
+pytestmark = pytest.mark.slow
+
 SPANS = InMemorySpanExporter()
 
 

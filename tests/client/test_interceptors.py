@@ -13,6 +13,8 @@ from ottla.client.serializers import UndecodableRecord
 from tests.client.consumers import QUICK, fill, soon
 from tests.client.fake_broker import FakeCluster
 
+pytestmark = pytest.mark.slow
+
 
 class Fails:
     """An interceptor, and a codec with its ``on_error``, that fail at offset 5 as long as they are broken."""

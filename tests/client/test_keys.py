@@ -10,6 +10,8 @@ import ottla.client as ottla
 from ottla.client import keys, sync
 from ottla.client.testing import cluster
 
+pytestmark = pytest.mark.slow
+
 INDEXED = {"key.index": "true"}
 
 

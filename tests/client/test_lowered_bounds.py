@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 
 
-@pytest.mark.slow
 def test_ordinary_jobs_run_above_all_lowered_bounds() -> None:
     command = [
         sys.executable,

@@ -105,7 +105,8 @@ async def test_each_record_is_stored_once_and_in_order_across_a_failure(event: E
         assert len(cluster.asked(InitProducerIdRequest)) == 1
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(5))
 async def test_random_failures_and_moving_leaders_store_each_record_once(seed: int) -> None:
     rng = random.Random(seed)
     events: list[ErrorCode | str | None] = [None] * 6
@@ -147,6 +148,7 @@ async def test_without_a_hint_fresh_metadata_names_the_leader() -> None:
             assert (await producer.send("t", b"b")).offset == 1
 
 
+@pytest.mark.slow
 async def test_a_silent_leader_is_left_once_another_leads() -> None:
     async with FakeCluster(2) as cluster, connect(cluster.servers) as client:
         cluster.create("t")
@@ -217,6 +219,7 @@ async def test_a_record_that_was_refused_to_the_end_reports_why() -> None:
             cluster.script.clear()
 
 
+@pytest.mark.slow
 async def test_without_a_leader_records_wait_and_then_fail_as_never_sent() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")

@@ -2,8 +2,12 @@
 
 import asyncio
 
+import pytest
+
 from ottla.client import connect
 from ottla.client.testing import LocalCluster
+
+pytestmark = pytest.mark.slow
 
 
 async def write(cluster: LocalCluster, count: int) -> None:

@@ -17,6 +17,8 @@ from ottla.client.sync import connect as connect_blocking
 from ottla.client.test_cluster import node_thread
 from ottla.client.testing import LocalCluster, cluster
 
+pytestmark = pytest.mark.slow
+
 SECONDS_MAX = 120
 installed = pytest.mark.skipif(
     not entry_points(group="pytest11", name="ottla"), reason="installed before there was a plugin"
@@ -214,7 +216,6 @@ async def test_the_plugin_loads_nothing_before_it_is_asked() -> None:
     assert eval(out) == ["ottla", "ottla.client", "ottla.client.pytest_plugin", "ottla.common", "ottla.common.compiled"]
 
 
-@pytest.mark.slow
 def test_an_ended_cluster_leaves_nothing_behind() -> None:
     """A suite may make hundreds of them."""
     from ottla.broker.node import Node

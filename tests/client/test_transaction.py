@@ -23,6 +23,8 @@ from ottla.protocol.transactions import EndTransactionRequest, InitTransactionsR
 from tests.client.asked_coordinators import Asked, give_up_commit_soon
 from tests.client.time_limit import limited
 
+pytestmark = pytest.mark.slow
+
 DEPOSED = 99
 
 
@@ -59,6 +61,7 @@ async def until_over(client: ottla.Client, topic: str, partition: int = 0) -> No
 # --- how a block ends ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.smoke
 @limited
 async def test_leaving_the_block_commits_all_topics_and_partitions(client: ottla.Client, asked: Asked) -> None:
     expected: list[bytes] = []

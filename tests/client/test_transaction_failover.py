@@ -9,6 +9,8 @@ import ottla.client as ottla
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorResponse
 
+pytestmark = pytest.mark.slow
+
 SECONDS_MAX = 60
 
 

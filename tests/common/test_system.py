@@ -32,6 +32,7 @@ def other_system(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(system, "IS_LINUX", False)
 
 
+@pytest.mark.slow
 def test_no_other_module_names_a_call_of_linux() -> None:
     sources = [path for marker in ROOT.glob("*/py.typed") for path in marker.parent.rglob("*.py")]
     naming = [str(path.relative_to(ROOT)) for path in sources if NOT_PORTABLE.search(path.read_text())]

@@ -25,7 +25,7 @@ _NAMES_OF_CASES: set[str] = set()
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave slow cases, and most cases of the other Python clients, to ``python -m tests.compatibility``."""
+    """Leave nightly cases, and most cases of the other Python clients, to ``python -m tests.compatibility``."""
     here, also_with_kafka = Path(__file__).parent, failed_with_kafka()
     for item in items:  # each client's cases in one process
         name = item.callspec.params.get("client") if hasattr(item, "callspec") else None

@@ -8,7 +8,7 @@ from .records import not_offered_is_a_skip
 from .target import Target
 from .worker import ClientFailed, Sent, Worker
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 def create(client: Worker, target: Target, partitions: int = 2, replicas: int = 3, **configs: str) -> str:

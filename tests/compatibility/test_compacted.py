@@ -9,7 +9,7 @@ from .records import not_offered_is_a_skip
 from .target import Target
 from .worker import Worker
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 SEGMENT_BYTES = 1 << 20
 """The smallest that Kafka allows."""
 COMPACTED_S = 120.0

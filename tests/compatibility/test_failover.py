@@ -15,7 +15,7 @@ from .records import TRIES, not_offered_is_a_skip
 from .target import Target
 from .worker import Sent, Worker
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 def coordinator_of(group: str, target: Target) -> int:

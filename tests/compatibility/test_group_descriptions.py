@@ -24,6 +24,8 @@ from tests.broker.metrics.scraping import http, samples
 from .kafka_tools import run_tool
 from .registry import TOOLS
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 120.0
 COMMITTED, LAGS = {0: 4, 1: None, 2: None, 3: None}, {0: 6, 1: 10, 2: 3, 3: 0}
 """Partitions 0 to 2 have got ten records, of which partition 2 has lost seven. Partition 3 is empty."""

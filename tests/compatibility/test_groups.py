@@ -9,7 +9,7 @@ from .records import not_offered_is_a_skip
 from .target import Target
 from .worker import Got, Sent, Worker
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 WAYS = [
     ("classic", "range"),
@@ -43,6 +43,7 @@ def settle(client: Worker, members: list[str], topic: str, partitions: int) -> t
     raise AssertionError(f"not settled: {owned}")
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(("protocol", "assignor"), WAYS)
 @not_offered_is_a_skip
 def test_a_group_reads_commits_and_continues_where_it_was(

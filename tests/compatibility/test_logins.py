@@ -34,7 +34,7 @@ TOKEN = base64.urlsafe_b64encode(bytes(range(32))).decode().rstrip("=")
 YEAR_3000_MS = 32_503_680_000_000
 WAIT_S = 30.0
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 @pytest.fixture(scope="module")

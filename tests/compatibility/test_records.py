@@ -11,7 +11,7 @@ from .stored import codecs_of
 from .target import OurTarget, Target
 from .worker import ClientFailed, NotOffered, Sent, Worker
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 @pytest.mark.every_client

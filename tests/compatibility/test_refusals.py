@@ -11,7 +11,7 @@ from ottla.protocol.primitives import topic_id_bytes
 from .login import secret_in
 from .refusals import PASSWORD, REFUSALS, TOPICS, USERS, ask_all, recorded
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 OTHERWISE = ("ALTER_SHARE_GROUP_OFFSETS 0 clerk: closed ours",)
 """Apache Kafka changes the offsets of a group that does not exist. Our nodes refuse that before they look at topics."""
 

@@ -17,7 +17,7 @@ from tests.broker.kafka.node import Raw
 
 from .target import Target
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 NOWHERE = 1_000_000
 CRC_AT = 17

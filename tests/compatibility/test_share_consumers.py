@@ -24,6 +24,8 @@ from confluent_kafka.admin import (  # noqa: E402
     ResourceType,
 )
 
+pytestmark = pytest.mark.slow
+
 DEADLINE_S = 60.0
 Place = tuple[int, int]
 """Partition and offset."""

@@ -11,7 +11,7 @@ from .records import TRIES, not_offered_is_a_skip
 from .target import OurTarget, Target
 from .worker import ClientFailed, Worker
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 def transact(client: Worker, name: str, keep: str, topic: str, *values: bytes, commits: bool = True) -> None:

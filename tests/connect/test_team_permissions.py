@@ -47,6 +47,8 @@ from ottla.streams.tools.reset import reset
 from tests.connect.teams import Shared, in_background, shared_cluster
 from tests.helpers.polling import until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shared]:

@@ -18,7 +18,7 @@ from .browser import CHROMIUM, open_page  # noqa: E402
 from .looks import check_looks  # noqa: E402
 from .pages import browser, by_sdk  # noqa: E402, F401
 
-pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
+pytestmark = [pytest.mark.real_system, pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")]
 
 MARKUP = '<img src=x onerror="document.title=1">'
 TABS = ("users", "permissions", "tokens", "quotas", "refused")

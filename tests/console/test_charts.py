@@ -12,7 +12,7 @@ from .browser import CHROMIUM, open_page  # noqa: E402
 from .looks import check_looks  # noqa: E402
 from .pages import browser, messages, page, servers, url  # noqa: E402, F401
 
-pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
+pytestmark = [pytest.mark.real_system, pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")]
 
 
 def test_a_chart_has_axes_and_shows_its_values(browser, servers, messages):  # noqa: F811

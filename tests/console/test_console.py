@@ -23,7 +23,7 @@ from .browser import CHROMIUM, open_page  # noqa: E402
 
 __all__ = ["browser", "messages", "page", "servers"]  # fixtures
 
-pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
+pytestmark = [pytest.mark.real_system, pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")]
 
 SCREENS = ("overview", "topics", "topics/orders", "topics/orders/partitions", "topics/orders/groups",
            "topics/orders/settings", "groups", "groups/billing", "nodes")  # fmt: skip
@@ -152,7 +152,6 @@ def test_a_record_that_is_sent_again_unedited_has_the_same_bytes(
 @pytest.mark.parametrize(
     ("name", "text", "edited"), [("crlf", b"a\r\nb", b"a\r\nb\r\nc"), ("mixed", b"a\r\nb\rb", b"a\nb\nb\nc")]
 )
-@pytest.mark.slow
 def test_an_edit_keeps_crlf_or_says_that_it_does_not(
     page: Page, servers: LocalCluster, name: str, text: bytes, edited: bytes
 ) -> None:

@@ -16,7 +16,7 @@ from .browser import CHROMIUM  # noqa: E402
 from .looks import check_looks  # noqa: E402
 from .pages import EXACT, browser, by_sdk, messages, page, url  # noqa: E402, F401
 
-pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
+pytestmark = [pytest.mark.real_system, pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")]
 
 FORMULAS = [b"=1+1", b"+A1", b"-2+3", b"@SUM(A1)", b"\t=1", b"  =1", "\uff1d1".encode()]
 PLAIN = [EXACT.encode(), b"-1.10", b'a,"b"\r\n=c', b"null", b"1e999", b"", None, b"\xff\x00\xfe"]

@@ -8,7 +8,7 @@ from playwright.sync_api import expect  # noqa: E402
 from .browser import CHROMIUM, open_page  # noqa: E402
 from .pages import browser, by_sdk, messages, page, servers, url  # noqa: E402, F401
 
-pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
+pytestmark = [pytest.mark.real_system, pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")]
 
 HIDE = """(hidden) => {
   Object.defineProperty(document, 'hidden', { value: hidden, configurable: true });

@@ -13,7 +13,7 @@ from playwright.sync_api import Page, expect  # noqa: E402
 from .browser import CHROMIUM  # noqa: E402
 from .pages import browser, by_sdk, messages, page, url  # noqa: E402, F401
 
-pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
+pytestmark = [pytest.mark.real_system, pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")]
 
 COUNT = 101
 """One more than a page of a list that comes as a whole."""

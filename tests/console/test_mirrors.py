@@ -13,7 +13,7 @@ from .browser import CHROMIUM, open_page  # noqa: E402
 from .looks import check_looks  # noqa: E402
 from .pages import MARKUP, browser, messages, url  # noqa: E402, F401
 
-pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
+pytestmark = [pytest.mark.real_system, pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")]
 
 SHOWN = MARKUP.replace("\u202e", "\\u202e")
 

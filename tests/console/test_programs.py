@@ -23,7 +23,11 @@ from .browser import CHROMIUM, open_page  # noqa: E402
 from .looks import check_looks  # noqa: E402
 from .pages import browser, by_sdk, url  # noqa: E402, F401
 
-pytestmark = [pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed"), pytest.mark.processes]
+pytestmark = [
+    pytest.mark.real_system,
+    pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed"),
+    pytest.mark.processes,
+]
 
 
 @pytest.fixture(scope="module")

@@ -16,7 +16,7 @@ from .browser import CHROMIUM, open_page  # noqa: E402
 from .looks import check_looks  # noqa: E402
 from .pages import browser, by_sdk, messages, page, url  # noqa: E402, F401
 
-pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
+pytestmark = [pytest.mark.real_system, pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")]
 
 MARKUP = "<img src=x>/a?b#c%"
 NUMBER = {"name": "number", "type": "long"}

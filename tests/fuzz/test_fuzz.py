@@ -8,6 +8,7 @@ from .runner import asan_library, compare, sanitized_build
 from .targets import TARGETS
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_compiled_form")
 def test_both_forms_have_the_same_outcomes() -> None:
     for name, kinds in compare(list(TARGETS), range(200), {}).items():

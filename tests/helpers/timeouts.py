@@ -11,7 +11,7 @@ from types import FrameType
 
 import pytest
 
-TIMEOUTS_S = {"unit": 300, "integration": 300, "extended": 900, "long": 900, "real_system": 1800, "nightly": 3600}
+TIMEOUTS_S = {"default": 300, "slow": 900, "real_system": 1800, "nightly": 3600}
 """By tier. With TESTS_NIGHTLY=1 all tests have more examples, so all have the last limit."""
 
 

@@ -20,6 +20,8 @@ from ottla.client.version import VERSION
 from .container import expand
 from .control_plane import PROGRAMS, ROOT
 
+pytestmark = pytest.mark.real_system
+
 CHART = ROOT / "charts/ottla"
 
 

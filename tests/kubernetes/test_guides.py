@@ -11,6 +11,8 @@ import pytest
 from .__main__ import ISOLATED
 from .control_plane import ROOT
 
+pytestmark = pytest.mark.real_system
+
 
 @pytest.mark.parametrize(
     "steps",

@@ -4,6 +4,8 @@ import pytest
 
 from tests.log.crash_points import CrashPoint
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.quick_cases(first=2)
 @pytest.mark.parametrize("first", range(0, 400, 50))

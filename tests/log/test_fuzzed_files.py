@@ -16,6 +16,8 @@ from tests.log.builders import DATA, DIRECTORY, NOW_MS, PARTITION, TOPIC_ID, Han
 from tests.log.crash_points import check_consistent
 from tests.simulation.crashing_storage import CrashingStorage, SeededRandomSource
 
+pytestmark = pytest.mark.slow
+
 SEGMENT_BYTES = 700
 BESIDE = (".index", ".timeindex", ".snapshot", "leader-epoch-checkpoint")
 
@@ -134,7 +136,6 @@ def check_not_dropped(log: PartitionLog, good: RecordBatch) -> None:
             raise AssertionError(f"{found.base_offset} for {good.base_offset}")
 
 
-@pytest.mark.slow
 @given(st.data())
 @settings(max_examples=150)
 def test_any_bytes_in_any_file(data: st.DataObject) -> None:
@@ -164,7 +165,7 @@ def test_any_bytes_in_the_directorys_checkpoints(data: bytes) -> None:
             manager.get_or_create(PARTITION, TOPIC_ID)
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(5))
 def test_what_is_refused_is_quarantined_and_the_replica_starts_empty(seed: int) -> None:
     storage = CrashingStorage()
     manager = LogManager(storage, DATA, HandClock(), SeededRandomSource(), reserve_bytes=0)

@@ -136,6 +136,7 @@ def rows_at(storage: CrashingStorage, name: str) -> list[int]:
     return [row["position"] for row in rows(storage, name)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FILES)
 def test_any_cut_is_found(name: str) -> None:
     for cut in range(0, len(a_log().read_bytes(DIRECTORY / name)), 7):

@@ -7,6 +7,7 @@ them and in the middle of cleaning.
 from dataclasses import dataclass
 from itertools import pairwise
 
+import pytest
 from hypothesis import HealthCheck, Phase, settings, strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
@@ -17,6 +18,8 @@ from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from tests.log.builders import PARTITION, TOPIC_ID, HandClock, whole
 from tests.log.housekeeping import batches_of, drive, inline, log_cleaner_of, manager_of, records_of
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut
+
+pytestmark = pytest.mark.slow
 
 KEYS = [b"a", b"b", b"c", b"a-key-of-more-than-16-bytes"]
 EPOCH = LeaderEpoch(1)

@@ -12,6 +12,8 @@ import ottla.client.sync
 import ottla.streams
 from tools.reference_pages import ROOT
 
+pytestmark = pytest.mark.slow
+
 BLOCKING = ("client/sync.py", "client/blocking/*.py")
 INPUTS = {"prices": ("tea", 3), "sales": ("tea", 2), "lines": (None, "green tea")}
 

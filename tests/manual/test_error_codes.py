@@ -2,9 +2,12 @@
 
 import ast
 
+import pytest
+
 from tools import error_codes
 
 
+@pytest.mark.slow
 def test_every_code_in_the_source_is_explained_once_and_no_other() -> None:
     explained = error_codes.explained_codes()
     assert sorted(explained) == sorted(error_codes.source_codes())

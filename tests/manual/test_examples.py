@@ -15,6 +15,8 @@ import ottla.client as ottla
 import ottla.client.sync as ottla_sync
 from ottla.client.testing import cluster
 
+pytestmark = pytest.mark.slow
+
 EXAMPLES = Path(__file__).parents[2] / "examples"
 
 

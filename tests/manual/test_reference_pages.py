@@ -9,6 +9,8 @@ import ottla.client.sync as ottla
 from ottla.client.testing import cluster
 from tools.reference_pages import PAGES, ROOT
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("path", PAGES, ids=lambda path: path.stem)
 def test_a_generated_page_is_current(path):

@@ -6,6 +6,8 @@ from ottla.client import NEW, OttlaError
 
 from .sites import Sites, two_sites
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_key_index_follows_also_when_the_source_grows_without_it() -> None:
     async def story(s: Sites) -> None:

@@ -11,6 +11,8 @@ from ottla.mirror import groups, promotion, removal
 
 from .sites import Site, Sites, two_sites
 
+pytestmark = pytest.mark.slow
+
 
 async def saved(site: Site) -> list[bytes | None]:
     return [value for name in await site.topics() if name.startswith("removed.") for value in await site.values(name)]
@@ -211,7 +213,6 @@ def test_a_schema_of_a_drill_is_named_when_its_id_collides() -> None:
     two_sites(story)
 
 
-@pytest.mark.slow
 def test_a_permanently_deleted_schema_is_named_and_a_removed_setting_follows() -> None:
     async def story(s: Sites) -> None:
         await s.a.admin.create_topic("t", 1)

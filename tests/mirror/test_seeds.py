@@ -4,6 +4,8 @@ import pytest
 
 from .failovers import run
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", [49, 52, 77, *range(9)])  # the first three have found faults in cuts

@@ -14,7 +14,7 @@ from ottla.cli.cluster.dev_state import require_state
 from ottla.client.testing import cluster
 from tests.helpers.ports import dev_port_options
 
-pytestmark = [pytest.mark.processes, pytest.mark.skipif(not shutil.which("ps"), reason="needs ps")]
+pytestmark = [pytest.mark.slow, pytest.mark.processes, pytest.mark.skipif(not shutil.which("ps"), reason="needs ps")]
 
 TIMEOUT_S = 90
 OTTLA = ("-m", "ottla.cli.main")
@@ -44,7 +44,6 @@ def read_as_kafka_client(address: str, count: int) -> list[str]:
         consumer.close()
 
 
-@pytest.mark.slow
 def test_a_development_cluster_serves_both_protocols_and_survives_a_kill(tmp_path: Path) -> None:
     data = ("--data", str(tmp_path))
     values = [os.urandom(50_000).hex() for _ in range(40)]  # more than a socket takes at once
@@ -88,13 +87,13 @@ def round_trip(servers):
 """
 
 
-@pytest.mark.slow
 def test_the_fixture_starts_a_cluster(tmp_path: Path) -> None:
     (tmp_path / "test_user.py").write_text(f"{ROUND_TRIP}\ndef test_it(ottla_cluster): round_trip(ottla_cluster)\n")
     pytest_alone = ("-m", "pytest", "-q", "-p", "ottla.client.pytest_plugin")
     assert "1 passed" in python(*pytest_alone, cwd=tmp_path, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
 
 
+@pytest.mark.smoke
 def test_the_sdk_works_without_what_windows_lacks() -> None:
     program = f"""
 import sys

@@ -89,6 +89,7 @@ async def test_random_bytes_on_the_port(node):
     assert "Traceback" not in node.log, "a stranger's bytes fill no log"
 
 
+@pytest.mark.slow
 async def test_a_silent_connection_is_closed(tmp_path):
     """It has its own node, because the short timeout would also close the connections of a slow test."""
     async with Cluster(tmp_path, 1, "--set", "handshake.timeout.ms=500") as cluster:
@@ -235,6 +236,7 @@ async def test_bad_json_is_a_problem_with_a_code(node, headers, body, status, co
     await assert_unharmed(node)
 
 
+@pytest.mark.slow
 async def test_records_by_http(node):
     base = f"http://{node.address}"
     document = {"value": {"type": "JSON", "data": {"id": 1}}, "key": {"type": "STRING", "data": "k"}}
@@ -271,6 +273,7 @@ async def test_records_by_http(node):
             assert (await response.json(content_type=None))["code"] == "OTTLA-NO-SUCH-PATH"
 
 
+@pytest.mark.slow
 async def test_a_node_with_another_secret_stays_out(tmp_path):
     for name, secret in (("right", b"r" * 32), ("wrong", b"w" * 32)):
         (tmp_path / name).write_bytes(secret)

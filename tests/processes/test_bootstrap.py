@@ -13,7 +13,7 @@ from tests.helpers.ports import free_ports
 from .harness import Cluster, NodeProcess
 from .node_checks import TIMEOUT_S, refusal, started, writes_and_reads
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 @pytest.fixture

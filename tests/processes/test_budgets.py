@@ -19,13 +19,12 @@ from .crowd import KINDS, SINK, kafka_request, prepared, read_kafka, reset_peak,
 from .harness import Cluster, is_ready, ottla, with_file_limit
 from .node_checks import metrics_of
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 MB = 1 << 20
 TIME_S = 240
 
 
-@pytest.mark.slow
 async def test_a_crowd_of_slow_and_fast_clients_stays_within_the_budget(tmp_path) -> None:
     budget = 96 * MB
     certificate, _, ca = node_files(tmp_path)
@@ -81,7 +80,6 @@ async def test_a_node_rejoins_a_leader_whose_files_a_crowd_has_taken(tmp_path) -
         node.assert_no_logged_error()
 
 
-@pytest.mark.slow
 async def test_clients_and_partitions_beyond_the_limit_of_files_are_refused(tmp_path) -> None:
     cluster = Cluster(tmp_path, 1, kafka=True)
     cluster.node(1).command = with_file_limit(256)

@@ -6,7 +6,7 @@ from .failover import make_topic, until_in_sync
 from .harness import Cluster
 from .load import Load, verify
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 @pytest.mark.quick_cases(clean=1)

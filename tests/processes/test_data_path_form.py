@@ -9,7 +9,7 @@ import pytest
 from .harness import Cluster, ottla
 from .node_checks import metrics_of
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 async def test_the_log_a_metric_and_doctor_show_the_form_of_each_node(tmp_path: Path) -> None:

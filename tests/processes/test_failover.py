@@ -9,7 +9,7 @@ from .failover import kill_all, kill_in_turn, make_topic, resumed, roll, until_i
 from .harness import Cluster
 from .load import Load, verify
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 @pytest.fixture
@@ -18,13 +18,13 @@ async def cluster(tmp_path):
         yield cluster
 
 
+@pytest.mark.smoke
 async def test_kill_nine_of_each_node_in_turn(cluster):
     report, _ = await kill_in_turn(cluster, "kills", 3)
     await verify(cluster.servers, "kills", report)
     assert not report.errors
 
 
-@pytest.mark.slow
 async def test_a_rolling_restart_shows_no_client_error(cluster):
     report = await roll(cluster, "rolls", 1)
     await verify(cluster.servers, "rolls", report)

@@ -16,7 +16,7 @@ from ottla.protocol.produce import ProducePartition, ProduceRequest, ProduceResu
 
 from .harness import Cluster, NodeProcess
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 DISK = "48m"
 VALUE = b"x" * 500_000

@@ -5,7 +5,7 @@ import pytest
 from .group_failover import check_handled, kill_coordinators
 from .harness import Cluster
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 async def test_no_acknowledged_commit_is_lost_with_its_coordinator(tmp_path):

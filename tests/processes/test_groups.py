@@ -16,7 +16,7 @@ from ottla.client.errors import OttlaError, RequestFailed
 
 from .harness import Cluster, NodeProcess
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 async def ottla(node: NodeProcess, *arguments: str) -> tuple[int, str]:
@@ -32,7 +32,6 @@ def get(node: NodeProcess, path: str) -> dict:
         return json.load(response)
 
 
-@pytest.mark.slow
 async def test_a_group_is_set_shown_kept_and_removed(tmp_path: Path) -> None:
     async with Cluster(tmp_path, 1) as cluster:
         node = cluster.node(1)

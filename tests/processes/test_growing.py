@@ -11,7 +11,7 @@ from tests.helpers.ports import free_ports
 from .harness import Cluster, NodeProcess
 from .node_checks import started, until_voters
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 async def keep_writing(client: Client, over: asyncio.Event) -> int:

@@ -18,7 +18,7 @@ from .machine import Machine
 from .node_checks import started
 from .nursery import pidfd_open
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 async def leaders(client: Client, topic: str) -> Counter[int | None]:
@@ -26,7 +26,6 @@ async def leaders(client: Client, topic: str) -> Counter[int | None]:
     return Counter(partition.leader for partition in found.partitions)
 
 
-@pytest.mark.slow
 async def test_a_node_gets_a_second_process_and_gives_it_up(tmp_path: Path) -> None:
     machine = Machine(tmp_path / "m", 1)
     async with started(machine):

@@ -8,7 +8,7 @@ from ottla.client.client import connect
 
 from .harness import Cluster
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 TOPICS = 60
 PARTITIONS = 10

@@ -9,7 +9,7 @@ from ottla.client.client import connect
 
 from .harness import Cluster
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 OFTEN = ("--set", "raft.snapshot.entries=5", "--set", "raft.log.entries.kept=2")
 

@@ -12,7 +12,7 @@ from tests.helpers.ports import free_ports
 from .harness import Cluster, NodeProcess, ottla
 from .node_checks import refusal, started, writes_and_reads
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 @pytest.fixture
@@ -66,7 +66,6 @@ async def test_an_observer_continues_when_any_voter_is_killed(cluster, tmp_path)
             await voter.until_ready()
 
 
-@pytest.mark.slow
 async def test_a_wiped_voter_comes_back_with_a_new_id_and_a_new_vote(cluster, tmp_path):
     """It may have voted and cannot remember it, so it must not vote with its old id again (defect D11)."""
     await writes_and_reads(cluster.servers, "before")

@@ -14,7 +14,7 @@ from tests.helpers.ports import free_ports
 from .harness import Cluster, NodeProcess, ottla
 from .node_checks import started, until_voters
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 TOPIC = "load"
 PARTITIONS = 3
@@ -66,7 +66,6 @@ async def lose(nodes: Iterable[NodeProcess]) -> None:
         await node.kill()
 
 
-@pytest.mark.slow
 async def test_the_node_that_is_left_begins_a_new_quorum_and_keeps_every_record(tmp_path):
     async with Cluster(tmp_path, 3, "--insecure") as cluster:
         left, lost = cluster.node(2), [cluster.node(1), cluster.node(3)]
@@ -148,7 +147,6 @@ async def test_old_nodes_that_return_follow_the_new_quorum(tmp_path):
         assert await read_all(lost[0]) >= set(acknowledged)
 
 
-@pytest.mark.slow
 async def test_a_node_without_a_vote_begins_with_its_copy(tmp_path):
     ports = free_ports(2)
     only = NodeProcess(1, ports[0], tmp_path / "n1", [])

@@ -19,7 +19,7 @@ from tests.log.remote import servers
 from .harness import Cluster, NodeProcess
 from .tiered_topic import SMALL, VALUES, bucket_at, check_with_librdkafka, fill, get, read_all
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 OFTEN = ("--set", "remote.backup.interval.ms=500")
 SECRET = b"the secret of a cluster with backups"
@@ -32,7 +32,6 @@ async def until_logged(node: NodeProcess, event: str, count: int = 1) -> None:
             await asyncio.sleep(0.05)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["directory", pytest.param("bucket", marks=pytest.mark.nightly)])
 async def test_a_new_cluster_is_restored_from_the_periodic_backup(
     kind: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]

@@ -20,7 +20,7 @@ from tests.broker.security.accounts import ScramClient
 
 from .harness import Cluster, NodeProcess, ottla
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 PASSWORD, WRONG, CHANGED = "pa55-Of-Admin", "Wr0ng-Pa55", "0ther-Pa55"
 SECRET = "5ecret-of-the-cluster-0123456789"
 SALT, ITERATIONS = b"salt-of-16-bytes", 4096
@@ -94,7 +94,6 @@ def log_in_everywhere(node: NodeProcess) -> tuple[str, str]:
     return token, session_token(node.address)
 
 
-@pytest.mark.slow
 async def test_no_secret_is_written_anywhere(tmp_path: Path) -> None:
     secret, password = tmp_path / "cluster.key", tmp_path / "password"
     secret.write_text(SECRET)
@@ -122,7 +121,6 @@ async def test_no_secret_is_written_anywhere(tmp_path: Path) -> None:
             assert not any(trace in data for trace in traces(each)), f"secret {number} is in {place}"
 
 
-@pytest.mark.slow
 async def test_a_node_does_not_start_if_others_can_read_the_secret(tmp_path: Path) -> None:
     secret, password = tmp_path / "cluster.key", tmp_path / "password"
     secret.write_text(SECRET)

@@ -14,7 +14,7 @@ from tests.log.remote import servers
 from .harness import Cluster
 from .tiered_topic import SMALL, VALUES, bucket_at, check_with_librdkafka, fill, get, read_all
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 SHOW_MODULES = """
 import atexit, runpy, sys

@@ -11,6 +11,8 @@ from .recovered_metadata import live_through_recovery
 from .voter_bugs import QUICK_MEDIAN, SEEDS, failure_with, failure_without_bug, recorded
 from .whole_nodes import live_through_restore, live_with_damage, live_with_old_generation, live_with_quorum_roles
 
+pytestmark = pytest.mark.slow
+
 COSTLY = [name for name, bug in BUGS.items() if bug.history is live_with_old_generation]
 """These take seconds. For each change, tests/simulation/test_recovery.py runs the same story."""
 
@@ -21,7 +23,6 @@ def test_all_bugs_are_caught_and_two_thirds_soon() -> None:
     assert 3 * sum(each.median <= QUICK_MEDIAN for each in caught.values()) >= 2 * len(BUGS)
 
 
-@pytest.mark.slow
 @pytest.mark.quick_cases(name=20)
 @pytest.mark.parametrize("name", [pytest.param(n, marks=[pytest.mark.nightly] * (n in COSTLY)) for n in BUGS])
 def test_a_recorded_seed_fails_with_its_bug_and_holds_without(name: str) -> None:
@@ -42,7 +43,7 @@ def test_histories_hold(history: Callable[[int], object], first: int) -> None:
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("history", [live_through_restore, live_with_damage, live_with_quorum_roles])
 def test_histories_of_whole_nodes_hold(history: Callable[[int], object], seed: int) -> None:
     history(seed)

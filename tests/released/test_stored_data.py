@@ -31,7 +31,7 @@ from ottla.raft.peers.feature_levels import KNOWN
 
 from .releases import COMMITS, HERE
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 OTTLA = Path(sysconfig.get_path("scripts"), "ottla")
 """The installed command, as users type it."""

@@ -13,6 +13,8 @@ from .compatible import Surface, broken
 from .node_surface import describe_node
 from .surface import FILE, SECTIONS
 
+pytestmark = pytest.mark.slow
+
 RELEASES = {file.parent.name: file for file in sorted(Path(__file__).parent.glob(f"*/{FILE}"))}
 CHANGED_DEFAULTS = {"settings": {"offsets.topic.num.partitions": None}}
 """Defaults that were changed on purpose. The changelog names each of them."""

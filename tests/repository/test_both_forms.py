@@ -13,7 +13,7 @@ import pytest
 from tests.helpers.examples import examples
 from tests.helpers.forms import VARIABLE
 
-pytestmark = pytest.mark.usefixtures("_compiled_form")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("_compiled_form")]
 
 KAFKA_TESTS = ("connection", "data_path", "fast_commit", "fetch_sessions", "frames", "permissions", "semantics")
 DATA_PATH_TESTS = {

@@ -16,6 +16,8 @@ from google.protobuf.message_factory import GetMessageClass
 from ottla.schemas.model import ReferencedSchema, SchemaText
 from ottla.schemas.protobuf.protoc import compiled
 
+pytestmark = pytest.mark.slow
+
 CUSTOMER = {"$id": "http://shop/customer.json", "type": "object", "properties": {"name": {"type": "string"}}}
 ORDER = {
     "$schema": "http://json-schema.org/draft-07/schema#",

@@ -10,6 +10,8 @@ from ottla.schemas.jobs import Compare, Normalize, RegisteredSchema
 from ottla.schemas.model import InvalidSchema, SchemaText, StoredSchema
 from ottla.schemas.subprocess_runner import run_here_or_in_subprocess
 
+pytestmark = pytest.mark.slow
+
 COUNT = 1_000
 
 

@@ -29,6 +29,8 @@ from tests.released.releases import TYPED_RECORDS
 from tests.released.typed_records import CAMEL, ByName, Camel, Required
 from tests.schemas.record_classes import Address, Everything, Order, Size
 
+pytestmark = pytest.mark.slow
+
 ALL = Everything(
     number=2**53 + 1,
     share=0.1,
@@ -223,7 +225,6 @@ async def send_one_of_each(servers, topic, *sent):
                 await producer.send(topic, value)
 
 
-@pytest.mark.slow
 def test_people_see_json(servers, registry):
     """In HTTP's answers and in the output of `ottla consume`. Bytes that only look like a record with a schema stay."""
     order, log = Order(1, "tea"), LogDescriptor(name="log", labels=[{"key": "k"}])

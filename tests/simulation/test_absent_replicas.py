@@ -12,6 +12,8 @@ from ottla.log.partition.removals import REMOVALS_FILE
 from .absent_replicas import LIVE, Scene, parts, play, replica_on
 from .world import Member
 
+pytestmark = pytest.mark.slow
+
 
 async def returns_and_leads(scene: Scene, member: Member, fresh_starts: int) -> None:
     await scene.nodes(lambda: scene.cluster.start(member.host))
@@ -30,7 +32,6 @@ def test_a_replica_that_was_down_too_long_starts_afresh() -> None:
     play(story)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("loses_file", [False, True], ids=["stored", "lost"])
 def test_an_old_snapshot_starts_afresh_also_after_its_leader_has_restarted(loses_file: bool) -> None:
     async def story(scene: Scene) -> None:
@@ -52,7 +53,6 @@ def test_an_old_snapshot_starts_afresh_also_after_its_leader_has_restarted(loses
     play(story)
 
 
-@pytest.mark.slow
 def test_a_new_replica_passes_the_notice_on() -> None:
     async def story(scene: Scene) -> None:
         cluster, (_, second, third, spare) = scene.cluster, scene.members
@@ -70,7 +70,6 @@ def test_a_new_replica_passes_the_notice_on() -> None:
     play(story, observers=1)
 
 
-@pytest.mark.slow
 def test_a_short_absence_costs_no_copy() -> None:
     async def story(scene: Scene) -> None:
         away = scene.members[2]
@@ -82,7 +81,6 @@ def test_a_short_absence_costs_no_copy() -> None:
     play(story)
 
 
-@pytest.mark.slow
 def test_without_notices_tombstones_wait_for_every_replica() -> None:
     async def story(scene: Scene) -> None:
         leader, _, away = scene.members
@@ -109,7 +107,6 @@ async def copy_slowly(scene: Scene, target: Member) -> None:
     )
 
 
-@pytest.mark.slow
 def test_a_slow_copy_ends_although_keys_are_deleted_and_leaders_change() -> None:
     async def story(scene: Scene) -> None:
         *old, new = scene.members
@@ -132,7 +129,6 @@ def test_a_slow_copy_ends_although_keys_are_deleted_and_leaders_change() -> None
     play(story, observers=1)
 
 
-@pytest.mark.slow
 def test_a_copy_starts_afresh_if_its_next_leader_has_removed_more() -> None:
     async def story(scene: Scene) -> None:
         first, _, _, new = scene.members
@@ -158,7 +154,6 @@ def test_a_copy_starts_afresh_if_its_next_leader_has_removed_more() -> None:
     play(story, observers=1)
 
 
-@pytest.mark.slow
 def test_a_compacted_follower_gets_older_values_back_after_an_unclean_election() -> None:
     async def story(scene: Scene) -> None:
         cluster, (first, _, stale) = scene.cluster, scene.members

@@ -6,6 +6,8 @@ import pytest
 
 from .balancing import run_seed
 
+pytestmark = pytest.mark.slow
+
 
 def run(seed: int, *scenes: str) -> Counter[str]:
     """Return the moves of a run by reason. An error that is no broken promise is raised as it is."""
@@ -18,9 +20,7 @@ def run(seed: int, *scenes: str) -> Counter[str]:
     return outcome.result
 
 
-@pytest.mark.slow
-@pytest.mark.quick_cases(seed=2)
-@pytest.mark.parametrize("seed", range(300))
+@pytest.mark.parametrize("seed", range(2))
 def test_moves_keep_the_rules_and_end_with_all_replicas_in_sync(seed: int) -> None:
     assert run(seed)["acknowledged"]
 

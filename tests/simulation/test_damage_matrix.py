@@ -7,6 +7,8 @@ from .damage.cells import Run, all_runs, run_cells
 from .damage.files import GROUPS, KINDS, unknown_kinds
 from .damage.scene import STOPS, scene_of
 
+pytestmark = pytest.mark.slow
+
 QUICK = (
     Run("clean", "logs/P/N.* first", "delete"),
     Run("clean", "logs/P/N.txnindex middle", "empty"),
@@ -58,7 +60,6 @@ def test_every_kind_of_file_has_cells() -> None:
     assert {run.kind for run in all_runs() if run.changes()} == {*KINDS, *GROUPS}
 
 
-@pytest.mark.slow
 @pytest.mark.quick_cases(bug=2)
 @pytest.mark.parametrize("bug", PLANTED)
 def test_a_planted_bug_is_caught(bug: str) -> None:

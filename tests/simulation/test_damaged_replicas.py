@@ -16,6 +16,8 @@ from .invariants import check_equal_logs
 from .workload import Workload
 from .world import CLIENT, Member, Outcome, SimulatedCluster, seeded, simulate
 
+pytestmark = pytest.mark.slow
+
 SCRUBBED = {"log_scrub_interval_ms": 500}
 
 
@@ -51,8 +53,7 @@ def a_log_rots(seed: int) -> Outcome:
     return simulate(seed, story, settings=SCRUBBED)
 
 
-@pytest.mark.quick_cases(seed=1)
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(1))
 def test_a_damaged_copy_is_refetched_while_the_node_runs(seed: int) -> None:
     outcome = a_log_rots(seed)
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"

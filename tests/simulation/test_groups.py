@@ -17,6 +17,8 @@ from .group_client import ClassicMember, GroupClient, Member
 from .groups import PARTITIONS, SETTINGS, begin, commit_surely, coordinator_of, coordinator_seen_by
 from .world import CLIENT, SimulatedCluster, simulate
 
+pytestmark = pytest.mark.slow
+
 EAGER: dict[str, Any] = {"protocol": "classic", "assignors": ("range",), "max_poll_interval_s": 60}
 """A member with these options releases all partitions before it joins again, which waits for its handler."""
 
@@ -89,9 +91,7 @@ def test_who_waits_to_be_let_in_does_not_wait_for_a_host_without_power() -> None
     assert outcome.result < 25.0, outcome.result
 
 
-@pytest.mark.slow
-@pytest.mark.quick_cases(seed=1)
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(1))
 def test_the_last_acknowledged_commit_is_what_a_later_fetch_returns(seed: int) -> None:
     async def story(cluster: SimulatedCluster) -> dict[int, int]:
         await begin(cluster)
@@ -171,8 +171,7 @@ def test_a_deposed_coordinator_serves_nothing_stale() -> None:
     assert outcome.result.error in (ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.NOT_COORDINATOR), outcome.result
 
 
-@pytest.mark.quick_cases(seed=1)
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(1))
 def test_members_share_the_partitions_whatever_their_coordinator_does(seed: int) -> None:
     async def story(cluster: SimulatedCluster) -> int:
         await begin(cluster)
@@ -211,9 +210,7 @@ def test_members_share_the_partitions_whatever_their_coordinator_does(seed: int)
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
 
 
-@pytest.mark.slow
-@pytest.mark.quick_cases(seed=1)
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(1))
 def test_a_group_changes_over_and_back_while_its_coordinators_die(seed: int) -> None:
     async def story(cluster: SimulatedCluster) -> str:
         await begin(cluster)

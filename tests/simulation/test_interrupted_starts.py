@@ -12,6 +12,8 @@ from .loop import PROCESS
 from .workload import Workload
 from .world import SimulatedCluster, host_of, simulate
 
+pytestmark = pytest.mark.slow
+
 CHECK_EVERY_S = 0.05
 
 
@@ -33,9 +35,7 @@ def dying(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     return plan
 
 
-@pytest.mark.slow
-@pytest.mark.quick_cases(seed=1)
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(1))
 def test_the_one_replica_that_has_everything_may_die_while_it_starts(seed: int, dying: dict[str, Any]) -> None:
     """No acknowledged record may be lost, since there is only one power loss.
 

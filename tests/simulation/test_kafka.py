@@ -10,6 +10,8 @@ from .kafka_client import RETRY_S, KafkaClient, Lost
 from .nemesis import Nemesis
 from .world import Outcome, SimulatedCluster, Violation, simulate
 
+pytestmark = pytest.mark.slow
+
 TOPIC = "t"
 FAULTY_S = 12.0
 WRITERS = 3
@@ -69,13 +71,11 @@ async def _read(cluster: SimulatedCluster, end: int) -> dict[int, bytes]:
     raise AssertionError("nobody serves it")
 
 
-@pytest.mark.quick_cases(seed=1)
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(1))
 def test_what_was_acknowledged_to_a_kafka_client_holds(seed: int) -> None:
     outcome = run_seed(seed)
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
 
 
-@pytest.mark.slow
 def test_one_seed_is_one_history() -> None:
     assert run_seed(1).digest == run_seed(1).digest

@@ -21,6 +21,8 @@ from ottla.log.environment.storage import Storage
 from .absent_replicas import COMPACTED, Scene, parts, play, replica_on
 from .world import CLIENT, Member
 
+pytestmark = pytest.mark.slow
+
 INDEXED = {"key.index": True, "segment.bytes": 2000}
 
 
@@ -107,7 +109,6 @@ def test_an_isolated_leader_returns_no_old_value_and_forgets_its_uncommitted_rec
     play(story, config=INDEXED)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("writes", [False, True])
 def test_a_client_leaves_an_isolated_leader_that_it_still_reaches(writes: bool, monkeypatch) -> None:
     monkeypatch.setattr(Cluster, "_leave_for_any", lambda *_: None)  # it gets its metadata from that node, too

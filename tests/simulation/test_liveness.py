@@ -11,6 +11,8 @@ from .kafka_client import KafkaClient, Lost
 from .signals import as_client, check, health, image_of, node_id, until_settled
 from .world import CLIENT, KAFKA_PORT
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("snapshot_entries", [10_000, 20], ids=["from the log", "from a snapshot"])
 def test_a_replaced_voter_returns_after_much_metadata_and_changes_its_role_once(snapshot_entries: int) -> None:

@@ -16,6 +16,8 @@ from tests.helpers.calls import counted_calls
 from . import large_cluster
 from .signals import as_client, check, image_of, until_settled
 
+pytestmark = pytest.mark.slow
+
 
 async def started(cluster, partitions: int) -> None:
     cluster.start_all()

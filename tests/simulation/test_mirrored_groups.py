@@ -23,6 +23,8 @@ from ottla.protocol.share_groups import ShareGroupHeartbeatRequest, ShareGroupHe
 
 from .mirrored import FENCING, WRITER, Mirrored, batch, run_mirrored
 
+pytestmark = pytest.mark.slow
+
 
 async def commit(t: Mirrored, writer: str, offset: int, topic: str = "t") -> ErrorCode:
     request = MirrorOffsetsRequest("g", None, "", (CommitPartition(topic, 0, offset),), writer=writer)

@@ -20,6 +20,8 @@ from ottla.protocol.mirrors import (
 
 from .mirrored import FENCING, WRITER, Mirrored, batch, batches, gap, records, run_mirrored
 
+pytestmark = pytest.mark.slow
+
 NONE = ErrorCode.NONE
 COMPACTED = {"cleanup.policy": "compact", "segment.bytes": 300, "min.cleanable.dirty.ratio": 0.01}
 

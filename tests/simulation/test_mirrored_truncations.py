@@ -14,6 +14,8 @@ from ottla.protocol.mirrors import MIRROR_WRITER, MirroredLog, TruncateMirroredR
 from .mirrored import WRITER, Mirrored, batch, batches, records, run_mirrored
 from .world import seeded
 
+pytestmark = pytest.mark.slow
+
 NONE = ErrorCode.NONE
 SMALL_SEGMENTS = {"segment.bytes": 300}
 
@@ -219,8 +221,7 @@ def test_the_power_fails_at_each_change_of_the_disk(is_reset: bool, seed: int) -
     run_mirrored(story, seed, brokers=1, config=SMALL_SEGMENTS)
 
 
-@pytest.mark.quick_cases(seed=2)
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(2))
 def test_truncations_amid_kills_and_power_losses(seed: int) -> None:
     """One node at a time fails, often in the middle of its truncation, and may stay away for the next ones."""
     rng = seeded(seed, "truncations")

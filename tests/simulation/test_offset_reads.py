@@ -17,6 +17,8 @@ from .group_client import GroupClient
 from .groups import SETTINGS, begin, commit_surely, coordinator_of
 from .world import CLIENT, SimulatedCluster, simulate
 
+pytestmark = pytest.mark.slow
+
 
 def quorum_of(cluster: SimulatedCluster, host: str) -> Any:
     return cluster.members[host].node.components.quorum

@@ -14,6 +14,8 @@ from ottla.log.partition.checkpoint import write_atomically
 from .damage.files import read_files
 from .world import CLIENT, Member, SimulatedCluster, simulate
 
+pytestmark = pytest.mark.slow
+
 
 async def never_ends(run: RunRegistration) -> None:
     await asyncio.sleep(1_000)

@@ -10,8 +10,9 @@ from ottla.client import connect
 from .signals import check
 from .world import CLIENT, SimulatedCluster
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @pytest.mark.parametrize("restarts", [True, False])
 def test_no_job_stays_locked_by_nobody(restarts: bool) -> None:
     sent, done = [], set()

@@ -5,6 +5,8 @@ import pytest
 from .planted.recovery import RECOVERY
 from .recovery import run_seed
 
+pytestmark = pytest.mark.slow
+
 SEEDS = (13, 10, 16, 17, 18, 24)
 """Runs in which a new quorum begins. The old nodes come back as a majority of their own, or late."""
 

@@ -29,6 +29,8 @@ from .remote_store import StoreFaults
 from .restoring import back_up, folder_of, lost, parts_in, restore_into, run_new, store_of, trim
 from .tiered import CONFIG, Tiered, run_tiered
 
+pytestmark = pytest.mark.slow
+
 GRACE_S, DAY_S = 30, 10
 DEFAULTS = {"remote_delete_grace_ms": None}
 OFF = {"remote.storage.enable": "false", "remote.log.delete.on.disable": "true"}
@@ -432,7 +434,6 @@ def test_a_deleted_topic_with_many_later_parts_is_held() -> None:
     assert deletions._has_later_parts(note, [f"c/t/0/{8:012d}-x"])
 
 
-@pytest.mark.slow
 def test_a_taken_over_folder_stays_for_the_grace_period_and_left_out_parts_until_they_are_purged(
     monkeypatch: Any,
 ) -> None:
@@ -453,7 +454,6 @@ def test_a_taken_over_folder_stays_for_the_grace_period_and_left_out_parts_until
     run_new(story, old.objects)
 
 
-@pytest.mark.slow
 def test_left_out_parts_stay_when_new_parts_with_their_numbers_expire(monkeypatch: Any) -> None:
     old = lost()
 

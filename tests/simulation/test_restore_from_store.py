@@ -35,6 +35,8 @@ from .remote_store import SimulatedStore, StoreFaults
 from .restoring import Abort, Objects, back_up, folder_of, lost, parts_in, restore_into, run_new, trim
 from .tiered import Tiered, run_tiered
 
+pytestmark = pytest.mark.slow
+
 
 async def delete_topic(t: Tiered, name: str = "t") -> None:
     topic_id = t.image().topics[name].topic_id
@@ -88,7 +90,6 @@ def test_a_restore_copies_no_part_and_never_deletes_those_of_the_old_cluster() -
     assert run_new(story, old.objects) == old.objects
 
 
-@pytest.mark.slow
 def test_a_replica_without_the_store_does_not_copy_the_old_producers_and_a_recovery_keeps_the_old_parts() -> None:
     old = lost()
 
@@ -119,7 +120,6 @@ def test_a_replica_without_the_store_does_not_copy_the_old_producers_and_a_recov
     run_new(story, old.objects)
 
 
-@pytest.mark.slow
 def test_a_take_over_passes_from_cluster_to_cluster_and_only_once() -> None:
     old, second = lost(), {}
 
@@ -153,7 +153,6 @@ def test_a_take_over_passes_from_cluster_to_cluster_and_only_once() -> None:
     assert not [name for name in left if name.startswith((old.folder, second["folder"]))]
 
 
-@pytest.mark.slow
 def test_a_cluster_whose_topic_was_taken_over_deletes_nothing_and_keeps_its_new_records_on_disk() -> None:
     async def story(t: Tiered) -> None:
         await t.write(40)
@@ -185,8 +184,7 @@ def test_a_cluster_whose_topic_was_taken_over_deletes_nothing_and_keeps_its_new_
     run_tiered(story)
 
 
-@pytest.mark.parametrize("seed", range(20))
-@pytest.mark.quick_cases(seed=2)
+@pytest.mark.parametrize("seed", range(2))
 def test_an_interrupted_restore_continues_in_spite_of_faults(seed: int) -> None:
     old, random = lost(), Random(seed)
 

@@ -17,12 +17,12 @@ from .planted.schemas import SCHEMAS
 from .schemas import run_seed, text_of
 from .world import CLIENT, SimulatedCluster, simulate
 
+pytestmark = pytest.mark.slow
+
 NEWEST = SchemasRequest("GET", ("subjects", "orders-value", "versions", "latest"), {}, b"")
 
 
-@pytest.mark.slow
-@pytest.mark.quick_cases(seed=1)
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(1))
 def test_an_id_keeps_its_meaning_whatever_happens(seed):
     outcome = run_seed(seed, 10)
     again = f"python -m tests.simulation.schemas --seeds {seed} --time 10 --trace FILE"

@@ -21,6 +21,8 @@ from ottla.protocol.scrub import PartitionScrub
 from .absent_replicas import LIVE, Scene, parts, play, replica_on
 from .world import Member
 
+pytestmark = pytest.mark.slow
+
 PLAIN = {"segment.bytes": 2000}
 
 
@@ -83,7 +85,6 @@ def loses_its_start(member: Member) -> None:
     replica_on(member).log.detach_first(3)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("harm", "words"),
     [(forgets_aborts, "aborted transactions"), (awaits_a_marker, "has ended on"), (loses_its_start, "records below")],
@@ -105,7 +106,6 @@ def test_what_no_crc_shows_is_found(harm: Callable[[Member], None], words: str) 
     play(story, config=PLAIN)
 
 
-@pytest.mark.slow
 def test_without_a_majority_nothing_is_changed_and_the_difference_is_reported() -> None:
     async def story(scene: Scene) -> None:
         first, second, third = scene.members
@@ -130,7 +130,6 @@ def test_without_a_majority_nothing_is_changed_and_the_difference_is_reported() 
     play(story)
 
 
-@pytest.mark.slow
 def test_replicas_that_lack_records_do_not_outvote_the_one_that_has_them() -> None:
     async def story(scene: Scene) -> None:
         await scene.fill(20, key=None)
@@ -141,7 +140,6 @@ def test_replicas_that_lack_records_do_not_outvote_the_one_that_has_them() -> No
     play(story, config=PLAIN)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("victim", [0, 1], ids=["leader", "follower"])
 def test_changed_bytes_are_reported(victim: int) -> None:
     async def story(scene: Scene) -> None:
@@ -154,7 +152,6 @@ def test_changed_bytes_are_reported(victim: int) -> None:
     play(story, config=PLAIN)
 
 
-@pytest.mark.slow
 def test_a_scrub_outlasts_all_timeouts_and_a_change_of_the_leader() -> None:
     scrub_one = Scrubber.scrub_one
 
@@ -173,7 +170,6 @@ def test_a_scrub_outlasts_all_timeouts_and_a_change_of_the_leader() -> None:
     play(story, config=PLAIN)
 
 
-@pytest.mark.slow
 def test_below_the_level_every_replica_is_named_as_unchecked() -> None:
     async def story(scene: Scene) -> None:
         with mock.patch.object(client_scrub, "REPLICA_COMPARISON_LEVEL", 99):
@@ -184,7 +180,6 @@ def test_below_the_level_every_replica_is_named_as_unchecked() -> None:
     play(story, config=PLAIN)
 
 
-@pytest.mark.slow
 def test_the_periodic_scrub_compares_on_nodes_that_restart_more_often() -> None:
     async def story(scene: Scene) -> None:
         away = scene.members[2]
@@ -203,7 +198,6 @@ def test_the_periodic_scrub_compares_on_nodes_that_restart_more_often() -> None:
     play(story, settings={"log_scrub_interval_ms": 60_000})
 
 
-@pytest.mark.slow
 def test_a_slow_comparison_holds_compaction_and_then_releases_it() -> None:
     read = scrub_steps.ScrubSteps._read
 
@@ -225,7 +219,6 @@ def test_a_slow_comparison_holds_compaction_and_then_releases_it() -> None:
     play(story)
 
 
-@pytest.mark.slow
 def test_replicas_that_were_compacted_differently_under_an_earlier_policy_are_sound() -> None:
     async def story(scene: Scene) -> None:
         parts(scene.members[1]).log_cleaner._must_rest = lambda: True
@@ -238,7 +231,6 @@ def test_replicas_that_were_compacted_differently_under_an_earlier_policy_are_so
     play(story, ends_equal=False)
 
 
-@pytest.mark.slow
 def test_with_permissions_only_who_may_alter_the_cluster_scrubs() -> None:
     password = "a long password"
 
@@ -271,9 +263,7 @@ POLICIES = {
 }
 
 
-@pytest.mark.slow
-@pytest.mark.quick_cases(seed=1)
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(1))
 @pytest.mark.parametrize(
     "policy",
     [pytest.param(each, marks=pytest.mark.nightly) if each not in ("compact", "time") else each for each in POLICIES],

@@ -15,6 +15,8 @@ from .crashing_storage import CrashingStorage, SeededRandomSource
 from .signals import as_client, check, image_of, node_id, start_empty, until_settled
 from .world import CLIENT, SECRET_FILE, write_secret
 
+pytestmark = pytest.mark.slow
+
 GROWN = {"brokers": 1, "observers": 2}
 
 

@@ -10,6 +10,8 @@ from ottla.raft.controller.member_levels import MemberLevels
 
 from .signals import as_client, check, health, image_of, node_id, start_empty, until_settled
 
+pytestmark = pytest.mark.slow
+
 THROTTLE = {"leader.replication.throttled.rate": 100_000, "follower.replication.throttled.rate": 100_000}
 
 

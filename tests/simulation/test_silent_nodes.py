@@ -12,6 +12,8 @@ from ottla.protocol.fetch import FetchPartition, FetchRequest
 
 from .world import CLIENT, SimulatedCluster, simulate
 
+pytestmark = pytest.mark.slow
+
 LONG_POLL_MS = 120_000
 NOTICED_S = 11.0
 

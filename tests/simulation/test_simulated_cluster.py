@@ -13,11 +13,12 @@ from .planted import PLANTED
 from .story import run_seed
 from .world import SimulatedCluster, Violation, simulate
 
+pytestmark = pytest.mark.slow
+
 FAULTY_S = 10.0
 
 
-@pytest.mark.quick_cases(seed=2)
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", [pytest.param(0, marks=pytest.mark.smoke), 1])
 def test_what_was_acknowledged_survives_whatever_happens(seed: int) -> None:
     outcome = run_seed(seed, FAULTY_S)
     again = f"python -m tests.simulation.run --seeds {seed} --time {FAULTY_S:g} --trace FILE"

@@ -11,6 +11,8 @@ from ottla.log.partition.checkpoint import RECOVERY_POINT_FILE, OffsetCheckpoint
 from ..broker.small_quorum import a_batch
 from .world import CLIENT, SimulatedCluster, simulate
 
+pytestmark = pytest.mark.slow
+
 DISK_S = 5.0
 RECORDS = 60
 VALUE = bytes(20_000)

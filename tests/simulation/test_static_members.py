@@ -11,6 +11,8 @@ from ottla.log.model import TopicPartition
 from .groups import begin
 from .world import CLIENT, SimulatedCluster, simulate
 
+pytestmark = pytest.mark.slow
+
 PARTITIONS_EACH = 3
 SETTINGS = {"group_consumer_session_timeout_ms": 6_000}
 AWAY_S = 0.5

@@ -17,6 +17,8 @@ from .remote_store import SimulatedStore
 from .tiered import SETTINGS, Tiered, run_tiered
 from .world import SimulatedCluster, simulate
 
+pytestmark = pytest.mark.slow
+
 PART_BYTES = 32 << 20
 
 

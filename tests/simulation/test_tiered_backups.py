@@ -32,6 +32,8 @@ from .restoring import folder_of, parts_in, store_of, trim, write_transaction
 from .tiered import Tiered, run_tiered
 from .world import CLIENT, SimulatedCluster, simulate
 
+pytestmark = pytest.mark.slow
+
 
 class MemoryLocation:
     def __init__(self) -> None:
@@ -54,7 +56,6 @@ class MemoryLocation:
     async def sync(self) -> None: ...
 
 
-@pytest.mark.slow
 def test_a_backup_to_another_place_has_every_record_and_whole_transactions() -> None:
     async def story(t: Tiered) -> None:
         await t.client.admin.create_topic("prices", partitions=1)
@@ -240,7 +241,6 @@ def test_a_full_backup_of_a_tiered_topic_is_restored_into_a_cluster_without_a_st
     assert simulate(2, without_store, brokers=1).error is None
 
 
-@pytest.mark.slow
 def test_a_deep_check_waits_for_a_low_download_rate() -> None:
     async def story(t: Tiered) -> None:
         await t.write(12)

@@ -32,6 +32,8 @@ from .remote_store import StoreFaults
 from .store_invariants import StoreInvariants
 from .tiered import CONFIG, Tiered, run_tiered, value_of
 
+pytestmark = pytest.mark.slow
+
 DELAYED_SWEEP_S = 10.0
 FLAKY = StoreFaults((0.001, 0.3), fail=0.03, lose=0.05, late=0.05, damage=0.03, late_s=5)
 
@@ -282,7 +284,6 @@ def test_a_consumer_neither_jumps_nor_spins_while_records_are_missing(missing: s
     run_tiered(story, replication=1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["missing", "damaged"])
 def test_a_lost_footer_hides_no_other_part_and_stops_neither_uploads_nor_retention(fault: str) -> None:
     """Only the newest footer names the groups, and only that of part 31 names the parts before it."""
@@ -493,9 +494,9 @@ def test_ten_minutes_without_the_store_and_a_killed_leader_lose_nothing(outage: 
     run_checked(story, seed)
 
 
-@pytest.mark.quick_cases(kills=1, seed=1)
+@pytest.mark.quick_cases(kills=1)
 @pytest.mark.parametrize("kills", [4, 50])
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(1))
 def test_kills_during_uploads_trims_and_deletions_leave_nothing_missing_or_unused(kills: int, seed: int) -> None:
     random, stopping, names = Random(seed), asyncio.Event(), (f"brief-{n}" for n in itertools.count())
 

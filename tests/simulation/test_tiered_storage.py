@@ -16,12 +16,13 @@ from .recovery import Operator
 from .remote_store import SimulatedStore, StoreFaults
 from .tiered import CONFIG, Tiered, run_tiered, value_of
 
+pytestmark = pytest.mark.slow
+
 
 class Abort(Exception):
     pass
 
 
-@pytest.mark.slow
 def test_records_leave_the_disks_and_are_read_from_the_store() -> None:
     async def story(t: Tiered) -> None:
         await t.write(160)
@@ -352,9 +353,7 @@ def test_a_reader_waits_for_the_store_and_writes_go_on(outage: str) -> None:
     run_tiered(story)
 
 
-@pytest.mark.slow
-@pytest.mark.quick_cases(seed=1)
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(1))
 def test_nothing_is_lost_with_a_faulty_store_and_dying_nodes(seed: int) -> None:
     async def story(t: Tiered) -> None:
         random = Random(seed)
@@ -377,9 +376,7 @@ def test_nothing_is_lost_with_a_faulty_store_and_dying_nodes(seed: int) -> None:
     run_tiered(story, seed)
 
 
-@pytest.mark.slow
-@pytest.mark.quick_cases(seed=1)
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(1))
 def test_a_tiered_topic_and_a_local_one_give_the_same_results(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ottla.log.remote.part.BLOCK_BYTES", 400)
     monkeypatch.setattr("ottla.log.remote.part.BASE", 3)

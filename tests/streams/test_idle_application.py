@@ -18,6 +18,8 @@ from ottla.streams.registry.announcer import task_lags
 from ottla.streams.runtime.transactional_engine import TransactionalEngine
 from tests.helpers.polling import until
 
+pytestmark = pytest.mark.slow
+
 REPARTITION = "sales-minutes-repartition"
 
 

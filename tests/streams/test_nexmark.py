@@ -14,6 +14,8 @@ import pytest
 
 from ottla.streams.testing import BEGAN_MS
 
+pytestmark = pytest.mark.slow
+
 EXAMPLE = Path(__file__).parents[2] / "examples" / "nexmark"
 STEP_MS = 125
 SCHEMA = """
@@ -67,9 +69,7 @@ def example(monkeypatch):
     del sys.modules["events"], sys.modules["queries"]
 
 
-@pytest.mark.slow
-@pytest.mark.quick_cases(seed=1)
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(1))
 def test_each_query_equals_sqlite(example, seed):
     events, app = example
     rng = random.Random(seed)

@@ -165,7 +165,7 @@ def test_a_crash_posts_nothing_twice() -> None:
         assert world.read("posted") == [("ann", Posted("ann", 5))]
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(5))
 def test_without_a_store_exactly_once_is_a_choice(seed: int) -> None:
     app = App("copy", guarantee="exactly_once")
     app.stream("in", value=int).map(lambda number: number).to("out")

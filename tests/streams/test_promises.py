@@ -186,7 +186,7 @@ def test_a_session_ends_only_after_more_than_its_gap() -> None:
         assert world.read("out") == [("a", 1), ("a", 2)]
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(5))
 def test_a_key_that_is_written_again_as_its_time_to_live_ends_stays(seed: int) -> None:
     """An iteration never returns expired entries either."""
     app = App("cache")

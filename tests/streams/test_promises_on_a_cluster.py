@@ -19,6 +19,8 @@ from tests.client.time_limit import limited
 
 from .runtime.stopping import stopped
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[LocalCluster]:

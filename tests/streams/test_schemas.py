@@ -12,6 +12,8 @@ from ottla.streams import App
 from ottla.streams.runtime.worker import ApplicationWorker
 from tests.client.time_limit import limited
 
+pytestmark = pytest.mark.slow
+
 
 @dataclass
 class Order:

@@ -19,6 +19,8 @@ from tests.connect.postgres_server import postgres
 from tests.connect.tasks.harness import running
 from tests.tables.judge import Row, differences, fields_of, parse, rows_of, sql
 
+pytestmark = pytest.mark.slow
+
 MICROS = pa.timestamp("us", "UTC")
 COLUMNS: dict[str, tuple[str, pa.DataType, list[str]]] = {
     "price": ("numeric(20,4)", pa.decimal128(20, 4), ["9999999999999999.9999", "-0.0001", "19.9"]),

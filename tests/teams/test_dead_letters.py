@@ -10,6 +10,8 @@ from tests.helpers.polling import wait_until
 
 from .shared_cluster import Shared, shared
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["shared"]  # fixtures
 
 

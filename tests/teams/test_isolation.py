@@ -35,6 +35,8 @@ from tests.helpers.polling import until
 
 from .shared_cluster import Shared, shared
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["shared"]  # fixtures
 
 MARKERS = {"a": "antelope", "b": "bumblebee"}

@@ -15,6 +15,8 @@ from ottla.protocol.security.requests import RemoveTokensRequest
 
 from .shared_cluster import PASSWORD, Shared, shared
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["shared"]  # fixtures
 
 NUMBERS = itertools.count()

@@ -22,7 +22,7 @@ from .clients import Clients, KafkaClients
 from .releases import Release, exchange
 from .transactions import Transactions
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.real_system, pytest.mark.processes]
 
 COMMANDS = 2_500 if NIGHTLY else 1_100
 """Changes of the metadata at each stage. Nodes compare digests of the metadata after every 1,000."""

@@ -24,6 +24,8 @@ from .load import Load
 from .programs import TIMEOUT_S
 from .shop import Shop
 
+pytestmark = pytest.mark.real_system
+
 SERVERS = {
     "uvicorn": "uvicorn",
     "sync-preload": "--worker-class sync --preload",

@@ -1,5 +1,7 @@
 """A mirrored topic on a real node with permissions and quotas, as each kind of client sees it."""
 
+import pytest
+
 from ottla.client import connect
 from ottla.client.testing import LocalCluster
 from ottla.protocol.error_codes import ErrorCode
@@ -8,6 +10,8 @@ from tests.simulation.mirrored import batch
 
 from ..kafka.both_paths import produce
 from ..kafka.secured_node import connected, servers
+
+pytestmark = pytest.mark.slow
 
 __all__ = ["servers"]
 

@@ -5,6 +5,7 @@ import re
 from unittest.mock import AsyncMock, Mock
 
 import aiohttp
+import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer, make_mocked_request
 
@@ -20,6 +21,8 @@ from tests.helpers.polling import until
 
 from .event_stream import EVENTS, parsed
 from .memory_budget import MB, RECORDS, body_of, exhausted, post, served, waiting
+
+pytestmark = pytest.mark.slow
 
 
 async def test_a_trim_during_a_stream_gives_a_gap(tmp_path) -> None:

@@ -19,6 +19,8 @@ from ottla.client.testing import LocalCluster
 
 from .event_stream import EVENTS, Event, parsed
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 120
 
 

@@ -21,6 +21,8 @@ from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.nodes import DescribeNodeRequest
 from tests.helpers.ports import free_ports
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def nodes() -> Iterator[LocalCluster]:

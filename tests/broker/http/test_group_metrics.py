@@ -24,6 +24,8 @@ from ottla.log.model import BrokerId, Offset, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.offsets import EARLIEST, ListOffsetsRequest, OffsetResult
 
+pytestmark = pytest.mark.slow
+
 LAG, MEMBERS = "kafka_consumergroup_lag_sum", "kafka_consumergroup_members"
 GROUPS = [f"group-{number}" for number in range(12)]
 TIMEOUT_S = 120.0

@@ -12,6 +12,8 @@ from ottla.broker.metrics.kafka_names import FAMILIES, MetricsPage
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 
+pytestmark = pytest.mark.slow
+
 Samples = dict[str, dict[tuple[tuple[str, str], ...], float]]
 
 

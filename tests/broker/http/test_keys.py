@@ -22,6 +22,8 @@ from ottla.broker.keys.key_index import KeyIndex
 from ottla.client import NEW, Avro, Conflict, NotAuthorized, sync
 from ottla.client.testing import LocalCluster, cluster
 
+pytestmark = pytest.mark.slow
+
 INDEXED = {"key.index": "true"}
 CREATE = {"If-None-Match": "*"}
 numbers = count()

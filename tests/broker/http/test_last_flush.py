@@ -10,6 +10,8 @@ from ottla.client import OttlaError, connect
 from ottla.client.testing import cluster
 from ottla.common.clock import SystemClock
 
+pytestmark = pytest.mark.slow
+
 SECONDS_MAX = 15  # half the delivery timeout
 
 

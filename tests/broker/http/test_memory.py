@@ -16,6 +16,8 @@ from tests.broker.http.memory_budget import MB, RECORDS, body_of, exhausted, pos
 from tests.helpers.polling import until
 from tests.processes.crowd import batch_of, kafka_produce, read_kafka
 
+pytestmark = pytest.mark.slow
+
 
 async def values(session, query: str = "limit=10000&type=STRING") -> list[str]:
     async with session.get(f"{RECORDS}?{query}") as response:

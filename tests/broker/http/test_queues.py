@@ -12,6 +12,8 @@ from ottla.client.testing import cluster
 
 from .record_requests import JSON, ask
 
+pytestmark = pytest.mark.slow
+
 LEASES = "/v1/queues/jobs/groups/workers/leases"
 
 

@@ -11,6 +11,8 @@ from ottla.client.testing import LocalCluster
 
 from .record_requests import READ, V3, ask, topic, values
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["topic"]  # fixtures
 
 

@@ -18,6 +18,8 @@ from tests.helpers.polling import wait_until
 
 from .record_requests import JSON, ask
 
+pytestmark = pytest.mark.slow
+
 PATH = "/v1/transactions"
 
 

@@ -11,6 +11,8 @@ from ottla.client.testing import LocalCluster
 
 from .record_requests import JSON, READ, V3, ask, topic, values
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["topic"]
 
 V1 = "/v1/topics/t/records"

@@ -17,6 +17,8 @@ from ..small_quorum import a_batch
 from .both_paths import Paths, create, fetch, produce
 from .node import Raw
 
+pytestmark = pytest.mark.slow
+
 REQUESTS = 50
 PACKAGES = ("ottla.broker", "ottla.log", "ottla.protocol", "ottla.wire")
 

@@ -36,6 +36,8 @@ from tests.helpers.examples import examples
 from .examples import example
 from .kio_bytes import body_of, every_version, read_response, request_class, split_header
 
+pytestmark = pytest.mark.slow
+
 KNOWN = sorted({int(code) for code in KioError} & {int(code) for code in ErrorCode})
 ERRORS = st.sampled_from([ErrorCode(code) for code in KNOWN])
 NAMES = st.text(max_size=20)
@@ -471,7 +473,6 @@ def test_metadata_reports_a_refusal_where_it_has_an_error_field(version: int, co
 BY_SCHEMA = [(key, version) for key, version in every_version() if key in _handlers()]
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize(("key", "version"), BY_SCHEMA)
 def test_responses_are_written_as_kio_writes_them(key: ApiKey, version: int) -> None:
     rng = random.Random(f"{key.name} {version}")

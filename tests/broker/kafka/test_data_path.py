@@ -36,6 +36,8 @@ from .kio_bytes import body_of, frame_of, inner, on_the_wire, read_response, req
 from .node import Raw
 from .secured_node import connected
 
+pytestmark = pytest.mark.slow
+
 SIZES = (10, 10, 300, 40_000, 10, 70_000, 300)
 """Of the batches in the first two partitions of the topic "filled". Large ones are sent from their file."""
 FETCH_VERSIONS = range(13, SUPPORTED_VERSIONS[ApiKey.FETCH].newest + 1)

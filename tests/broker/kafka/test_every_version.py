@@ -35,6 +35,7 @@ def raw(servers: LocalCluster) -> Iterator[Raw]:
         yield connection
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("key", "version"), [each for each in every_version() if each[0] not in OF_LOGINS])
 def test_it_gets_a_response(raw: Raw, key: ApiKey, version: int) -> None:
     rng = random.Random(f"{key.name} {version}")

@@ -20,6 +20,8 @@ from tests.helpers.budgets import budgets
 from tests.helpers.polling import until
 from tests.helpers.ports import free_ports
 
+pytestmark = pytest.mark.slow
+
 WITHOUT = 3
 """The node that has no external listener."""
 PARTITIONS = 3

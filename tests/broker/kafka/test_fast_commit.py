@@ -225,6 +225,7 @@ def test_a_request_after_a_commit_waits_for_its_response(
     assert path.handled >= 1
 
 
+@pytest.mark.slow
 def test_the_fast_path_obeys_logins_permissions_and_quotas(tmp_path: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     path, used, secret = FastPath(monkeypatch), [], tmp_path / "cluster.key"
     monkeypatch.setattr(Audit, "used", lambda self, asking, lack: used.append((asking.principal, *lack)))

@@ -20,6 +20,8 @@ from .data_requests import batch, create, error_of, fetch, found, produce, resul
 from .kio_bytes import frame_of, read_response, split_header
 from .node import Raw
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def three() -> Iterator[LocalCluster]:

@@ -26,6 +26,8 @@ from .examples import example
 from .kio_bytes import every_version, frame_of, on_the_wire, request_class
 from .node import Raw
 
+pytestmark = pytest.mark.slow
+
 INPUTS = examples(100_000, quick=25_000)
 MEMORY_MAX = 256 << 20
 

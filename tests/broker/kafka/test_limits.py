@@ -20,6 +20,8 @@ from tests.helpers.polling import wait_until
 from .kio_bytes import frame_of, inner, read_response, request_class, split_header
 from .node import Raw
 
+pytestmark = pytest.mark.slow
+
 MANY = examples(10_000, quick=2_000)
 SERVED = 300
 
@@ -152,7 +154,6 @@ def code_of_large(connection: Raw, entity: Any) -> int:
     return int(read_response(key, version, split_header(key, version, response)[1]).error_code)
 
 
-@pytest.mark.slow
 def test_a_client_that_reads_no_responses_is_dropped_and_blocks_no_other() -> None:
     with cluster(kafka=True, stream_send_timeout_ms=500) as running:
         host, port = running.kafka_servers[0].split(":")

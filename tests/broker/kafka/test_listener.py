@@ -25,6 +25,8 @@ from tests.helpers.budgets import budgets
 from .kio_bytes import request_class
 from .node import Raw
 
+pytestmark = pytest.mark.slow
+
 
 async def opened(**flags: Any) -> KafkaListener | None:
     return await open_kafka(load_settings({"insecure": True, **flags}), Metrics(), budgets())

@@ -43,6 +43,7 @@ def codes(response: Any) -> set[int]:
     return found.union(*(codes(getattr(response, each.name)) for each in fields(response)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", [key for key in SUPPORTED_VERSIONS if key not in EVERYONE])
 def test_without_any_permission_each_request_is_refused(servers: LocalCluster, key: ApiKey) -> None:
     rng, raw, found = random.Random(key), connected(servers, "nobody"), set[int]()

@@ -15,6 +15,8 @@ from .kio_bytes import frame_of, inner, on_the_wire, read_response, request_clas
 from .node import Raw
 from .secured_node import as_admin, connected, servers
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["servers"]  # the fixture
 
 

@@ -16,6 +16,7 @@ from .kio_bytes import every_version, inner, read_response, request_class
 CODE = ErrorCode.INVALID_REQUEST
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("key", "version"), every_version())
 def test_every_response_can_refuse_a_request_that_names_something(key: ApiKey, version: int) -> None:
     if key is ApiKey.PRODUCE:

@@ -16,6 +16,8 @@ from .data_requests import LONG, NOTHING, batch, create, error_of, fetch, found,
 from .kio_bytes import frame_of, inner, read_response, request_class, split_header
 from .node import Raw
 
+pytestmark = pytest.mark.slow
+
 NAMES = (f"answers-{number}" for number in count())
 
 

@@ -31,6 +31,8 @@ from .node import Raw
 from .share_member import heartbeat
 from .streams_member import ask_coordinator
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def servers(monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalCluster]:

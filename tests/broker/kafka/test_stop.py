@@ -178,6 +178,7 @@ async def test_pending_requests_complete_and_every_connection_ends_without_a_res
     await stop
 
 
+@pytest.mark.slow
 async def test_who_does_not_close_is_not_waited_for_for_long(stopping: Stopping) -> None:
     peer = await stopping.peer()
     await peer.ask(request_class(ApiKey.API_VERSIONS, 0)())

@@ -18,6 +18,8 @@ from tests.helpers.first_level import founding_at_the_first_level
 from .node import Raw
 from .streams_member import CHANGELOG, REPARTITION, ask_coordinator, heartbeat, subtopology
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def servers() -> Iterator[LocalCluster]:

@@ -23,6 +23,8 @@ from tests.fuzz.messages import uvarint
 from .kio_bytes import request_class
 from .node import Raw
 
+pytestmark = pytest.mark.slow
+
 
 def sized(number: int, *parts: bytes) -> bytes:
     """Return a field of protobuf with bytes."""

@@ -38,6 +38,8 @@ from ..kafka.secured_node import connected
 from ..security.sample_requests import sample
 from .scraping import http, samples
 
+pytestmark = pytest.mark.slow
+
 SETTINGS = {"offsets_topic_num_partitions": 1, "transaction_state_log_num_partitions": 1}
 
 
@@ -83,7 +85,6 @@ def kafka_errors(decoded):
     return own + kafka_errors(tuple(values.values())) if values else []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("key", [key for key in SUPPORTED_VERSIONS if key not in OF_LOGINS], ids=lambda key: key.name)
 @pytest.mark.parametrize("mode", ["opened", "secured"])
 def test_every_kafka_request(request, mode, key):
@@ -209,7 +210,6 @@ async def stream(servers, user=None):
         yield ask
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", get_args(Request), ids=lambda kind: kind.__name__)
 async def test_every_request_of_the_sdk_without_permissions(secured, kind):
     request = sample(kind)

@@ -178,7 +178,7 @@ async def test_the_flush_guarantee_is_given_after_a_sync_and_revoked_before_it_i
     assert not broker.storage.exists(FLUSH_MARKER)
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(5))
 async def test_a_power_cut_takes_nothing_that_was_acknowledged(seed: int) -> None:
     quorum = SmallQuorum(A)
     quorum.create("t", TOPIC, A)

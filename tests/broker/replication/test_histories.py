@@ -6,6 +6,8 @@ import pytest
 
 from .world import World
 
+pytestmark = pytest.mark.slow
+
 SEEDS_PER_TEST = 25
 
 

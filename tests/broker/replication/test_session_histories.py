@@ -86,6 +86,7 @@ class Leader:
         self.session.receive_short([(number, each[-1].next_offset) for number, each in got])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("block", range(2))
 async def test_recent_batches_change_no_response(block: int) -> None:
     counts: Counter[str] = Counter()

@@ -8,6 +8,8 @@ import pytest
 
 from ottla.broker.resources.process_memory import GcFreezer
 
+pytestmark = pytest.mark.slow
+
 
 class Node:
     """An object that refers to itself, so that only the collector can free it."""
@@ -37,7 +39,6 @@ def test_young_garbage_is_freed_as_before(collecting) -> None:
     assert gone() is None
 
 
-@pytest.mark.slow
 def test_frozen_garbage_is_freed_once_there_is_much(collecting) -> None:
     survivor = Node()
     gone = weakref.ref(survivor)

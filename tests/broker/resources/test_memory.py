@@ -9,6 +9,8 @@ import pytest
 from ottla.broker.resources import process_memory
 from ottla.broker.resources.memory_budget import MemoryBudget
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 import resource, sys
 from ottla.broker.resources.process_memory import keep_freed_memory

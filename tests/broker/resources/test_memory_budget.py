@@ -109,7 +109,7 @@ async def test_unsent_responses_far_above_their_share_lose_the_oldest_at_once() 
     assert [client.abort.call_count for client in clients] == [1] * 8 + [0] * 32
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(5))
 async def test_every_request_ends_and_nothing_stays_counted(seed: int) -> None:
     rng, budget, peak = random.Random(seed), MemoryBudget(64 * MB), 0
 

@@ -26,6 +26,8 @@ from tests.broker.kafka.node import Raw
 from tests.broker.security.audit_log import lines
 from tests.helpers.polling import until
 
+pytestmark = pytest.mark.slow
+
 A: Any = SimpleNamespace(principal="User:a", host="h", program="p", port="sdk")
 READ = MissingPermission("read", "topic", "orders")
 

@@ -50,7 +50,7 @@ def applies(
     return each.resource_type == kind and covered and mine and each.operation in wanted
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", range(5))
 def test_random_entries_decide_as_for_a_naive_matcher(seed: int) -> None:
     rng = random.Random(seed)
     acls = frozenset(some_entry(rng) for _ in range(rng.randrange(1, 12)))

@@ -16,6 +16,8 @@ from ottla.client.testing import LocalCluster, cluster
 
 from .accounts import KEY, Cluster, checked_at_once, user
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[LocalCluster]:

@@ -25,6 +25,8 @@ from tests.helpers.polling import wait_until
 
 from .accounts import Cluster
 
+pytestmark = pytest.mark.slow
+
 NAMES = ("a.own", "b.hidden")
 
 

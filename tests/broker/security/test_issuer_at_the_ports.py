@@ -22,6 +22,8 @@ from tests.helpers.certificates import node_files
 
 from .issuer import Issuer
 
+pytestmark = pytest.mark.slow
+
 
 class Company(NamedTuple):
     issuer: Issuer

@@ -22,6 +22,8 @@ from ottla.client.testing import LocalCluster, cluster
 
 from .accounts import KEY, Cluster, user
 
+pytestmark = pytest.mark.slow
+
 OLD, NEW = "old", "a new password"
 numbers = count()
 

@@ -18,6 +18,8 @@ from ottla.streams.runtime.http_server import http_port
 
 from .worker_port import worker
 
+pytestmark = pytest.mark.slow
+
 SECRET = "0123456789abcdef0123456789abcdef"
 
 

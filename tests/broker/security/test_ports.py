@@ -119,6 +119,7 @@ def ask_for_ever(client: sync.Client) -> None:
         client.admin.list_topics()
 
 
+@pytest.mark.slow
 def test_a_changed_user_is_cut_off_and_others_are_not(secured: Secured) -> None:
     with (
         sync.connect(secured.servers, token=secured.tokens["admin"]) as admin,
@@ -227,6 +228,7 @@ BODIES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "path"), CLOSED)
 def test_a_path_is_closed_to_strangers_and_to_users_without_permissions(
     secured: Secured, method: str, path: str

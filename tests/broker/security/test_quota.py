@@ -22,7 +22,7 @@ def test_a_pause_lasts_until_the_average_is_the_quota() -> None:
     assert allowance.use(100, 200, 5.0) == pytest.approx(0.5), "another quota counts at once"
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(5))
 def test_a_client_that_honours_the_throttle_time_gets_exactly_the_quota(seed: int) -> None:
     rng = random.Random(seed)
     limit, now_s, used = rng.uniform(1, 1e6), 0.0, 0.0

@@ -26,6 +26,8 @@ from tests.broker.kafka.share_member import heartbeat as share_heartbeat
 from tests.broker.kafka.streams_member import ask_coordinator
 from tests.log.builders import batch
 
+pytestmark = pytest.mark.slow
+
 TOPIC = "orders"
 LITTLE = 0.001
 

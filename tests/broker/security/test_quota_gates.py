@@ -188,6 +188,7 @@ async def write_by_sdk(cluster: SimulatedCluster, value: bytes, count: int, done
             done.append(len(value))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_room", [True, False])
 def test_producers_of_both_protocols_store_each_record_once_at_the_rate_of_the_quota(
     has_room: bool, monkeypatch: pytest.MonkeyPatch
@@ -236,6 +237,7 @@ async def work_by_sdk(cluster: SimulatedCluster, done: list[int]) -> None:
             await job.ack()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("readers", "record_bytes"),
     [((read_by_kafka, read_by_sdk) * (CLIENTS // 2), 5 * QUOTA), ((work_by_sdk,) * 4, QUOTA)],

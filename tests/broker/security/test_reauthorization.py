@@ -557,6 +557,7 @@ async def outcome_after(scene: Scene, start: Start, change: Callable[[], Awaitab
         return await outcome
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS.values(), ids=KINDS)
 @pytest.mark.interpreted
 async def test_a_request_is_refused_when_it_loses_its_permission(

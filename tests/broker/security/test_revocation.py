@@ -17,6 +17,8 @@ from ottla.client.testing import LocalCluster, cluster
 from tests.broker.kafka.kio_bytes import frame_of, inner, read_response, request_class, split_header
 from tests.broker.kafka.node import Raw
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
@@ -117,7 +119,6 @@ def test_a_stream_of_events_ends(
         assert last in rest_of(stream)
 
 
-@pytest.mark.slow
 def test_a_password_that_changes_while_all_nodes_die_is_old_or_new_everywhere(tmp_path: Any) -> None:
     file = tmp_path / "cluster.key"
     file.write_text("0123456789abcdef0123456789abcdef\n")

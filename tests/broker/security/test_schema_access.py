@@ -99,6 +99,7 @@ def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Registry]:
         yield found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("user", GRANTS)
 @pytest.mark.parametrize(
     "path",

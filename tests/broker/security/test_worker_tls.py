@@ -35,6 +35,8 @@ from ottla.streams.queries.service import OtherWorkers
 from ottla.streams.registry.reader import read_registry
 from tests.streams.queries.serving import until_registered, working
 
+pytestmark = pytest.mark.slow
+
 SECRET = b"0123456789abcdef0123456789abcdef"
 PASSWORD = "long secret"
 
@@ -101,7 +103,6 @@ async def port_of(tls: WorkerTls) -> AsyncIterator[str]:
 # --- the ports -------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("as_admin")
 async def test_a_connect_worker_serves_tls(secured: Secured, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", "ottla.connect")
@@ -121,7 +122,6 @@ async def test_a_connect_worker_serves_tls(secured: Secured, caplog: pytest.LogC
             await running
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("as_admin")
 async def test_workers_of_an_application_ask_each_other_over_tls(
     secured: Secured, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -13,6 +13,8 @@ from ottla.broker.server.startup import NodeStopped
 from ottla.broker.settings import Settings
 from ottla.log.environment import storage
 
+pytestmark = pytest.mark.slow
+
 pwrite = os.pwrite
 
 

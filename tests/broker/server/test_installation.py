@@ -7,6 +7,8 @@ import pytest
 
 from ottla.broker.server.installation import InstallationWatch
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     ("change", "at_once", "after_scan"),

@@ -5,11 +5,15 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import pytest
+
 from ottla.broker.node import Node
 from ottla.broker.settings import Settings
 from ottla.cli.cluster.doctor import examine
 from ottla.client import Client, connect
 from ottla.log.environment.storage import SystemStorage
+
+pytestmark = pytest.mark.slow
 
 PARTITIONS = 4
 

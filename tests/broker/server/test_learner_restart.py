@@ -4,9 +4,13 @@ import asyncio
 import time
 from unittest.mock import patch
 
+import pytest
+
 from ottla.broker.node import Node
 from ottla.client import sync
 from ottla.client.testing import cluster
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_learner_that_nobody_teaches_any_more_starts_again() -> None:

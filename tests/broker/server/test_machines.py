@@ -7,6 +7,8 @@ from ottla.client.errors import OttlaError
 from ottla.client.testing import cluster
 from tests.helpers.first_level import founding_at_the_first_level
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_topic_has_as_many_replicas_as_there_are_machines() -> None:
     with cluster(nodes=2, machine="m") as running, sync.connect(running) as client:

@@ -9,6 +9,8 @@ from ottla.log.model import BrokerEpoch
 
 from ...simulation.crashing_storage import CrashingStorage
 
+pytestmark = pytest.mark.slow
+
 HERE = Path("/data")
 EPOCH, OTHER = BrokerEpoch(7), BrokerEpoch(6)
 

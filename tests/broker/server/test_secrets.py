@@ -10,6 +10,8 @@ from ottla.cli.cluster.start import warn_of_ignored_secret
 from ottla.common.errors import ConfigError
 from ottla.log.environment.storage import SystemStorage
 
+pytestmark = pytest.mark.slow
+
 
 def test_two_equal_secrets_are_refused(tmp_path: Path) -> None:
     (tmp_path / "a").write_text("0123456789abcdef\n")

@@ -16,6 +16,8 @@ from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch, TopicId
 from ottla.raft.metadata.image import Partition, Topic
 from tests.helpers.polling import wait_until
 
+pytestmark = pytest.mark.slow
+
 ME, OTHER = BrokerId(1), BrokerId(2)
 
 

@@ -18,6 +18,8 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchRequest, FetchResponse
 from ottla.protocol.nodes import DescribeNodeRequest
 
+pytestmark = pytest.mark.slow
+
 LONG_MS = 300_000
 HANGS_S = 30.0
 

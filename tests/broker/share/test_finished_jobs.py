@@ -2,8 +2,12 @@
 
 import random
 
+import pytest
+
 from ottla.broker.peers.coordinator_messages import StoredState
 from ottla.broker.share.record_states import FinishedRanges
+
+pytestmark = pytest.mark.slow
 
 
 def test_finished_jobs_are_like_a_dictionary():

@@ -9,6 +9,8 @@ from ottla.broker.share.record_states import AcknowledgeType
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 
+pytestmark = pytest.mark.slow
+
 DAY_MS = 86_400_000
 LIMITS = ShareLimits(lock_s=10.0, attempts_max=2)
 

@@ -206,6 +206,7 @@ class Model:
                 self.locks = {offset: until_s for offset, until_s in self.locks.items() if offset in self.unfinished}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seeds", range(0, 400, 100))
 def test_random_histories_deliver_exactly_the_jobs_that_may_begin(seeds):
     for seed in range(seeds, seeds + 100):

@@ -1,5 +1,7 @@
 from types import SimpleNamespace
 
+import pytest
+
 from ottla.broker.coordinator.group.decision import GroupLimits, describe_configs, limits_with
 from ottla.broker.settings import Settings
 from ottla.broker.share.limits import ShareLimits, share_limits
@@ -7,6 +9,8 @@ from ottla.broker.share.record_states import AcknowledgeType
 from ottla.broker.share.share_partition_manager import AcknowledgementBatch, acknowledge
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.group_configs import group_configs_at
+
+pytestmark = pytest.mark.slow
 
 
 def test_without_configs_and_settings_the_defaults_apply() -> None:

@@ -2,8 +2,12 @@
 
 import random
 
+import pytest
+
 from ottla.broker.coordinator.share.shard import StateBatches, merged
 from ottla.broker.peers.coordinator_messages import StateBatch, StoredState
+
+pytestmark = pytest.mark.slow
 
 
 def as_jobs(ranges):

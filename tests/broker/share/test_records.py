@@ -7,6 +7,8 @@ from ottla.broker.coordinator.share.shard import ShareSnapshot, ShareUpdate, Sta
 from ottla.broker.peers.coordinator_messages import StateBatch, StoredState
 from ottla.protocol.primitives import Malformed
 
+pytestmark = pytest.mark.slow
+
 KEY = SharePartitionKey("g", "AAAAAAAAAAEAAAAAAAAAAg", 3)
 SNAPSHOT = StateRecord(
     KEY,

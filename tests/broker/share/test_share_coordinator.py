@@ -21,6 +21,8 @@ from ottla.log.model import LeaderEpoch, Offset, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from tests.broker.coordinator.group.coordinating import Coordinating, here
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["here"]
 
 KEY = SharePartitionKey("workers", TopicId("J" * 21 + "A"), 0)

@@ -5,6 +5,8 @@ import pytest
 from ottla.protocol.share_groups import duration_ms, is_start
 from ottla.raft.metadata.group_configs import group_configs_at
 
+pytestmark = pytest.mark.slow
+
 HOUR_MS = 3_600_000
 
 

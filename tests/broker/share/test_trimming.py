@@ -9,6 +9,8 @@ import ottla.client as ottla
 from ottla.broker.share import retention
 from ottla.client.testing import cluster
 
+pytestmark = pytest.mark.slow
+
 SECONDS_MAX = 120
 
 

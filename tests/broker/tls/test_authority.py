@@ -12,6 +12,8 @@ from ottla.broker.tls.certificates import RENEWED_MS, ConfiguredFiles, OwnCertif
 from ottla.broker.tls.contexts import BadCertificate, CertificateFiles, client_context, load
 from ottla.broker.tls.issue import CertificateRequest, NotIssued, issue
 
+pytestmark = pytest.mark.slow
+
 SECRET = b"0123456789abcdef0123456789abcdef"
 URI = "urn:ottla:cluster:node:1"
 
@@ -48,7 +50,6 @@ def test_a_certificate_has_the_names_of_its_node(tmp_path: Path) -> None:
     assert loaded.expires_ms == int((now + timedelta(days=90)).timestamp()) * 1000
 
 
-@pytest.mark.slow
 def test_bad_files_are_refused_and_the_reason_is_named(tmp_path: Path) -> None:
     authority, now = authority_of(SECRET), datetime.now(UTC)
     good = node_certificate(authority, "node 1", ["localhost"], URI, now)
@@ -73,7 +74,6 @@ def test_bad_files_are_refused_and_the_reason_is_named(tmp_path: Path) -> None:
         client_context(stored(tmp_path, key))
 
 
-@pytest.mark.slow
 def test_a_node_makes_a_certificate_once_and_renews_it_after_60_days(tmp_path: Path) -> None:
     directory = tmp_path / "tls"
     begun_ms = int(datetime.now(UTC).timestamp() * 1000)

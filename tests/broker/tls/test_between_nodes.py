@@ -27,6 +27,8 @@ from ottla.wire.stream import WebSocketStream
 from tests.helpers.certificates import SECRET, node_files
 from tests.helpers.ports import free_ports
 
+pytestmark = pytest.mark.slow
+
 
 class Policy:
     """The rules of a node that uses TLS with others."""
@@ -173,7 +175,6 @@ def streams(monkeypatch: pytest.MonkeyPatch) -> list[WebSocketStream]:
     return made
 
 
-@pytest.mark.slow
 def test_a_loaded_cluster_is_secured_without_a_restart_or_an_error(
     tmp_path: Path, streams: list[WebSocketStream], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -219,7 +220,6 @@ def test_a_loaded_cluster_is_secured_without_a_restart_or_an_error(
         assert second.error is None
 
 
-@pytest.mark.slow
 def test_a_cluster_in_mode_on_starts_again_and_takes_a_new_node_by_tls(
     tmp_path: Path, streams: list[WebSocketStream], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -259,7 +259,6 @@ def test_a_cluster_in_mode_on_starts_again_and_takes_a_new_node_by_tls(
     assert all(stream.server_certificate for stream in streams)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("last_seen", ["open", "trial"])
 def test_a_node_on_the_same_machine_returns_after_it_has_missed_mode_on(tmp_path: Path, last_seen: Any) -> None:
     key = tmp_path / "cluster.key"

@@ -20,6 +20,8 @@ from ottla.broker.tls.contexts import BadCertificate
 from tests.helpers.certificates import SECRET, node_files, trusting
 from tests.helpers.ports import free_ports
 
+pytestmark = pytest.mark.slow
+
 TIME_S = 60
 
 
@@ -86,7 +88,6 @@ def served_by(port: int, ca: Path) -> bytes:
         return private.getpeercert(binary_form=True) or b""
 
 
-@pytest.mark.slow
 @pytest.mark.processes
 def test_sighup_reads_the_certificate_again(tmp_path: Path) -> None:
     files = node_files(tmp_path)

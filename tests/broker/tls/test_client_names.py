@@ -18,6 +18,8 @@ from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
 from tests.helpers.certificates import SECRET, node_files, trusting
 
+pytestmark = pytest.mark.slow
+
 OF_KAFKAS_DOCS = (
     "RULE:^CN=(.*?),OU=ServiceUsers.*$/$1/, RULE:^CN=(.*?),OU=(.*?),O=(.*?),L=(.*?),ST=(.*?),C=(.*?)$/$1@$2/L, "
     "RULE:^.*[Cc][Nn]=([a-zA-Z0-9.]*).*$/$1/L, DEFAULT"
@@ -71,7 +73,6 @@ def topics_seen(address: str, context: ssl.SSLContext) -> Any:
         return [topic.name for topic in raw.ask(request_class(ApiKey.METADATA, 1)(topics=None)).topics]
 
 
-@pytest.mark.slow
 def test_a_certificate_is_a_login(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "cluster.key").write_bytes(SECRET)
     ca = node_files(tmp_path).ca

@@ -18,6 +18,8 @@ from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
 from tests.helpers.certificates import SECRET, node_files, trusting
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def secret_file(tmp_path: Path) -> str:
@@ -52,7 +54,6 @@ def get(server: str, path: str, ca: Path | None = None, user: str = "") -> int:
             return response.status
 
 
-@pytest.mark.slow
 def test_a_node_serves_tls_from_mode_trial_on(secret_file: str, tmp_path: Path) -> None:
     ca = node_files(tmp_path).ca
     assert ca is not None

@@ -17,6 +17,8 @@ from .dumps import dump_node
 from .fault_control import FaultControl, FaultyStorage, NodeReport, Order
 from .story import run_real
 
+pytestmark = pytest.mark.slow
+
 SUFFERED = (("kill", 3), ("pause", 5), ("partition", 37), ("kill", 29))
 """Faults with seeds that take some 15 s together. The first one kills the quorum's leader."""
 

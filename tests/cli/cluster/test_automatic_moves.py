@@ -29,6 +29,8 @@ from tests.raft.controller.planned_cluster import Cluster
 
 from .descriptions import node, three, topic
 
+pytestmark = pytest.mark.slow
+
 DEADLINE_S = 60.0
 
 
@@ -183,7 +185,6 @@ def test_audit_lines_of_automatic_changes() -> None:
     assert automatic_change(RetireNode(2), image) == ("delete", "node:2", "reason=replace")
 
 
-@pytest.mark.slow
 def test_pins_more_replicas_and_a_lost_disk(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     def ottla(words: str, code: int = 0) -> str:
         assert run([*words.split(), "--servers", running.servers[0]]) == code

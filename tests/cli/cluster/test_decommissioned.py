@@ -17,6 +17,8 @@ from tests.helpers.first_level import founding_at_the_first_level
 
 from .mixed_releases import NEW, cluster
 
+pytestmark = pytest.mark.slow
+
 COMMAND = [sys.executable, "-m", "ottla.cli.main"]
 
 
@@ -67,7 +69,6 @@ def test_a_cluster_at_level_1_lists_it_and_the_doctor_accepts_that(
         assert "n2" not in capfd.readouterr().out
 
 
-@pytest.mark.slow
 @pytest.mark.processes
 def test_a_cluster_at_level_2_forgets_it(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     with running_cluster(nodes=1) as running:
@@ -92,7 +93,6 @@ def test_a_cluster_at_level_2_forgets_it(tmp_path: Path, capfd: pytest.CaptureFi
             assert '"node": 3' in capfd.readouterr().out
 
 
-@pytest.mark.slow
 @pytest.mark.processes
 def test_another_node_takes_over_all_replicas(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     def replace(*words: str) -> tuple[int, str]:

@@ -18,7 +18,7 @@ import pytest
 from ottla.cli.cluster.dev_state import require_state
 from tests.helpers.ports import dev_port_options
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 OTTLA = [sys.executable, "-m", "ottla.cli.main"]
 TIMEOUT_S = 60.0
@@ -151,7 +151,6 @@ def test_a_second_cluster_leaves_the_first_alone_and_its_advice_on_ports_works(t
         assert {each.alive for each in (*require_state(first).nodes, *require_state(second).nodes)} == {True}
 
 
-@pytest.mark.slow
 def test_closing_the_terminal_stops_the_nodes(tmp_path: Path) -> None:
     command = [*OTTLA, "dev", "-n", "1", "--base-http", "0", "--data", str(tmp_path)]
     with wiped(tmp_path), subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as dev:
@@ -235,7 +234,6 @@ def test_a_secure_cluster_prints_commands_that_work(tmp_path: Path) -> None:
     assert not (tmp_path / "a b").exists()
 
 
-@pytest.mark.slow
 def test_a_cluster_keeps_its_remote_store(tmp_path: Path) -> None:
     data, store = tmp_path / "data", tmp_path / "store"
     command = ("dev", "-n", "1", *dev_port_options(1), "--detach", "--data", str(data))

@@ -14,6 +14,8 @@ from ottla.client.cluster.login import VARIABLE, SavedLogin, logins_file, read_l
 from ottla.client.cluster.tls import MACHINE
 from ottla.client.testing import cluster
 
+pytestmark = pytest.mark.slow
+
 OWN, OTHER = (f"-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n" for body in ("b3du", "b3RoZXI="))
 
 

@@ -26,6 +26,8 @@ from ottla.client.errors import OttlaError
 from ottla.common.command_errors import NotFound
 from ottla.common.system import port_owner
 
+pytestmark = pytest.mark.slow
+
 
 def test_this_process_is_alive() -> None:
     own = identify(os.getpid())

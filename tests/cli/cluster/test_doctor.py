@@ -16,6 +16,8 @@ from ottla.protocol.transactions import ListedTransaction
 
 from .descriptions import VOTERS, at_level_2, node, three, topic
 
+pytestmark = pytest.mark.slow
+
 
 def said(found: list[DoctorFinding], severity: str) -> str:
     return " ".join(finding.what for finding in found if finding.severity == severity)

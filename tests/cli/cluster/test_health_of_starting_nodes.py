@@ -8,6 +8,8 @@ from ottla.cli.cluster import health, http_probe
 from ottla.cli.main import run
 from ottla.client.errors import ConnectFailed
 
+pytestmark = pytest.mark.slow
+
 WAIT = ["-w", "--exit-when-healthy"]
 
 

@@ -9,6 +9,8 @@ from ottla.broker.settings import Settings
 from ottla.cli.cluster.machine_settings import all_settings, check_left_behind, settings_of
 from ottla.client.errors import ConfigError, OttlaError
 
+pytestmark = pytest.mark.slow
+
 THREE = {
     "processes": 3,
     "advertise": "db1",

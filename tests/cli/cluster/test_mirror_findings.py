@@ -66,6 +66,7 @@ def test_no_remedy_sets_a_config_that_the_mirror_would_set_back() -> None:
     assert all("in the source" in each and "topic set" not in each for each in (finding.then, then))
 
 
+@pytest.mark.slow
 def test_the_commands_in_a_cluster_with_mirrors(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -9,6 +9,8 @@ import pytest
 
 from ottla.cli.cluster.node_libraries import CA_FILE
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 import os, ssl, sys
 from ottla.cli.cluster.node_libraries import CA_FILE, without_unused_parts

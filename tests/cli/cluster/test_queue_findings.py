@@ -7,6 +7,8 @@ from ottla.cli.cluster.doctor import _problems
 from ottla.client import connect
 from ottla.client.administration.queues import QueueDescription, QueuePartition
 
+pytestmark = pytest.mark.slow
+
 HOUR_MS = 3_600_000
 WEEK = {"retention.ms": str(7 * 24 * HOUR_MS)}
 

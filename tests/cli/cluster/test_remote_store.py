@@ -13,6 +13,8 @@ from ottla.client.testing import cluster
 from ottla.protocol.remote_storage import RemoteStoreDescription, remote_problems
 from tests.helpers.polling import wait_until
 
+pytestmark = pytest.mark.slow
+
 HEALTHY = RemoteStoreDescription("A", True, True, "an old error", 899.0, 0, 0)
 NOT_BEGUN = replace(HEALTHY, is_in_use=False)
 
@@ -46,7 +48,6 @@ def test_problems(nodes: dict, expected: list[tuple[str, bool]]) -> None:
     assert [(each.text, each.is_urgent) for each in remote_problems(nodes)] == expected
 
 
-@pytest.mark.slow
 def test_uploads_and_an_outage_are_shown(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     def command(*arguments: str) -> tuple[int, str]:
         return run([*arguments, "--servers", nodes.servers[0]]), capsys.readouterr().out

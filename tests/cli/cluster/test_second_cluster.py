@@ -13,6 +13,8 @@ from ottla.cli.output import Output
 from ottla.client.test_cluster.node_thread import NodeThread
 from ottla.client.testing import QUICK, LocalCluster, cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def divided(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:

@@ -10,6 +10,8 @@ from ottla.cli.app import make_app
 from ottla.cli.cluster import start
 from ottla.cli.cluster.start_arguments import StartArguments, read_start
 
+pytestmark = pytest.mark.slow
+
 COMMANDS: Any = typer.main.get_command(make_app())
 OPTIONS = {option: parameter for parameter in COMMANDS.commands["start"].params for option in parameter.opts}
 

@@ -1,8 +1,12 @@
 """The problems that `ottla status` names below its table."""
 
+import pytest
+
 from ottla.cli.cluster.status import describe_all
 
 from .descriptions import node, three
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_healthy_cluster_has_no_problems() -> None:

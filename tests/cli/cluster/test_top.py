@@ -27,6 +27,8 @@ from ottla.client import sync
 from ottla.client.testing import LocalCluster
 from tests.helpers.nobody import NOBODY
 
+pytestmark = pytest.mark.slow
+
 LEAVE_SCREEN, SHOW_CURSOR = b"\x1b[?1049l", b"\x1b[?25h"
 
 PAGE = """\
@@ -129,7 +131,6 @@ def test_snapshots_of_a_cluster(ottla_cluster: LocalCluster, capsys: pytest.Capt
     assert document["groups"][0]["lag"] == 0
 
 
-@pytest.mark.slow
 def test_ctrl_c_leaves_the_terminal_as_it_was(ottla_cluster: LocalCluster) -> None:
     command = [sys.executable, "-m", "ottla.cli.main", "top", "-i", "0.1", "--servers", ",".join(ottla_cluster)]
     ours, theirs = pty.openpty()

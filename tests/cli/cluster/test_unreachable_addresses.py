@@ -24,6 +24,8 @@ from ottla.client.errors import OttlaError
 from ottla.client.testing import cluster
 from tests.helpers.ports import free_ports
 
+pytestmark = pytest.mark.slow
+
 FILES = {
     "input.txt": "hello\n",
     "sink.toml": '[archive]\nuse = "files-sink"\ntopics = ["t"]\ndirectory = "archive"\n',
@@ -60,7 +62,6 @@ def addresses() -> Iterator[tuple[str, str]]:
             yield listen, advertised
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", COMMANDS)
 async def test_a_command_names_the_address(addresses: tuple[str, str], command: str, tmp_path: Path) -> None:
     for name, text in FILES.items():
@@ -93,7 +94,6 @@ def test_status_and_doctor_fail(addresses: tuple[str, str], capsys: pytest.Captu
     assert "Start it" not in capsys.readouterr().out
 
 
-@pytest.mark.slow
 def test_a_node_that_has_just_failed_is_no_wrong_address(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -17,6 +17,8 @@ from tests.helpers.first_level import founding_at_the_first_level
 
 from .mixed_releases import DAY_S, NEW, OLD, cluster
 
+pytestmark = pytest.mark.slow
+
 
 def test_it_names_each_node_that_is_old_or_silent() -> None:
     found = describe_upgrade(cluster(NEW, OLD, None))
@@ -91,7 +93,6 @@ def test_settings_that_one_release_does_not_know_are_named() -> None:
     assert "old release does not know rack. Add" in upgrade_check._settings({1: entries("data")}, {"rack"}).detail
 
 
-@pytest.mark.slow
 @pytest.mark.processes
 def test_an_upgrade_is_finished_and_what_it_brings_works(capfd: pytest.CaptureFixture[str]) -> None:
     with founding_at_the_first_level(), running_cluster(nodes=3) as nodes:

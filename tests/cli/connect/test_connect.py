@@ -15,6 +15,8 @@ from ottla.client.testing import LocalCluster, cluster
 from tests.helpers.polling import wait_until
 from tools import connector_settings
 
+pytestmark = pytest.mark.slow
+
 CONFIGURATION = """
 [logs]
 use = "files-source"
@@ -57,7 +59,7 @@ def wait_for(path: Path, text: str) -> None:
     wait_until(lambda: path.read_text() if path.exists() else None, accept=lambda found: found == text)
 
 
-@pytest.mark.slow
+@pytest.mark.smoke
 def test_files_are_copied_through_a_topic_though_the_process_dies(
     servers: LocalCluster, configuration: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -78,7 +80,6 @@ def test_files_are_copied_through_a_topic_though_the_process_dies(
             process.communicate(timeout=30)
 
 
-@pytest.mark.slow
 def test_a_record_that_is_too_large_becomes_a_dead_letter(servers: LocalCluster, configuration: Path) -> None:
     configuration.write_text(CONFIGURATION.format(directory=configuration.parent).replace("lines", "large"))
     (configuration.parent / "in" / "a.log").write_text("one\n" + "x" * 2_000_000 + "\ntwo\n")
@@ -100,7 +101,6 @@ def offsets(name: str, servers: LocalCluster, *options: str) -> int:
     return run(["connect", "offsets", name, *options, "--servers", ",".join(servers)])
 
 
-@pytest.mark.slow
 def test_a_source_that_was_reset_starts_from_scratch(
     servers: LocalCluster, configuration: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -9,6 +9,8 @@ import pytest
 from ottla.cli.main import run
 from ottla.connect.configuration import read_file
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("options", [[], ["--sink"]])
 def test_a_new_connector_passes_its_test(options: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -18,6 +18,8 @@ import typer
 from ottla.cli.app import make_app
 from ottla.cli.generate.grammar import CliCommand, read_command
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 120.0
 START = {
     "bash": ("bash", "--norc", "--noprofile", "-i"),
@@ -124,7 +126,6 @@ def offered(directory: Path, questions: list[tuple[str, ...]]) -> list[list[str]
     return [line.split() for line in done.stdout.splitlines()]
 
 
-@pytest.mark.slow
 def test_every_command_has_its_commands_and_options(tmp_path: Path) -> None:
     commands: list[CliCommand] = list(ROOT.walk())
     expected = [[name for option in command.options for name in option.names] for command in commands]

@@ -17,6 +17,8 @@ from ottla.client.testing import cluster
 
 from .deployments import Machines, Planned, of_kubernetes, of_systemd, seconds
 
+pytestmark = pytest.mark.slow
+
 FAILING_START_S = 4.0
 """The time that a slow machine may need to read the settings and refuse them."""
 MACHINES = "first.example,second.example,third.example"
@@ -34,7 +36,6 @@ def planned(kind: str, directory: Path, capsys: pytest.CaptureFixture[str]) -> l
     return [*of_kubernetes(capsys.readouterr().out, directory, secret)]
 
 
-@pytest.mark.slow
 @pytest.mark.quick_cases(kind=1)
 @pytest.mark.processes
 @pytest.mark.parametrize("kind", ["systemd", "k8s"])
@@ -146,7 +147,6 @@ def test_the_settings_for_systemd_pass_lint(tmp_path: Path, capsys: pytest.Captu
     assert run([*lint, "--secret-file", "cluster.key"]) == run([*lint, "--insecure"]) == 0
 
 
-@pytest.mark.slow
 def test_the_health_check_of_compose_ignores_proxies() -> None:
     program = yaml.safe_load(compose_file(("a",)))["services"]["a"]["healthcheck"]["test"][-1]
     with cluster() as servers:

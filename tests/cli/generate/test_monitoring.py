@@ -13,6 +13,8 @@ from ottla.broker.metrics.kafka_names import FAMILIES
 from ottla.cli.generate.monitoring import RULES, dashboard, files
 from ottla.cli.main import run
 
+pytestmark = pytest.mark.slow
+
 
 def test_each_node_is_read() -> None:
     config = yaml.safe_load(files(["a", "b"])["prometheus.yml"])

@@ -15,6 +15,8 @@ from ottla.client.testing import cluster
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import REASON_LOST
 
+pytestmark = pytest.mark.slow
+
 
 def letter(acquisition, reason, offset, job=7):
     stored = ConsumerRecord("dlq.t", 0, offset, offset, None, None, ())

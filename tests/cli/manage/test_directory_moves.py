@@ -21,6 +21,8 @@ from tests.broker.security.audit_log import lines
 from tests.helpers.first_level import founding_at_the_first_level
 from tests.helpers.nobody import NOBODY
 
+pytestmark = pytest.mark.slow
+
 Ottla = Callable[[str], tuple[int, str, str]]
 
 
@@ -75,7 +77,6 @@ def filled(client: sync.Client, topic: str, disks: tuple[str, str]) -> tuple[str
     return disks if Path(disks[0], f"{topic}-0").exists() else (disks[1], disks[0])
 
 
-@pytest.mark.slow
 def test_a_replica_moves_and_shows_its_progress(
     client: sync.Client, ottla: Ottla, disks: tuple[str, str], may_copy: threading.Event
 ) -> None:

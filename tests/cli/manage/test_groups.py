@@ -15,6 +15,8 @@ from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.common.command_errors import UsageProblem
 
+pytestmark = pytest.mark.slow
+
 GROUP = "billing"
 
 
@@ -77,7 +79,6 @@ def test_positions_are_parsed_or_named_in_an_error() -> None:
         assert output in str(refused.value)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("act", ["--dry-run", "-y"])
 def test_a_dry_run_of_seek_reports_what_the_real_one_would(shell: Shell, act: str) -> None:
     assert shell(f"group seek {GROUP} --to orders:0:2 -y")[0] == EXIT_DONE
@@ -108,7 +109,6 @@ def shell_hint(output: str) -> str:
     return " Create it: ottla topic create nope, or list all topics: ottla topic ls\n" if "nope" in output else "\n"
 
 
-@pytest.mark.slow
 def test_a_dry_run_shows_what_would_be_and_changes_nothing(shell: Shell) -> None:
     assert shell(f"group seek {GROUP} --to orders:0:2 -y")[0] == EXIT_DONE
     (row,) = shell.json(f"group seek {GROUP} --to end --dry-run")

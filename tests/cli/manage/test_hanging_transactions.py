@@ -9,6 +9,8 @@ from ottla.cli.main import run
 from ottla.client import sync
 from tests.helpers.inside_node import one_node
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_hanging_transaction_is_shown_and_aborted(
     capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch

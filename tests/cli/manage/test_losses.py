@@ -8,6 +8,8 @@ from ottla.client import sync
 from ottla.client.testing import cluster
 from tests.helpers.polling import wait_until
 
+pytestmark = pytest.mark.slow
+
 BEFORE = {"cleanup.policy": "delete", "retention.ms": "1000", "retention.bytes": "-1"}
 
 

@@ -15,6 +15,8 @@ from ottla.protocol.metadata import TopicMetadata
 
 from ..cluster.descriptions import at_level_2, node, topic
 
+pytestmark = pytest.mark.slow
+
 LOST = topic((), replicas=(3,), leader=None)
 MOVING = replace(LOST, partitions=(replace(LOST.partitions[0], replicas=(1, 3), adding=(1,), removing=(3,)),))
 

@@ -5,8 +5,9 @@ import pytest
 from ottla.cli.main import run
 from ottla.client.testing import cluster
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 def test_a_machine_is_drained_by_its_name(capfd: pytest.CaptureFixture[str]) -> None:
     def said(*words: str, code: int = 0) -> str:
         assert run([*words, "--servers", ",".join(running)]) == code

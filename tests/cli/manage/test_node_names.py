@@ -4,6 +4,8 @@ import pytest
 
 from ottla.cli.manage.nodes import nodes_at_host
 
+pytestmark = pytest.mark.slow
+
 ADDRESSES = {
     1: ("ottla-1.ottla-nodes.shop.svc", 7080),
     2: ("ottla-10.ottla-nodes.shop.svc", 7080),

@@ -15,6 +15,8 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import BrokerEndpoint, PartitionMetadata, TopicMetadata
 from tests.helpers.nobody import NOBODY
 
+pytestmark = pytest.mark.slow
+
 
 def test_nodes_are_numbers_with_commas_between() -> None:
     assert parse_nodes("3, 1,2") == [3, 1, 2]

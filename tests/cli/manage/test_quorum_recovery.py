@@ -12,6 +12,8 @@ from ottla.client.testing import cluster
 from ottla.raft.peers.identity import Generation
 from tests.raft.membership.survivors import node
 
+pytestmark = pytest.mark.slow
+
 A, B, C, D = "a:1", "b:1", "c:1", "d:1"
 
 
@@ -58,7 +60,6 @@ def test_a_founder_in_a_second_cluster_is_no_survivor() -> None:
     assert ["second cluster" in str(row["problem"]) for row in survivor_rows(found)] == [True, True, False]
 
 
-@pytest.mark.slow
 def test_the_command_begins_a_quorum_only_for_the_right_cluster(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(nodes=3) as running, sync.connect(running) as client:
         cluster_id = client.admin.describe_cluster().cluster_id

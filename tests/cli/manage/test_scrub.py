@@ -10,6 +10,8 @@ from ottla.client import sync
 from ottla.client.testing import cluster
 from tests.helpers.first_level import founding_at_the_first_level
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_sound_topic_a_damaged_one_and_a_missing_one(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(log_dirs=str(tmp_path)) as running, sync.connect(running) as client:

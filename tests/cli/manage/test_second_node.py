@@ -1,8 +1,12 @@
 """`ottla node drain` warns while another node is not back in service."""
 
+import pytest
+
 from ottla.cli.manage.nodes import second_node_warning
 
 from ..cluster.descriptions import node, three, topic
+
+pytestmark = pytest.mark.slow
 
 IN_SYNC = (topic((1, 2, 3)),)
 

@@ -12,6 +12,8 @@ from ottla.client.testing import LocalCluster
 
 from ...compatibility.topic_configs import kafka_topic_configs
 
+pytestmark = pytest.mark.slow
+
 
 def test_all_settings_are_listed_with_their_meaning(
     ottla_cluster: LocalCluster, capsys: pytest.CaptureFixture[str]

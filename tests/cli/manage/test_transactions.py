@@ -9,6 +9,8 @@ from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import cluster
 
+pytestmark = pytest.mark.slow
+
 
 def test_an_open_transaction_is_shown(capfd: pytest.CaptureFixture[str]) -> None:
     with cluster(kafka=True) as running:

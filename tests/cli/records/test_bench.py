@@ -15,6 +15,8 @@ from ottla.client.client import Client, connect
 from ottla.client.errors import OttlaError, RecordTooLarge
 from ottla.client.testing import LocalCluster, cluster
 
+pytestmark = pytest.mark.slow
+
 RECORDS = 20
 
 

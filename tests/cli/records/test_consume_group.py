@@ -10,6 +10,8 @@ from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 RECORDS = 5000
 
 
@@ -32,7 +34,6 @@ def test_a_limit_ends_behind_the_last_commit(
         assert sum(partition["committed"] or 0 for partition in shown["partitions"]) == limit, group
 
 
-@pytest.mark.slow
 @pytest.mark.ottla_cluster(num_partitions=1)
 def test_a_member_without_partitions_reports_why_it_waits(ottla_cluster: LocalCluster) -> None:
     command = [sys.executable, "-m", "ottla.cli.main", "consume", "t", "-g", "g", "-f", "--servers", *ottla_cluster]

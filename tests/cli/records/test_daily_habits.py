@@ -11,6 +11,8 @@ from ottla.client.testing import LocalCluster
 
 from .commands import ottla, servers, stored
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["servers"]
 
 
@@ -33,7 +35,6 @@ def test_what_cannot_be_sent_as_a_file_is_reported(servers: LocalCluster, tmp_pa
     assert stored(servers, "files") == []
 
 
-@pytest.mark.slow
 def test_one_key_for_all_lines(servers: LocalCluster) -> None:
     assert ottla(servers, "produce", "keyed", "--key", "süß", given=b"a\nb\n").returncode == 0
     assert (
@@ -44,7 +45,6 @@ def test_one_key_for_all_lines(servers: LocalCluster) -> None:
     assert ottla(servers, "produce", "keyed", "--key", "k", "-k", ":").returncode == 2
 
 
-@pytest.mark.slow
 def test_the_last_records_come_in_the_order_of_their_times(servers: LocalCluster) -> None:
     with sync.connect(servers) as client:
         client.admin.create_topic("last", partitions=3)
@@ -63,7 +63,6 @@ def test_the_last_records_come_in_the_order_of_their_times(servers: LocalCluster
     assert (refused.returncode, b"-N" in refused.stderr) == (2, True)
 
 
-@pytest.mark.slow
 def test_nodes_that_are_not_there_lead_nothing(servers: LocalCluster) -> None:
     with sync.connect(servers) as client:
         client.admin.create_topic("placed", partitions=1)
@@ -74,7 +73,6 @@ def test_nodes_that_are_not_there_lead_nothing(servers: LocalCluster) -> None:
         )
 
 
-@pytest.mark.slow
 def test_reading_begins_at_an_offset(servers: LocalCluster) -> None:
     with sync.connect(servers) as client:
         client.admin.create_topic("numbered", partitions=2)
@@ -92,7 +90,6 @@ def test_reading_begins_at_an_offset(servers: LocalCluster) -> None:
         assert (done.returncode, sorted(done.stdout.split())) == (0, sorted(expected.split())), done.stderr
 
 
-@pytest.mark.slow
 def test_a_locale_without_umlauts_harms_no_text(servers: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}.items():
         monkeypatch.setenv(name, value)
@@ -103,7 +100,6 @@ def test_a_locale_without_umlauts_harms_no_text(servers: LocalCluster, monkeypat
     assert "'müsli' is not JSON" in refused.stderr.decode()
 
 
-@pytest.mark.slow
 def test_an_offset_that_is_deleted_means_the_first_record_after_it(servers: LocalCluster) -> None:
     with sync.connect(servers) as client:
         with client.producer() as producer:
@@ -119,7 +115,6 @@ def test_an_offset_that_is_deleted_means_the_first_record_after_it(servers: Loca
         assert [record["offset"] for record in json.load(response)] == [8, 9]
 
 
-@pytest.mark.slow
 def test_records_that_their_topic_deletes_are_named(servers: LocalCluster) -> None:
     given = b'{"value": 1}\n{"value": 2, "timestamp": "2020-11-01T00:00Z"}\n'
     done = ottla(servers, "produce", "old", "--json", given=given)

@@ -9,6 +9,8 @@ from ottla.client import sync
 from ottla.client.errors import OttlaError
 from ottla.client.testing import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.ottla_cluster(num_partitions=1)
 def test_after_a_trim(ottla_cluster: LocalCluster, capfd: pytest.CaptureFixture[str]) -> None:

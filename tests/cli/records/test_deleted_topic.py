@@ -11,10 +11,11 @@ from ottla.client import sync
 from ottla.client.testing import LocalCluster
 from tests.helpers.polling import read_until
 
+pytestmark = pytest.mark.slow
+
 COMMAND = [sys.executable, "-m", "ottla.cli.main", "consume", "-f", "--servers"]
 
 
-@pytest.mark.slow
 # A member notices the deletion by its fetch. A heartbeat that comes earlier revokes the partition like any other.
 @pytest.mark.ottla_cluster(num_partitions=1, group_consumer_heartbeat_interval_ms=15_000)
 @pytest.mark.parametrize("read", ["day-1 day-2", "day-1 day-2 -g g", "--pattern day-.*", "--pattern day-.* -g g"])

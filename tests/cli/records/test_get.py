@@ -15,6 +15,8 @@ from ottla.client.testing import LocalCluster, cluster
 
 from .commands import ottla
 
+pytestmark = pytest.mark.slow
+
 INDEXED = {"key.index": "true"}
 Command = Callable[[str], tuple[int, str, str]]
 

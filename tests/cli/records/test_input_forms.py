@@ -10,6 +10,8 @@ from ottla.client.testing import LocalCluster
 
 from .commands import ottla, servers, stored
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["servers"]  # fixtures
 
 
@@ -34,7 +36,6 @@ JSON_FORMS = FORMS | {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("form", JSON_FORMS)
 def test_json_in_any_form_is_the_same_records(servers: LocalCluster, tmp_path: Path, form: str) -> None:
     file = tmp_path / "records.jsonl"
@@ -93,7 +94,6 @@ def test_json_keeps_its_text(servers: LocalCluster) -> None:
     assert [value for _, value in stored(servers, "forms")] == [value.encode() for value in values]
 
 
-@pytest.mark.slow
 def test_a_long_pipe_reports_what_was_sent(servers: LocalCluster) -> None:
     lines = [b'{"value": "%d"}' % number for number in range(20_000)]
     done = ottla(servers, "produce", "forms", "--json", given=b"\n".join([*lines, b"no", *lines]))

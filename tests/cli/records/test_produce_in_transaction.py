@@ -12,6 +12,8 @@ from ottla.client import sync
 from ottla.client.testing import cluster
 from tests.helpers.polling import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def servers():
@@ -29,7 +31,6 @@ def values(servers: str, topic: str) -> list[bytes | None]:
         return [record.value for record in consumer.read_to_end()]
 
 
-@pytest.mark.slow
 def test_all_lines_are_committed_together(servers: str) -> None:
     done = produce(servers, "whole", "--key", "k", text=b"one\ntwo\nthree\n")
     assert done.returncode == 0, done.stderr
@@ -38,7 +39,6 @@ def test_all_lines_are_committed_together(servers: str) -> None:
     assert wait_until(lambda: values(servers, "whole")) == [b"one", b"two", b"three"]
 
 
-@pytest.mark.slow
 def test_a_bad_line_leaves_nothing(servers: str) -> None:
     text = io.BytesIO()
     text.writelines(b'{"value": "%d", "partition": 0}\n' % number for number in range(50_000))

@@ -12,6 +12,8 @@ from ottla.cli.security.admin import NOT_CHECKED
 from ottla.client import ConfigError, sync
 from ottla.client.testing import LocalCluster, cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[LocalCluster]:
@@ -43,7 +45,6 @@ def ottla(servers: LocalCluster, capsys: pytest.CaptureFixture[str]) -> Shell:
     return Shell(servers, capsys)
 
 
-@pytest.mark.slow
 def test_a_user_is_added_shown_changed_and_removed(ottla: Shell, servers: LocalCluster, tmp_path: Path) -> None:
     file = tmp_path / "password"
     file.write_bytes("pässword\r\n".encode())
@@ -81,7 +82,6 @@ def test_a_password_is_asked_for_only_at_a_terminal(
     ottla("user rm asked -y")
 
 
-@pytest.mark.slow
 def test_permissions_are_granted_tested_and_revoked(ottla: Shell, servers: LocalCluster) -> None:
     granted = json.loads(ottla("acl grant shop produce orders logs-* -o json")[0])
     assert [(row["operation"], row["resource"]) for row in granted] == [
@@ -143,7 +143,6 @@ def test_a_missing_token_is_looked_up_among_the_tokens(ottla: Shell) -> None:
     assert "ottla token ls" in ottla.refused("token rm 59c79edb6661", 3)
 
 
-@pytest.mark.slow
 def test_options_are_named_as_they_were_typed(
     ottla: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -165,7 +164,6 @@ def test_options_are_named_as_they_were_typed(
         assert "d]" in capsys.readouterr().out, "the default is in days"
 
 
-@pytest.mark.slow
 def test_quotas_are_set_listed_and_removed(ottla: Shell) -> None:
     ottla("quota set --user ci produce=10MB consume=50MiB requests=50%")
     ottla("quota set --user * --client app mutations=5")

@@ -10,6 +10,8 @@ import pytest
 import ottla.client as ottla
 from tests.processes.harness import Cluster
 
+pytestmark = pytest.mark.slow
+
 LIBRARIES = {"pyarrow", "duckdb", "_duckdb", "pandas", "polars", "numpy"}
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("OTTLA_")}
 ENVIRONMENT["PYTHONPROFILEIMPORTTIME"] = "1"

@@ -21,6 +21,8 @@ from ottla.client import sync
 
 from .sample_topics import TEXTS, Sql, servers, sql
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["servers", "sql"]  # fixtures
 
 
@@ -255,7 +257,6 @@ def test_output_that_fails_midway_cannot_be_parsed(sql: Sql, shape: str) -> None
 # --- the process ------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_a_limit_ends_the_reading_without_pandas_and_times_are_in_utc(servers: str) -> None:
     """A longer read would fail at the topic's undecodable record."""
     words = command(servers, "select _timestamp from long limit 1", "-o", "csv")
@@ -265,7 +266,6 @@ def test_a_limit_ends_the_reading_without_pandas_and_times_are_in_utc(servers: s
     assert all(line.startswith("import time:") and "pandas.core" not in line for line in done.stderr.splitlines())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143), (None, 0)])
 def test_a_signal_or_a_closed_pipe_ends_a_query(servers: str, tmp_path: Path, number: int | None, code: int) -> None:
     words = command(servers, "select n, r.range from long, range(1000000) r", "-o", "csv", "--skip-undecodable")
@@ -281,7 +281,6 @@ def test_a_signal_or_a_closed_pipe_ends_a_query(servers: str, tmp_path: Path, nu
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.slow
 def test_a_terminal_gets_a_progress_bar_and_no_control_sequence_of_a_record(servers: str) -> None:
     ours, theirs = pty.openpty()
     words, shown = command(servers, "select #1, repeat('y', 99) as y from texts"), b""

@@ -16,6 +16,8 @@ from ottla.streams.registry.reader import application
 from ottla.streams.runtime.worker import ApplicationWorker
 from tests.client.time_limit import limited
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[LocalCluster]:

@@ -14,6 +14,8 @@ from ottla.client.testing import cluster
 from tests.helpers.polling import until
 from tests.streams.runtime.stopping import stopped
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 from ottla.streams import App
 

@@ -126,6 +126,7 @@ def test_a_program_does_not_replace_a_module_of_its_name(tmp_path: Path) -> None
     assert sys.modules["json"] is json
 
 
+@pytest.mark.slow
 def test_a_missing_topic_is_named_with_the_command(
     servers: LocalCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

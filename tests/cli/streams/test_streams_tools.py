@@ -15,6 +15,8 @@ from ottla.streams import App
 from ottla.streams.runtime.worker import ApplicationWorker
 from tests.client.time_limit import limited
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 from pathlib import Path
 from ottla.streams import App
@@ -98,7 +100,6 @@ async def test_dead_letters_go_through_the_corrected_step_again(
         await asyncio.wait([worker])
 
 
-@pytest.mark.slow
 @limited
 async def test_a_reset_application_starts_from_scratch(servers: LocalCluster, program: Path, tmp_path: Path) -> None:
     address = ["--servers", ",".join(servers)]

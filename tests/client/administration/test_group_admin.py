@@ -13,6 +13,8 @@ from ottla.client.errors import ConfigError, RequestFailed, TopicNotFound
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.error_codes import ErrorCode
 
+pytestmark = pytest.mark.slow
+
 LONG_AGO_MS = 1_600_000_000_000
 GROUP = "billing"
 

@@ -27,6 +27,8 @@ from ottla.streams import App
 from ottla.streams.runtime.internal_topics import create_internal_topics
 from tests.broker.http.rest.requests import ask
 
+pytestmark = pytest.mark.slow
+
 LAG_S = 0.1
 
 

@@ -50,6 +50,7 @@ def leads(partitions: dict[TopicPartitionKey, Replicas], racks: Racks) -> dict[B
     return {broker: counted[broker] for broker in racks}
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(layouts())
 def test_a_plan_makes_even_and_is_its_own_end(
@@ -67,6 +68,7 @@ def test_a_plan_makes_even_and_is_its_own_end(
     assert plan(after, racks) == []
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(layouts())
 def test_racks_are_as_far_apart_as_they_can_be(
@@ -131,6 +133,7 @@ def together(replicas: Replicas, machines: Machines) -> bool:
     return len({machines[broker] or broker for broker in replicas}) < len(replicas)
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(on_machines(), st.booleans(), st.integers(1, 6))
 def test_no_move_brings_two_replicas_to_one_machine(

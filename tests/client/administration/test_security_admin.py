@@ -13,6 +13,8 @@ from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from tests.helpers.first_level import founding_at_the_first_level
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[LocalCluster]:

@@ -173,6 +173,7 @@ async def test_an_assignor_of_ones_own_may_be_awaited() -> None:
     assert [one.member_id for one in await member._assign(joined)] == ["m"]
 
 
+@pytest.mark.slow
 def test_the_optional_methods_of_an_assignor_are_called() -> None:
     sent = []
 

@@ -56,6 +56,7 @@ WAYS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("grouped", "read"), WAYS)
 @pytest.mark.parametrize("how", ["a codec", "an interceptor", "on_error"])
 def test_heartbeats_do_not_wait_for_the_users_code(
@@ -89,6 +90,7 @@ def test_heartbeats_do_not_wait_for_the_users_code(
         assert waited
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("grouped", "read"), WAYS)
 @pytest.mark.parametrize("how", ["a codec", "an interceptor"])
 def test_what_fails_is_the_next_until_it_is_sought_past(

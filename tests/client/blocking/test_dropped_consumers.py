@@ -10,6 +10,8 @@ from ottla.client.testing import LocalCluster
 from tests.client.consumers import fill
 from tests.client.fake_broker import FakeCluster
 
+pytestmark = pytest.mark.slow
+
 
 def test_it_leaves_its_group_and_no_task_behind(ottla_cluster: LocalCluster, caplog: pytest.LogCaptureFixture) -> None:
     with sync.connect(ottla_cluster) as client:

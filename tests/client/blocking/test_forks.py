@@ -9,6 +9,8 @@ import pytest
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 
+pytestmark = pytest.mark.slow
+
 MADE = """
 import sys
 import ottla.client.sync as ottla
@@ -58,7 +60,6 @@ def servers() -> Iterator[LocalCluster]:
         yield running
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fork", [MULTIPROCESSING, PRELOADED])
 @pytest.mark.parametrize(("use", "printed"), [(USED, ["forked"] * 2 + ["OTTLA-OTHER-LOOP"] * 2), (UNUSED, ["forked"])])
 def test_a_client_after_a_fork(servers: LocalCluster, fork: str, use: str, printed: list[str]) -> None:

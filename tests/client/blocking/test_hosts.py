@@ -11,6 +11,8 @@ from jupyter_client.manager import start_new_kernel
 from ottla.client import sync
 from ottla.client.testing import cluster
 
+pytestmark = pytest.mark.slow
+
 SECONDS_MAX = 120
 
 
@@ -62,7 +64,6 @@ producer.send_nowait(topic, b"at exit")
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("topic", ["patched", "preloaded"])
 def test_greenlets_share_a_client(servers, topic):
     """gunicorn --preload imports the application, forks, and patches only then."""
@@ -76,7 +77,6 @@ def test_greenlets_share_a_client(servers, topic):
 # --- event loops of others --------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_the_cells_of_a_notebook_share_a_client(servers, tmp_path, monkeypatch):
     for variable in ("IPYTHONDIR", "JUPYTER_RUNTIME_DIR"):
         monkeypatch.setenv(variable, str(tmp_path))

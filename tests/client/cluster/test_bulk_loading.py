@@ -10,6 +10,8 @@ import pytest
 
 from ottla.client.cluster.bulk_loading import without_collector
 
+pytestmark = pytest.mark.slow
+
 NEVER = {"cryptography", "jwt", "pydantic", "re2", "kio", "tomllib", "sqlite3", "xml"}
 OF_COMMANDS = {"typer", "click", "ottla.cli", "uvloop"}
 OF_PEOPLE = {f"ottla.broker.http.{name}" for name in ("records", "groups", "events")}
@@ -72,7 +74,6 @@ def loaded_by(program: str) -> set[str]:
     return {*modules, *(module.split(".")[0] for module in modules)}
 
 
-@pytest.mark.slow
 def test_the_first_cluster_of_a_process_loads_no_more_than_its_node_needs() -> None:
     unwanted = NEVER | OF_COMMANDS | OF_PEOPLE | OF_KAFKA | OF_COLD_REQUESTS | OF_CLIENTS | OF_OBSERVERS
     assert not loaded_by(FIRST_CLUSTER) & unwanted

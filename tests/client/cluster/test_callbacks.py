@@ -16,6 +16,8 @@ from tests.client.consumers import QUICK, fill, soon, take, take_away
 from tests.client.fake_broker import FakeCluster
 from tests.helpers.polling import until, wait_until
 
+pytestmark = pytest.mark.slow
+
 
 def broken(*_: Any) -> Any:
     raise ValueError("user bug")

@@ -11,6 +11,8 @@ from ottla.client.consume.fetcher import Fetcher
 from ottla.client.produce.sender import Sender
 from tests.client.fake_broker import FakeCluster
 
+pytestmark = pytest.mark.slow
+
 
 def failing_once(method: Callable[..., Any]) -> Callable[..., Any]:
     left = [RuntimeError("a bug of ours")]

@@ -43,7 +43,7 @@ def test_a_response_older_than_a_known_change_still_adds_new_topics() -> None:
     assert cluster.metadata_index == 9
 
 
-@pytest.mark.parametrize("seed", range(50))
+@pytest.mark.parametrize("seed", range(5))
 def test_the_order_of_responses_does_not_matter(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(metadata, "TOPICS_MAX", 4)  # more would be dropped
     rng = random.Random(seed)

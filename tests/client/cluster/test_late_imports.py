@@ -12,6 +12,8 @@ from ottla.client import connect, sync
 from ottla.client.testing import LocalCluster, cluster
 from tests.helpers.nobody import NOBODY
 
+pytestmark = pytest.mark.slow
+
 LATE = {
     f"ottla.client.{name}"
     for name in ("admin", "administration", "queue", "group.classic_membership", "group.consumer_membership")

@@ -10,6 +10,8 @@ import pytest
 from ottla.client.testing import LocalCluster, cluster
 from tests.helpers.polling import read_until
 
+pytestmark = pytest.mark.slow
+
 CONSUMER = """
 import sys
 import ottla.client.sync as ottla
@@ -53,7 +55,6 @@ def hears_of_the_return(process: "subprocess.Popen[str]") -> bool:
     return read_until(process.stderr, "answers again").startswith("The cluster answers again, after ")
 
 
-@pytest.mark.slow
 def test_readers_get_an_error() -> None:
     """All readers share one outage, since each needs seconds to be sure of it."""
     with cluster(num_partitions=1) as servers, ExitStack() as programs:
@@ -71,7 +72,6 @@ def test_readers_get_an_error() -> None:
         assert [reader.stdout.readline() for reader in readers if reader.stdout] == ["two\n"] * 3
 
 
-@pytest.mark.slow
 def test_a_writer_gets_an_error() -> None:
     with (
         cluster(num_partitions=1) as servers,

@@ -10,6 +10,8 @@ from ottla.client import ConnectFailed, connect
 from ottla.client.test_cluster.node_thread import NodeThread
 from ottla.client.testing import QUICK, cluster
 
+pytestmark = pytest.mark.slow
+
 READERS = {
     "consumer": lambda client: client.consumer("t"),
     "pattern": lambda client: client.consumer(pattern="t"),
@@ -38,7 +40,6 @@ async def read_until_error(servers, name: str, has_read: asyncio.Event) -> str:
     return "no error"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("old", "new"), [(40, 0), (0, 40)], ids=["lower metadata index", "higher metadata index"])
 async def test_every_reader_stops_with_the_cause(tmp_path, old: int, new: int) -> None:
     async with AsyncExitStack() as stack, asyncio.timeout(120), asyncio.TaskGroup() as tasks:

@@ -26,6 +26,8 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.security.scram import SECRET_OWNER
 from tests.helpers.certificates import SECRET, node_files
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def logins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
@@ -89,7 +91,6 @@ def test_users_need_permissions_for_each_request(servers: LocalCluster) -> None:
             producer.send("orders", b"1")
 
 
-@pytest.mark.slow
 def test_a_certificate_that_nodes_refuse_is_suspected(
     directory: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -174,7 +175,6 @@ def test_files_that_cannot_be_used_are_refused(directory: Path, arguments: dict[
         sync.connect("localhost", **{name: directory / file for name, file in arguments.items()})
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("far")
 def test_commands_use_tls(servers: LocalCluster, directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     to = ["--servers", *servers, "--user", "admin", "--password-file", str(directory / "password")]
@@ -247,7 +247,6 @@ def test_a_login_replaces_the_one_for_the_same_servers(logins: Path) -> None:
         read_logins(logins)
 
 
-@pytest.mark.slow
 def test_secure_on_names_clients_that_would_be_cut_off(
     directory: Path, far: None, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,6 +13,8 @@ from tests.client.fake_broker import FakeCluster
 from tests.helpers.nobody import NOBODY
 from tests.helpers.polling import until
 
+pytestmark = pytest.mark.slow
+
 GROUPED = pytest.mark.parametrize("grouped", [{}, {"group": "g", **QUICK}], ids=["alone", "in a group"])
 NO_OFFSETS = [-1, 1 << 63, 1 << 70, 1.5, True, None, b"1", "1", "middle"]
 

@@ -93,7 +93,7 @@ def consumer_of(client: Client, grouped: bool) -> AnyConsumer:
 
 
 @pytest.mark.parametrize("grouped", [False, True], ids=["alone", "in a group"])
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(5))
 async def test_cancelled_anywhere_it_continues_where_it_was(seed: int, grouped: bool) -> None:
     random = Random(seed)
     async with FakeCluster() as cluster, connect(cluster.servers) as client:

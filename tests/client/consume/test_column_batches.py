@@ -35,6 +35,7 @@ async def test_a_list_has_all_partitions_and_no_more_records_than_are_wanted(kin
         assert cluster.groups.offsets == {("t", 0): 33, ("t", 1): 33}
 
 
+@pytest.mark.slow
 async def test_a_list_is_finished_when_the_next_is_requested() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t", 2)

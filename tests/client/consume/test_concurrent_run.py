@@ -102,6 +102,7 @@ async def test_the_backlog_of_slow_partitions_leaves_the_buffer_to_the_others(mo
             assert consumer.metrics().buffered_bytes == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 async def test_members_that_come_fail_and_go_keep_each_partition_in_order(seed, monkeypatch):
     """A record that has returned is never handled again, and no partition is in two handlers."""

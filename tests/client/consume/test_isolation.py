@@ -10,6 +10,8 @@ from ottla.client import sync
 from ottla.client.errors import ConfigError
 from tests.helpers.inside_node import OneNode, one_node
 
+pytestmark = pytest.mark.slow
+
 
 def make(client: sync.Client, topic: str) -> None:
     """Create a topic, and wait until its leader has opened the log."""

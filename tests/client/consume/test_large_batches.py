@@ -18,7 +18,7 @@ from ...compatibility.differential.batches import ZSTD, Batch, Record
 from ...compatibility.differential.pair import Broker, creation, errors_in
 from ...compatibility.differential.scenarios import produce_request
 
-pytestmark = pytest.mark.interpreted
+pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
 NOW_MS = int(time.time() * 1000)
 COUNT = 60
 

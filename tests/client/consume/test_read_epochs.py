@@ -120,6 +120,7 @@ async def test_a_leader_that_knows_of_no_epoch_is_not_asked_again_and_again() ->
             assert [each.last_fetched_epoch for each in asked[:3]] == [0, None, None]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reset", ["error", "earliest"])
 async def test_a_group_that_resumes_in_a_diverged_log_gets_an_error(reset: str) -> None:
     """Other records have replaced those that the group has read. Without the epoch, it would skip some of them."""

@@ -14,6 +14,8 @@ from tests.client.consumers import QUICK, SECONDS_MAX, fill, soon
 from tests.client.fake_broker import FakeCluster
 from tests.helpers.polling import until
 
+pytestmark = pytest.mark.slow
+
 GROUPED = pytest.mark.parametrize("grouped", [{}, {"group": "g", **QUICK}], ids=["alone", "in a group"])
 READS: dict[str, Callable[[Any], Awaitable[Any]]] = {
     "one": lambda consumer: consumer.__anext__(),

@@ -15,6 +15,8 @@ from ottla.client.testing import cluster
 from tests.connect.postgres_server import server
 from tests.helpers.polling import read_until
 
+pytestmark = pytest.mark.slow
+
 SECONDS_MAX = 120
 SETTINGS = """
 import json, os
@@ -175,7 +177,6 @@ def test_tasks_run_with_their_arguments_and_are_retried(project):
     assert "no such customer" in errors
 
 
-@pytest.mark.slow
 def test_a_task_whose_call_has_not_done_the_work_is_awaited_or_fails(project):
     project.run("hidden_coroutine.enqueue(); generator.enqueue()")
     lines, errors = project.work(2)
@@ -183,7 +184,6 @@ def test_a_task_whose_call_has_not_done_the_work_is_awaited_or_fails(project):
     assert "whose body has not run" in errors
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("outbox", [False, True])
 def test_a_task_is_sent_only_if_its_transaction_commits(project, outbox):
     project.options["outbox"] = outbox
@@ -198,7 +198,6 @@ def test_a_task_is_sent_only_if_its_transaction_commits(project, outbox):
     assert len(project.records(f"{project.prefix}default")) == 2
 
 
-@pytest.mark.slow
 def test_a_task_waits_for_run_after_and_retention_cannot_delete_it(project):
     before_ms = time.time() * 1000
     project.run(
@@ -215,7 +214,6 @@ def test_a_task_waits_for_run_after_and_retention_cannot_delete_it(project):
     assert configs["retention.groups"] == f"{project.prefix}workers"
 
 
-@pytest.mark.slow
 def test_a_job_that_names_no_task_is_a_dead_letter(project):
     call = {"id": "1", "task": "jobs.is_no_task", "args": [], "kwargs": {}}
     with sync.connect(project.servers) as client, client.producer(value=str) as producer:
@@ -226,7 +224,6 @@ def test_a_job_that_names_no_task_is_a_dead_letter(project):
     assert len(project.records(f"dlq.{project.prefix}default", 2)) == 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("finishes", [True, False])
 def test_sigterm_lets_a_task_finish_or_run_again(project, finishes):
     project.run("waits.enqueue()")
@@ -241,7 +238,6 @@ def test_sigterm_lets_a_task_finish_or_run_again(project, finishes):
     assert project.work(1)[0] == [["plain", [], {}] if finishes else ["waiting"]]
 
 
-@pytest.mark.slow
 def test_mistakes_in_the_settings_are_named(project):
     assert "QUEUES has: default, mail" in project.manage("ottla_worker", "mails", code=1)[1]
     project.options["outbox"] = True
@@ -251,7 +247,6 @@ def test_mistakes_in_the_settings_are_named(project):
     assert "has outbx=True" in project.run("plain.enqueue()", code=1)[1]
 
 
-@pytest.mark.slow
 def test_tasks_of_tests_have_topics_of_their_own(project):
     project.options = {}
     project.run("import django.test.utils as utils; utils.setup_test_environment(); plain.enqueue()")

@@ -16,6 +16,8 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.log.model import TopicPartition
 from tests.helpers.polling import until
 
+pytestmark = pytest.mark.slow
+
 SECONDS_MAX = 120
 RECORDS = 60
 PROTOCOLS: list[dict[str, Any]] = [
@@ -63,7 +65,6 @@ async def handle(consumer: GroupConsumer, seen: Counter[bytes]) -> None:
         seen[record.value] += 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", PROTOCOLS, ids=["consumer", "cooperative", "eager"])
 async def test_two_members_share_and_the_last_commit_survives_the_coordinator(options: dict[str, Any]) -> None:
     settings = {"group_min_session_timeout_ms": 1000, "broker_session_timeout_ms": 1000}

@@ -11,6 +11,8 @@ from ottla.client.group import classic_membership, silent_members
 from ottla.client.testing import LocalCluster, cluster
 from tests.helpers.polling import until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[LocalCluster]:

@@ -224,6 +224,7 @@ def test_without_idempotence_a_partition_has_one_batch_in_flight_so_that_retries
     assert drain(accumulator) == [first]
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(
     seed=st.integers(0, 1 << 32), linger_s=st.sampled_from([0.0, 0.3]), delivery_timeout_s=st.sampled_from([3.0, 1e9])

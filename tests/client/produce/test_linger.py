@@ -12,6 +12,8 @@ from tests.client.fake_broker import FakeCluster
 from tests.helpers.calls import counted_calls
 from tests.helpers.polling import until
 
+pytestmark = pytest.mark.slow
+
 FOREVER = {"linger_ms": 600_000, "delivery_timeout_s": 20}
 
 

@@ -10,6 +10,8 @@ from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from tests.helpers.nobody import NOBODY
 
+pytestmark = pytest.mark.slow
+
 BLOCKING = """
 import sys
 import ottla.client.sync as ottla
@@ -105,7 +107,6 @@ def test_in_an_outage_an_exit_handler_waits_once_and_its_records_are_named() -> 
     assert (printed.count("not acknowledged when the program ended"), printed.count("exit handlers")) == (1, 1)
 
 
-@pytest.mark.slow
 def test_flushed_records_cause_no_warning(servers: LocalCluster) -> None:
     assert stderr_of(BLOCKING + "producer.flush()", servers) == ""
     assert stderr_of(BLOCKING + "producer.close()", servers) == ""

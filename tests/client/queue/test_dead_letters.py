@@ -14,6 +14,8 @@ from tests.helpers.polling import until
 
 from .queues import client as client, put
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def servers():

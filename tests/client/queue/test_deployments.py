@@ -17,6 +17,8 @@ from . import mixed_jobs
 from .mixed_jobs import FAILING, FATAL, GOOD
 from .queues import client as client, dead_letters, put, servers as servers
 
+pytestmark = pytest.mark.slow
+
 ATTEMPTS = 3
 KINDS = ("asyncio", "blocking", "function", "processes")
 FILE = mixed_jobs.__file__
@@ -72,9 +74,7 @@ async def left(client, topic) -> int:
     return found.waiting + found.held + found.delayed
 
 
-@pytest.mark.slow
-@pytest.mark.quick_cases(seed=2)
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(2))
 async def test_good_jobs_are_done_and_bad_ones_tried_as_often_as_allowed(client, servers, tmp_path, seed):
     """With odd seeds, one job kills the process that runs it.
 
@@ -126,7 +126,6 @@ async def test_good_jobs_are_done_and_bad_ones_tried_as_often_as_allowed(client,
         assert set(done.values()) == {1}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["blocking", "processes"])
 async def test_a_second_signal_stops_at_once_and_gives_the_job_back(client, servers, tmp_path, kind):
     topic = f"signals-{kind}"
@@ -145,7 +144,6 @@ async def test_a_second_signal_stops_at_once_and_gives_the_job_back(client, serv
         assert (await queue.take()).attempt == 1
 
 
-@pytest.mark.slow
 async def test_a_process_is_killed_at_the_timeout_and_replaced(client, servers, tmp_path):
     await put(client, "hard", b"endless-0", b"killed-0", b"quick-0", **{"share.delivery.count.limit": 1})
     async with workers_of(servers, "hard", tmp_path) as workers:
@@ -172,7 +170,6 @@ async def test_a_program_ends_its_job_after_sigterm_to_the_whole_group(client, s
     assert await left(client, "programs") == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [(), ("--processes", "2")])
 async def test_a_function_that_cannot_be_loaded_takes_no_job(servers, tmp_path, options):
     async with workers_of(servers, "unloaded", tmp_path) as workers:
@@ -192,7 +189,6 @@ async def test_a_program_is_done_although_its_child_runs_on(client, servers, tmp
     assert workers.errors.read_text().splitlines() == ["begun", "1 job done, 0 failed."]
 
 
-@pytest.mark.slow
 async def test_a_program_that_cannot_be_started_stops_the_worker_and_costs_no_attempt(client, servers, tmp_path):
     await put(client, "unstartable", b"1", b"2", **{"share.delivery.count.limit": 1})
     script = tmp_path / "once.sh"

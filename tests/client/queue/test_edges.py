@@ -50,6 +50,7 @@ async def values(queue, count):
                 return found
 
 
+@pytest.mark.slow
 async def test_a_hanging_job_stops_no_other(client):
     await put(client, "hangs", 6000)  # three times as many as workers may have at a time
     async with client.queue("hangs", group="hangs") as stuck, client.queue("hangs", group="hangs") as busy:
@@ -59,6 +60,7 @@ async def test_a_hanging_job_stops_no_other(client):
         await hanging.ack()
 
 
+@pytest.mark.slow
 async def test_an_acknowledgement_frees_a_slot_for_a_worker_that_waits(server, client):
     await put(client, "room", 101, **{"share.partition.max.record.locks": 100})
     async with (
@@ -107,6 +109,7 @@ async def ended(consumer, count):
             return
 
 
+@pytest.mark.slow
 async def test_only_committed_records_are_jobs(client):
     await put(client, "isolated", 0)
     async with client.transaction("isolated") as transaction:
@@ -206,6 +209,7 @@ async def test_a_group_that_begins_with_the_latest_record_gets_all_later_ones(cl
         assert await values(queue, 2) == [2, 3]
 
 
+@pytest.mark.slow
 async def test_a_busy_worker_gives_back_what_it_has_read_ahead(client):
     await put(client, "ahead", 5000)
     stuck, done = asyncio.Event(), set()

@@ -21,6 +21,7 @@ def servers():
         yield running
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shape", "printed", "code"),
     [

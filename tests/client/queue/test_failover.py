@@ -10,6 +10,8 @@ from ottla.broker.coordinator.share.persister import state_partition_of
 from ottla.broker.peers.coordinator_messages import SharePartitionKey
 from ottla.client.testing import cluster
 
+pytestmark = pytest.mark.slow
+
 SECONDS_MAX = 120
 
 
@@ -63,7 +65,6 @@ async def test_a_worker_keeps_its_job(servers, role, fault):
         getattr(servers, {"kill": "start", "pause": "resume"}[fault])(node)
 
 
-@pytest.mark.slow
 async def test_every_job_is_done_while_nodes_restart(servers):
     done, over = Counter(), asyncio.Event()
 

@@ -12,6 +12,8 @@ from ottla.client.queue.membership import ShareMembership
 from ottla.client.queue.queue import Queue
 from ottla.client.testing import LocalCluster, cluster
 
+pytestmark = pytest.mark.slow
+
 JOBS = [b"%d" % number for number in range(6)]
 
 

@@ -61,6 +61,7 @@ async def test_a_lifespan_gives_back_the_job_in_progress(client, topic, in_block
     assert await next_delivery(client, topic) == (b"first", 1)
 
 
+@pytest.mark.slow
 async def test_the_job_of_a_failed_task_is_retried_while_the_queue_is_open(client, topic, caplog):
     async def work():
         async for _ in queue:

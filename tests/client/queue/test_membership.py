@@ -18,6 +18,8 @@ from tests.helpers.polling import until, wait_until
 
 from .queues import client as client, put
 
+pytestmark = pytest.mark.slow
+
 SHORT_SESSION = {"share.session.timeout.ms": 1000, "share.heartbeat.interval.ms": 100}
 
 

@@ -19,6 +19,8 @@ from tests.helpers.polling import freeze, until
 
 from .queues import client, servers
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["client", "servers"]  # fixtures
 
 
@@ -128,7 +130,6 @@ async def test_kafkas_consumers_create_an_ordered_group_with_the_defaults_of_que
         assert ("has no dead-letter topic" in caplog.text) is not ordered
 
 
-@pytest.mark.slow
 async def test_a_worker_that_was_frozen_begins_no_job_that_another_has_finished(client, servers):
     await fill(client, "thaw", [], lock_s=1)
     program = (

@@ -9,6 +9,8 @@ from ottla.client.queue.job import JobFields, Lock
 
 from .queues import client as client, dead_letters, put, servers as servers
 
+pytestmark = pytest.mark.slow
+
 ONCE = {"share.delivery.count.limit": 1}
 
 

@@ -13,6 +13,8 @@ from tests.helpers import polling
 
 from .queues import SECONDS_MAX, client, dead_letters, put, servers
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["client", "servers"]  # fixtures
 
 
@@ -31,7 +33,6 @@ async def work(client, topic, handler, *, until, workers=1, **options):
         assert isinstance(ended, asyncio.CancelledError), ended
 
 
-@pytest.mark.slow
 async def test_each_job_goes_to_one_of_many_workers(client):
     await put(client, "many", *(b"%d" % number for number in range(500)))
     done, over = Counter(), asyncio.Event()
@@ -71,6 +72,7 @@ async def test_a_loop_acknowledges_a_job_when_it_asks_for_the_next(client):
             await asyncio.wait_for(queue.take(), 0.5)
 
 
+@pytest.mark.smoke
 async def test_a_failing_job_is_retried_and_then_dead_lettered_with_its_reason(client, caplog):
     await put(client, "fails", b"bad", b"good", **{"share.delivery.count.limit": 3})
     attempts, over = [], asyncio.Event()

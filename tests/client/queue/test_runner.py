@@ -21,6 +21,8 @@ from ottla.client.testing import cluster
 
 from .queues import client as client, dead_letters, put, servers as servers
 
+pytestmark = pytest.mark.slow
+
 ONE_SECOND_LOCKS = {"share.record.lock.duration.ms": 1_000}
 
 
@@ -212,7 +214,6 @@ async def test_jobs_begin_no_faster_than_the_rate(client):
     assert min(later - earlier for earlier, later in pairwise(planned_s)) > 0.0199
 
 
-@pytest.mark.slow
 async def test_stop_finishes_running_jobs_and_gives_back_the_others_uncounted(client):
     await put(client, "stopping", *(b"%d" % number for number in range(600)))
     seen, ahead = [], []

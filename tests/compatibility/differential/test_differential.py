@@ -17,6 +17,8 @@ from .known import KNOWN, is_known
 from .pair import Pair
 from .scenarios import SCENARIOS
 
+pytestmark = pytest.mark.real_system
+
 ONE_BROKER = """
 default.replication.factor=1
 min.insync.replicas=1

@@ -126,6 +126,7 @@ def test_configs_follow_the_cluster_and_the_table():
     assert "policy=delete retention.ms=-1" in retention_problem([replace(table, compaction_risk="why")], config)[1]
 
 
+@pytest.mark.slow
 @limited
 async def test_a_topic_that_expires_is_reported_and_not_altered(client, name, tmp_path, caplog):
     await client.admin.create_topic(name)

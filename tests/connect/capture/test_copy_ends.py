@@ -13,6 +13,8 @@ from ottla.protocol.mirrors import TopicOrigin
 from tests.connect.tasks.harness import Appending, client, drain, name, of, recreate, send, servers  # noqa: F401
 from tests.helpers import polling
 
+pytestmark = pytest.mark.slow
+
 # ruff: noqa: F811
 
 

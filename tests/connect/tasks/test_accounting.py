@@ -41,6 +41,8 @@ from tests.connect.tasks.harness import (
 )
 from tests.helpers.ports import free_ports
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["client", "name", "servers"]  # fixtures
 
 

@@ -23,6 +23,8 @@ from tests.connect.tasks.harness import (  # noqa: F401
     stored,
 )
 
+pytestmark = pytest.mark.slow
+
 # ruff: noqa: F811
 
 FRAMED = b"\0\0\0\0\1\2a"

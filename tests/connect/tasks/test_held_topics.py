@@ -10,6 +10,8 @@ from ottla.connect.tasks import held_topics, sink_task
 from ottla.connect.typed_sink import BadRecords, TypedSink
 from tests.connect.tasks.harness import client, dead, name, of, running, send, servers  # noqa: F401
 
+pytestmark = pytest.mark.slow
+
 # ruff: noqa: F811
 
 

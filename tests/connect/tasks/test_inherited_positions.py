@@ -25,6 +25,8 @@ from tests.connect.lake import lake
 from .harness import Appending, client, drain, grow, name, of, send, servers
 from .restores import back_up, bring_back, follow, id_of, origin, set_origin
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["client", "endpoint", "lake", "name", "servers", "settings", "store"]  # fixtures
 
 
@@ -134,7 +136,6 @@ async def write_beyond_the_backup(client, name, configured, directory):
 
 @pytest.mark.parametrize("destination", ["files", "sqlite", "parquet", "iceberg"], indirect=True)
 @limited
-@pytest.mark.slow
 async def test_a_sink_is_exact_after_a_restore_and_after_the_restore_of_that(client, name, tmp_path, destination):
     configured = sink(name, destination)
     await client.admin.create_topic(name, partitions=2)
@@ -186,7 +187,6 @@ async def fail_back(client, name, first, end):
 
 @pytest.mark.parametrize("destination", ["parquet", "bucket"], indirect=True)
 @limited
-@pytest.mark.slow
 async def test_files_with_replaced_records_stop_the_sink_until_they_are_moved(
     client, servers, name, tmp_path, store, destination
 ):
@@ -215,7 +215,6 @@ async def test_files_with_replaced_records_stop_the_sink_until_they_are_moved(
 
 
 @limited
-@pytest.mark.slow
 async def test_files_that_are_moved_without_the_seek_cause_a_warning(client, name, tmp_path, parquet, caplog):
     configured = sink(name, parquet)
     for ids in ((0,), (1, 2)):
@@ -231,7 +230,6 @@ async def test_files_that_are_moved_without_the_seek_cause_a_warning(client, nam
 
 
 @limited
-@pytest.mark.slow
 async def test_a_sink_that_cannot_look_into_its_destination_stops_once_for_replaced_records(
     client, servers, name, capsys
 ):
@@ -268,7 +266,6 @@ async def test_beyond_the_fork_a_sink_stops_until_its_group_is_moved_there(
 
 
 @limited
-@pytest.mark.slow
 async def test_an_iceberg_table_that_is_rolled_back_to_the_fork_is_exact(client, name, tmp_path, iceberg, lake):
     await write_beyond_the_backup(client, name, sink(name, iceberg), tmp_path)
     table = lake.table(f"default.{name}")
@@ -278,7 +275,6 @@ async def test_an_iceberg_table_that_is_rolled_back_to_the_fork_is_exact(client,
 
 
 @limited
-@pytest.mark.slow
 async def test_parquet_files_beyond_the_fork_stop_the_sink_until_they_are_moved(
     client, servers, name, tmp_path, parquet
 ):
@@ -293,7 +289,6 @@ async def test_parquet_files_beyond_the_fork_stop_the_sink_until_they_are_moved(
 
 
 @limited
-@pytest.mark.slow
 async def test_objects_beyond_the_fork_stop_the_sink_also_in_a_partition_that_the_backup_lacks(
     client, name, tmp_path, store, settings
 ):
@@ -331,7 +326,6 @@ async def test_redis_continues_once_its_streams_end_at_the_fork(client, name, tm
 
 @pytest.mark.parametrize("is_planned", [False, True])
 @limited
-@pytest.mark.slow
 async def test_a_sink_that_cannot_look_into_its_destination_stops_unless_nothing_was_lost(
     client, servers, name, tmp_path, is_planned
 ):
@@ -351,7 +345,6 @@ async def test_a_sink_that_cannot_look_into_its_destination_stops_unless_nothing
 
 
 @limited
-@pytest.mark.slow
 async def test_files_with_transforms_may_have_other_names_so_the_sink_stops(client, name, tmp_path, parquet):
     configured = sink(name, parquet)._replace(transforms=[lambda record: record])
     await put(client, name, 0)
@@ -362,7 +355,6 @@ async def test_files_with_transforms_may_have_other_names_so_the_sink_stops(clie
 
 
 @limited
-@pytest.mark.slow
 async def test_one_command_confirms_all_topics_and_a_second_restore_repeats_nothing(
     client, servers, name, tmp_path, files
 ):
@@ -384,7 +376,6 @@ async def test_one_command_confirms_all_topics_and_a_second_restore_repeats_noth
 
 @pytest.mark.parametrize("destination", ["files", "sqlite"], indirect=True)
 @limited
-@pytest.mark.slow
 async def test_a_copy_with_a_prefix_is_another_topic_and_equal_ids_cost_no_request(
     client, name, tmp_path, destination, monkeypatch
 ):
@@ -399,7 +390,6 @@ async def test_a_copy_with_a_prefix_is_another_topic_and_equal_ids_cost_no_reque
 
 
 @limited
-@pytest.mark.slow
 async def test_a_sink_stops_at_a_topic_that_is_still_mirrored(client, name, tmp_path, files):
     await put(client, name, 0)
     await drain(client, sink(name, files))
@@ -414,7 +404,6 @@ async def test_a_sink_stops_at_a_topic_that_is_still_mirrored(client, name, tmp_
 
 
 @limited
-@pytest.mark.slow
 async def test_captured_tables_and_the_ends_of_a_table_hold_in_a_restored_topic(client, name, tmp_path):
     await put(client, name, 0, 1)
     described = CapturedTable(name, "db", TableHeader("shop", "public", "t", 1, False, {}), ("id",))

@@ -46,6 +46,7 @@ async def retry(client, name, source=None):
     return await dead_letters.retry(client, name, await dead_letters.waiting_dead_letters(client, name), source)
 
 
+@pytest.mark.slow
 @limited
 async def test_the_dead_letters_of_a_source_are_in_one_partition_and_the_newest_is_retried(client, name):
     await client.admin.create_topic(f"dlq.connect-{name}", partitions=8)
@@ -121,6 +122,7 @@ async def test_a_mirror_adopts_a_copy_without_describe_configs(client, name, den
     assert len((await client.admin.describe_topic(name)).partitions) == 2
 
 
+@pytest.mark.slow
 @limited
 async def test_a_source_and_a_retry_need_no_describe_configs(client, name, denied):
     await ClusterOffsetStore(client, "other").positions()

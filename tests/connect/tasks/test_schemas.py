@@ -6,6 +6,7 @@ from decimal import Decimal
 from typing import Annotated
 
 import msgspec
+import pytest
 
 import ottla.client as ottla
 from ottla.client.testing import cluster
@@ -14,6 +15,8 @@ from ottla.connect.tasks.group_inputs import group_inputs
 from ottla.connect.tasks.subscription import SinkSubscription
 from ottla.connect.topic_selection import TopicSelection
 from tests.client.time_limit import limited
+
+pytestmark = pytest.mark.slow
 
 
 @dataclass

@@ -28,6 +28,7 @@ def servers() -> Iterator[LocalCluster]:
         yield running
 
 
+@pytest.mark.slow
 @limited
 async def test_a_source_writes_avro_and_buries_what_does_not_fit(servers: LocalCluster, tmp_path: Path) -> None:
     file = tmp_path / "orders.jsonl"

@@ -12,6 +12,8 @@ from ottla.connect.workers.rest import plugins
 from ottla.connect.workers.rest.access import check_allowed, read_secret
 from ottla.connect.workers.rest.problems import problems
 
+pytestmark = pytest.mark.slow
+
 FILES = {"connector.class": "files-source", "topic": "t", "files": "data/*.log"}
 ALLOWED = ["/srv/data", "env:PASSWORD", "shop:cleaned", "command:tap-shop --quiet"]
 

@@ -24,7 +24,7 @@ from tests.broker.transaction_markers import wait_for_markers
 from tests.connect.workers.beating import configuration, ottla, starts, values, write
 from tests.connect.workers.running import RunningWorker, until_answered, workers
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 @pytest.fixture(scope="module")

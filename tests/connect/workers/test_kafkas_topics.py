@@ -73,6 +73,7 @@ def test_kafkas_topics_are_understood() -> None:
     assert (configs.connectors, statuses.connectors, statuses.tasks) == ({}, {}, {})
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_a_worker_continues_where_kafka_connect_has_stopped(tmp_path: Path) -> None:
     (tmp_path / "in.txt").write_text("one\ntwo\nthree\nfour\nfive\n")

@@ -9,7 +9,7 @@ from ottla.client.testing import LocalCluster, cluster
 from tests.connect.workers.beating import ottla
 from tests.connect.workers.running import until_answered, workers
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 SOURCE = '''
 from pathlib import Path

@@ -10,7 +10,7 @@ from ottla.client.testing import LocalCluster, cluster
 from tests.connect.kafka_connect.story import ANSWERS, STORY, tell
 from tests.connect.workers.running import workers
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 RECORDED = json.loads(ANSWERS.read_text())
 DIFFERENT = {"version", "worker_id", "commit", "kafka_cluster_id", "message", "last_modified", "kafka_offset"}

@@ -26,6 +26,8 @@ from tests.connect.teams import Shared, in_background, shared_cluster, values
 from tests.connect.workers.running import workers
 from tests.helpers.polling import until
 
+pytestmark = pytest.mark.slow
+
 MARKER = "zebra"
 MONITORED = {
     "GET /",
@@ -120,7 +122,6 @@ async def ask_route(user: str, port: str, route: str, connector: str, key: str) 
     return await ask(user, method, port + path + "?expand=status" * (path == "/connectors"))
 
 
-@pytest.mark.slow
 async def test_nothing_of_one_team_reaches_the_other(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,

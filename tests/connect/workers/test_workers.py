@@ -15,7 +15,7 @@ from ottla.connect.workers.task_program import ORPHANED
 from tests.connect.workers.beating import configuration, ottla, starts, values, write
 from tests.connect.workers.running import RunningWorker, process, speak_and_listen, until_answered, workers
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 @pytest.fixture
@@ -40,7 +40,6 @@ def is_alive(pid: int) -> bool:
     return True
 
 
-@pytest.mark.slow
 def test_the_tasks_of_a_killed_worker_continue_elsewhere_and_no_other_one_restarts(
     servers: LocalCluster, tmp_path: Path
 ) -> None:
@@ -84,7 +83,6 @@ def test_a_frozen_worker_repeats_nothing_when_it_wakes(servers: LocalCluster, tm
         assert values(servers, "frozen") == [b"one", b"two", b"three", b"four"]
 
 
-@pytest.mark.slow
 def test_a_worker_outlives_a_restart_of_the_cluster(tmp_path: Path) -> None:
     with cluster(num_partitions=1) as servers, workers(servers, tmp_path, 1) as (worker,):
         assert ottla(servers, "apply", str(configuration(tmp_path, "beat")), "--yes") == 0

@@ -15,7 +15,7 @@ from ottla.log.errors import CorruptBatch, InvalidBatch
 from ...compatibility.differential.batches import CODECS, LOG_APPEND_TIME, ZSTD, Batch, Record
 from ..builders import NOW_MS
 
-pytestmark = pytest.mark.interpreted
+pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
 RULES = rules_of(LogConfig())
 
 

@@ -16,6 +16,8 @@ from ...compatibility.differential.batches import CODECS, LOG_APPEND_TIME, LZ4, 
 from ...compatibility.differential.odd_batches import DAY_MS, ODDITIES
 from ..builders import NOW_MS
 
+pytestmark = pytest.mark.slow
+
 COMPACTED = LogConfig(cleanup_policy=frozenset({"compact"}))
 
 

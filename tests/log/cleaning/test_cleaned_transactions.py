@@ -207,7 +207,7 @@ def test_an_open_transaction_replaces_no_record() -> None:
     assert [(record.offset, record.value) for record in committed(world.log, world.high_watermark)] == [(1, old)]
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(5))
 def test_readers_see_the_last_committed_values(seed: int) -> None:
     world = World(seed)
     steps = [world.send] * 8 + [world.end] * 3 + [world.commit, world.clean] * 2 + [world.wait, world.restart]

@@ -49,9 +49,8 @@ def newest(log: PartitionLog) -> dict[bytes | None, Record]:
 
 
 @pytest.mark.slow
-@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("power", [False, True])
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(1))
 def test_a_cleaning_interrupted_anywhere(power: bool, seed: int) -> None:
     interrupted = 0
     for change in range(1, 400):

@@ -35,6 +35,7 @@ def in_batches(chunks: Sequence[Sequence[Pair]], compressions: Sequence[Compress
     return batches
 
 
+@pytest.mark.slow
 @given(st.lists(pairs, min_size=1, max_size=6), st.lists(st.sampled_from(list(Compression)), min_size=1, max_size=3))
 def test_the_newest_record_of_each_key_stays_as_it_was(
     chunks: list[list[Pair]], compressions: list[Compression]
@@ -51,12 +52,14 @@ def test_the_newest_record_of_each_key_stays_as_it_was(
         assert batch.max_timestamp == max(record.timestamp_ms for record in batch.records())
 
 
+@pytest.mark.slow
 @given(st.lists(pairs, min_size=1, max_size=6))
 def test_cleaning_twice_changes_nothing_more(chunks: list[list[Pair]]) -> None:
     once = clean(in_batches(chunks, [Compression.NONE, Compression.LZ4]))
     assert [bytes(batch.buffer) for batch in clean(once)] == [bytes(batch.buffer) for batch in once]
 
 
+@pytest.mark.slow
 @given(st.lists(pairs, min_size=1, max_size=8), st.integers(1, 4))
 def test_passes_with_a_small_map_end_where_one_with_a_large_map_does(chunks: list[list[Pair]], room: int) -> None:
     batches = in_batches(chunks, [Compression.NONE])

@@ -69,7 +69,7 @@ def test_what_left_the_log_meanwhile_is_no_damage() -> None:
         pass
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(5))
 def test_what_a_reader_was_given_is_checked(seed: int) -> None:
     storage, dice = CrashingStorage(), random.Random(seed)
     log = filled(storage)

@@ -75,6 +75,7 @@ def test_a_batch_is_found_among_many_aborted_transactions() -> None:
         assert transactions.is_aborted(stored) == any(offset in each for each in ranges)
 
 
+@pytest.mark.slow
 def test_a_batch_of_many_records_needs_little_memory_for_each(monkeypatch: pytest.MonkeyPatch) -> None:
     stored = [make([(b"%d" % (number % 1500), None if number % 7 else b"") for number in range(2000)])]
     expected = bytes(clean(stored)[0].buffer)

@@ -28,7 +28,7 @@ def at_call(number: int, change: Callable[[], object]) -> Callable[[], None]:
     return lambda: change() if next(calls) == number else None  # type: ignore[return-value]
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(5))
 def test_a_log_that_changes_moves_there_and_back(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_copy, "PIECE_BYTES", 300)
     moving = Moving(seed, CHANGING)

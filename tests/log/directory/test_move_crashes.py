@@ -16,6 +16,8 @@ from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededR
 
 from .moving import CHANGING, GROWING, SOURCE, TARGET, Moving, held, opened, started
 
+pytestmark = pytest.mark.slow
+
 LAST_WRITES = 60
 """The switch and everything after it is among so many writes at the end."""
 
@@ -43,17 +45,14 @@ def died(moving: Moving, power: bool) -> CrashingStorage:
     return moving.storage.crash(moving.storage.changes) if power else moving.storage.kill()
 
 
-@pytest.mark.slow
-@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("power", [False, True])
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(1))
 def test_no_record_is_lost_at_any_write_of_a_move(seed: int, power: bool) -> None:
     histories = interrupted(seed, GROWING if seed % 4 == 3 else CHANGING)
     assert {moving.check_start(died(moving, power), power_was_lost=power) for moving in histories} == {SOURCE, TARGET}
 
 
-@pytest.mark.quick_cases(seed=1)
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(1))
 def test_a_start_after_a_kill_may_lose_the_power_at_any_write(seed: int) -> None:
     for moving in interrupted(seed, GROWING, LAST_WRITES):
         storage = moving.storage.kill()
@@ -68,9 +67,8 @@ def test_a_start_after_a_kill_may_lose_the_power_at_any_write(seed: int) -> None
         moving.check_start(storage.crash(), power_was_lost=True)
 
 
-@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("dead", [SOURCE, TARGET], ids=["source", "target"])
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(1))
 def test_while_one_disk_is_dead_the_log_is_whole_or_offline(seed: int, dead: Path) -> None:
     served = set()
     for moving in interrupted(seed, GROWING, LAST_WRITES):
@@ -97,9 +95,8 @@ def test_while_one_disk_is_dead_the_log_is_whole_or_offline(seed: int, dead: Pat
     assert served == {False, True}
 
 
-@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("left", [SOURCE, TARGET], ids=["source", "target"])
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(1))
 def test_if_one_disk_is_gone_the_log_is_whole_or_reported_as_lost(seed: int, left: Path) -> None:
     for moving in interrupted(seed, GROWING, LAST_WRITES):
         storage = moving.storage.kill()

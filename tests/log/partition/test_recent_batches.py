@@ -4,6 +4,7 @@ import errno
 import random
 from contextlib import suppress
 
+import pytest
 from hypothesis import given, strategies as st
 from msgspec.structs import replace
 
@@ -20,6 +21,8 @@ from ottla.log.partition.recent_batches import (
 from tests.log.builders import PARTITION, TOPIC_ID, HandClock, batch, end_of, whole
 from tests.log.housekeeping import drive, inline, log_cleaner_of, manager_of
 from tests.simulation.crashing_storage import CrashingStorage
+
+pytestmark = pytest.mark.slow
 
 ALL = 1 << 30
 

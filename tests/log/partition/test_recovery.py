@@ -111,6 +111,7 @@ def is_whole_prefix(content: bytes, possible: list[bytes]) -> bool:
     return any(candidate.startswith(content) for candidate in possible)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_power_cut_at_every_change(seed: int) -> None:
     shorter = 0
@@ -126,8 +127,8 @@ def test_power_cut_at_every_change(seed: int) -> None:
     assert shorter > 3
 
 
-@pytest.mark.quick_cases(seed=1)
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1))
 def test_power_cut_while_rolling_and_truncating_segments(seed: int) -> None:
     """A torn segment may have another one behind it. After a power cut, both are cut off from the tear on."""
     shorter = 0
@@ -141,6 +142,7 @@ def test_power_cut_while_rolling_and_truncating_segments(seed: int) -> None:
     assert shorter > 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("anew", [False, True])
 def test_power_cut_while_truncating_synced_segments(anew: bool) -> None:
     """All records were durable, so no segment is torn, and the log opens as before, during or after the change."""
@@ -173,6 +175,7 @@ def contents(storage: CrashingStorage) -> dict[str, bytes]:
     return {n: storage.read_bytes(DIRECTORY / n) for n in storage.listdir(DIRECTORY) if n.endswith(".log")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("config", [ONE_SEGMENT, MANY_SEGMENTS])
 def test_kill_at_every_change_loses_nothing(config: LogConfig) -> None:
     for _, storage, workload in every_interruption(config, 1):
@@ -305,7 +308,7 @@ def test_a_bad_index_is_rebuilt(damage: bytes) -> None:
     assert storage.read_bytes(path) == good
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(5))
 def test_what_recovery_believes_is_durable_with_the_recovery_point(seed: int) -> None:
     storage = CrashingStorage(seed)
     storage.mkdir(DATA)

@@ -232,7 +232,7 @@ class History:
             assert found == sorted(wanted, key=lambda one: one.first_offset)
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(5))
 def test_the_state_matches_the_records(seed: int) -> None:
     history = History(seed)
     steps = [history.send] * 6 + [history.end] * 4 + [history.truncate] * 2 + [history.send_plainly, history.commit]

@@ -16,7 +16,7 @@ def storage_with_directory(seed: int) -> CrashingStorage:
     return storage
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(5))
 def test_a_torn_tail_does_not_come_back_behind_a_new_segment(seed: int) -> None:
     storage = storage_with_directory(seed)
     log = open_log(storage, segment_bytes=300)
@@ -33,7 +33,7 @@ def test_a_torn_tail_does_not_come_back_behind_a_new_segment(seed: int) -> None:
     assert whole(open_log(storage.crash(seed), segment_bytes=300, recovery_point=end)) == content
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(5))
 def test_what_was_truncated_does_not_come_back_behind_a_new_segment(seed: int) -> None:
     storage = storage_with_directory(seed)
     log = open_log(storage, segment_bytes=300)

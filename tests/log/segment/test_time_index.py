@@ -13,6 +13,8 @@ from ottla.log.segment.segment import Segment
 from tests.log.builders import DATA, DIRECTORY, NOW_MS, batch, open_log, whole
 from tests.simulation.crashing_storage import CrashingStorage
 
+pytestmark = pytest.mark.slow
+
 E0 = LeaderEpoch(0)
 
 

@@ -4,6 +4,8 @@ import pytest
 
 from ..fuzz import EAGER, live_through
 
+pytestmark = pytest.mark.slow
+
 SEEDS = 40
 QUICK_SEEDS = 6
 

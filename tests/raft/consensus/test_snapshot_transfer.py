@@ -29,6 +29,7 @@ from .snapshots import propose, snapshot_taken
 EAGER = replace(FAST, compaction=CompactionSettings(entries=30, kept=10))
 
 
+@pytest.mark.slow
 async def test_a_voter_that_was_away_for_too_long_comes_back_by_snapshot(tmp_path: Path) -> None:
     async with cluster(tmp_path) as nodes:
         for node in nodes:

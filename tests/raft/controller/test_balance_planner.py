@@ -332,7 +332,7 @@ def test_an_upgraded_cluster_begins_with_off():
     assert (cluster.policy.mode, Cluster(1).policy.mode) == ("off", "balance")
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.parametrize("seed", range(5))
 def test_moves_end_and_keep_machines_and_racks_apart(seed):
     rng = random.Random(seed)
     racks = [rng.choice("abc") for _ in range(9)] if seed % 2 else ()

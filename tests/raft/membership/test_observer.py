@@ -37,6 +37,8 @@ from ..cluster import CrashingStorage
 from ..consensus.snapshots import propose, snapshot_taken
 from .local_quorum import FAST, WAIT_S, Node, active, cluster, endpoints, until
 
+pytestmark = pytest.mark.slow
+
 EAGER = replace(FAST, compaction=CompactionSettings(entries=30, kept=10))
 VIEW = LeaderAndTerm(1, 3)
 

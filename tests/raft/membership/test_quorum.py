@@ -23,6 +23,8 @@ from ottla.raft.peers.handshake import HandshakeRefused, PeerIdentity, introduce
 from ..cluster import CrashingStorage
 from .local_quorum import FAST, WAIT_S, Node, active, cluster, endpoints, until
 
+pytestmark = pytest.mark.slow
+
 
 async def test_commits_survive_the_loss_of_the_leader_and_a_restart_from_the_log(tmp_path: Path) -> None:
     async with cluster(tmp_path) as nodes:

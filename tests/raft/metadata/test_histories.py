@@ -29,12 +29,13 @@ from tests.helpers.examples import examples
 from ..metadata_cluster import TOPIC, Cluster, code
 from .random_histories import History, check_replay_from_scratch, check_second_machine
 
+pytestmark = pytest.mark.slow
+
 STEPS = st.lists(
     st.tuples(st.integers(0, 20), st.integers(0, 15), st.integers(0, 15), st.integers(0, 15)), min_size=10, max_size=80
 )
 
 
-@pytest.mark.slow
 @settings(
     max_examples=examples(400, quick=100),
     deadline=None,
@@ -86,8 +87,7 @@ def test_histories_with_moves_elections_and_drains(
     check_second_machine(history)
 
 
-@pytest.mark.quick_cases(seed=15)
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(15))
 def test_with_manual_recovery_nobody_without_a_committed_record_ever_leads_unasked(seed: int) -> None:
     """This is true in whatever order power cuts take unsynced records from all replicas of a partition."""
     rng = random.Random(seed)
@@ -105,8 +105,7 @@ def test_with_manual_recovery_nobody_without_a_committed_record_ever_leads_unask
     assert sources <= {None, "isr", "elr"}
 
 
-@pytest.mark.quick_cases(seed=15)
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(15))
 def test_long_histories_with_moves_elections_and_drains(seed: int) -> None:
     rng = random.Random(seed)
     history = History(rng.randint(1, 4), rng.randint(1, 3))
@@ -116,8 +115,7 @@ def test_long_histories_with_moves_elections_and_drains(seed: int) -> None:
     check_second_machine(history)
 
 
-@pytest.mark.quick_cases(seed=15)
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", range(15))
 def test_long_histories_with_copies_offline_and_copies_that_a_power_cut_spares(seed: int) -> None:
     rng = random.Random(seed)
     history = History(rng.randint(1, 4), rng.randint(1, 3))

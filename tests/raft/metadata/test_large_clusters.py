@@ -57,6 +57,7 @@ def test_a_batch_of_isr_changes_has_the_effect_of_single_commands() -> None:
     assert 0 < sum(map(len, refused.values())) < len(changes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("grows", [False, True], ids=["a new topic", "more partitions"])
 def test_a_large_placement_is_computed_once_and_equals_that_of_the_decision(grows: bool) -> None:
     ahead, plain = newest(20), newest(20)

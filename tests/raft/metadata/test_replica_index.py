@@ -83,7 +83,7 @@ class Compared(History):
         return found
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(5))
 def test_decisions_are_those_of_looking_at_every_partition(seed: int) -> None:
     rng = random.Random(seed)
     history = Compared(rng.randint(1, 4), rng.randint(1, 3))

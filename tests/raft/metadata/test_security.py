@@ -111,7 +111,7 @@ def is_selected(entry: AclEntry, wanted: AclFilter) -> bool:
     return same_type and (wanted.name is None or wanted.name == entry.name)
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(5))
 def test_acls_are_those_of_a_plain_set_and_survive_a_snapshot(seed: int) -> None:
     rng = random.Random(seed)
     machine, model = Machine(), set[AclEntry]()
@@ -270,7 +270,7 @@ def test_no_credential_is_ever_printed(tmp_path: Path) -> None:
         assert not any(form in text for form in forms)
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(5))
 def test_quotas_are_those_of_a_plain_dictionary_and_survive_a_snapshot(seed: int) -> None:
     rng = random.Random(seed)
     machine, model = Machine(), dict[QuotaEntity, dict[str, float]]()

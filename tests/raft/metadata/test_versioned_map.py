@@ -1,8 +1,11 @@
 """A VersionedMap behaves as a dictionary that is copied for each change, but costs only what changes."""
 
+import pytest
 from hypothesis import given, strategies as st
 
 from ottla.raft.metadata.versioned_map import VERSIONS_KEPT, changed_keys, updated
+
+pytestmark = pytest.mark.slow
 
 KEYS = st.integers(0, 60)
 CHANGES = st.dictionaries(KEYS, st.none() | st.builds(object), max_size=12)

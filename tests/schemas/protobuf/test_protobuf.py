@@ -56,6 +56,7 @@ EVERYTHING = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", EVERYTHING)
 def test_a_descriptor_and_its_text_are_the_same_schema(text: str) -> None:
     written = stored(SchemaText(text))
@@ -88,6 +89,7 @@ ITEM = "message Item { int64 id = 1; }"
 BOTH = "oneof x { int32 a = 1; int32 b = 2; }"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("new", "old", "places"),
     [

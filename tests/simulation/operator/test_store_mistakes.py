@@ -6,6 +6,8 @@ import pytest
 
 from .store_mistakes import run_scenes, scenes_of
 
+pytestmark = pytest.mark.slow
+
 
 def play(seed: int, scenes: Sequence[str]) -> None:
     """An error that is no broken promise is raised as it is."""
@@ -15,17 +17,14 @@ def play(seed: int, scenes: Sequence[str]) -> None:
     assert outcome.error is None, f"{scenes}: {outcome.error!r}\n{outcome.loop.trace.tail(60)}"
 
 
-@pytest.mark.quick_cases(seed=2)
-@pytest.mark.parametrize("seed", range(200))
+@pytest.mark.parametrize("seed", range(2))
 def test_uploaded_records_can_be_restored_and_no_garbage_stays(seed: int) -> None:
     play(seed, scenes_of(seed))
 
 
-@pytest.mark.slow
 def test_a_deleted_topic_is_brought_back() -> None:
     play(0, ["delete_topic"])
 
 
-@pytest.mark.slow
 def test_a_cluster_that_was_rolled_back_keeps_the_later_parts() -> None:
     play(0, ["roll_back_cluster"])

@@ -15,6 +15,8 @@ from .planted import BUGS
 from .run import Total
 from .story import run_seed
 
+pytestmark = pytest.mark.slow
+
 SEEDS = 50
 SEEDS_PER_TEST = 10
 QUICK_SEEDS = (0, 1, 4, 7, 13, 26)
@@ -42,7 +44,6 @@ def test_what_raft_promises_holds_at_every_step(seeds: Sequence[int]) -> None:
     assert total.mechanisms["snapshot installed"] + total.mechanisms["truncated on conflict"] > 0
 
 
-@pytest.mark.slow
 @pytest.mark.quick_cases(seeds=1)
 @pytest.mark.parametrize("seeds", [MOVING_SEEDS, *(range(first, first + 10) for first in range(0, SEEDS, 10))], ids=str)
 def test_voters_may_change_move_and_be_lost_meanwhile(seeds: Sequence[int]) -> None:
@@ -51,7 +52,6 @@ def test_voters_may_change_move_and_be_lost_meanwhile(seeds: Sequence[int]) -> N
         assert verdict.error is None, f"seed {seed}: {verdict.error}\n{verdict.lines}"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name, bug in BUGS.items() if bug.changing])
 def test_a_planted_bug_is_found_where_voters_change(name: str) -> None:
     seed = BUGS[name].caught_by
@@ -61,7 +61,6 @@ def test_a_planted_bug_is_found_where_voters_change(name: str) -> None:
     assert str(verdict.error).startswith("Violation"), verdict.error
 
 
-@pytest.mark.slow
 def test_one_seed_is_one_history_in_every_process_and_under_every_hash_seed() -> None:
     here = run_seed(4, 2.0)
     command = [sys.executable, "-m", "tests.simulation.quorum.run", "--seeds", "4", "--time", "2"]
@@ -81,7 +80,6 @@ def test_a_planted_bug_is_found_where_it_was_found_before(name: str) -> None:
     assert verdict.error.startswith("Violation"), verdict.error
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "changing"), [(1, False), (4, False), (0, True), (10, True)])
 def test_reads_at_a_read_index_are_linearizable(seed: int, changing: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(MetadataQuorum, "read_barrier", MetadataQuorum.read_index)

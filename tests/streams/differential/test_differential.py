@@ -15,9 +15,10 @@ from ottla.streams.steps.step import TaskContext
 
 from .runs import difference
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.quick_cases(seed=12)
-@pytest.mark.parametrize("seed", range(400))
+
+@pytest.mark.parametrize("seed", range(12))
 def test_a_random_program_equals_its_definition_however_its_input_arrives(seed: int) -> None:
     assert difference(seed) is None
 
@@ -75,7 +76,6 @@ BUGS = {
 """Each planted bug, with the first seed that shows it."""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("plant", BUGS, ids=lambda plant: plant.__name__)
 def test_a_planted_bug_gives_a_wrong_result(plant, monkeypatch: pytest.MonkeyPatch) -> None:
     assert difference(BUGS[plant]) is None

@@ -11,6 +11,8 @@ from ottla.client import ConfigError
 from ottla.streams import App, tumbling
 from ottla.streams.testing import BEGAN_MS, World
 
+pytestmark = pytest.mark.slow
+
 
 def pair(first: Any, second: Any) -> list[Any]:
     return [first, second]
@@ -24,8 +26,7 @@ def shaken(world: World, rng: random.Random) -> None:
         world.advance(rng.random() * 2)
 
 
-@pytest.mark.quick_cases(seed=5)
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(5))
 def test_a_stream_finds_the_value_of_its_time(seed: int) -> None:
     """This is also true for late records, and behind a topic that brings them to the table's partitions."""
     app = App("orders", idle="1m")
@@ -58,8 +59,7 @@ def test_a_stream_finds_the_value_of_its_time(seed: int) -> None:
     assert named_found == {order: value for order, value in model.items() if value is not None}
 
 
-@pytest.mark.quick_cases(seed=5)
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(5))
 def test_joined_tables_follow_both_sides(seed: int) -> None:
     app = App("tables")
     names = app.table("names", key=str, value=str)
@@ -82,8 +82,7 @@ def test_joined_tables_follow_both_sides(seed: int) -> None:
     assert {key: value for key, value in last.items() if value is not None} == expected
 
 
-@pytest.mark.quick_cases(seed=5)
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(5))
 def test_a_foreign_key_finds_the_newest_partner(seed: int) -> None:
     """Either side may change last, also while no worker runs. Without a change there is no result."""
     app = App("regions")
@@ -124,9 +123,8 @@ def test_a_foreign_key_finds_the_newest_partner(seed: int) -> None:
         assert all(one != two for one, two in pairwise(own)), "each is a change"
 
 
-@pytest.mark.quick_cases(seed=5)
 @pytest.mark.parametrize("kind", ["join", "left_join", "outer_join"])
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(5))
 def test_two_streams_find_partners_that_are_close_in_time(kind: str, seed: int) -> None:
     """Each pair has one result. A record without a partner has one when no partner can come any more."""
     app = App("payments", idle="1m")

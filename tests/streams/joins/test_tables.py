@@ -23,8 +23,8 @@ def present(changes):
     return {key: value for key, value in dict(changes).items() if value is not None}
 
 
-@pytest.mark.quick_cases(seed=2)
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(2))
 def test_derived_tables_equal_a_computation_over_the_present_values(seed):
     app = App("test")
     numbers = app.table("in", key=str, value=int)

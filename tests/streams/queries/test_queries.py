@@ -27,6 +27,8 @@ from tests.client.time_limit import limited
 from tests.helpers.polling import until
 from tests.streams.queries.serving import until_registered, working
 
+pytestmark = pytest.mark.slow
+
 
 def spec_of(key: Any) -> StoreSpec:
     return App("a").store("s", key=key, value=int).spec

@@ -17,6 +17,8 @@ from tests.helpers.polling import until
 
 from .serving import until_registered, working
 
+pytestmark = pytest.mark.slow
+
 T = 28_333_333 * 60_000
 MINUTE = 60_000
 

@@ -17,6 +17,8 @@ from tests.client.time_limit import limited
 from tests.streams.queries.serving import until_registered
 from tests.streams.runtime.stopping import stopped
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[LocalCluster]:

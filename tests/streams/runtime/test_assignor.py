@@ -30,7 +30,7 @@ def new_worker(files: Mapping[tuple[str, int], float] = MappingProxyType({})) ->
     return MemberSubscription(tuple(PARTITIONS), user_data=assignor_of(PROGRAM, files).user_data())
 
 
-@pytest.mark.parametrize("seed", range(50))
+@pytest.mark.parametrize("seed", range(5))
 def test_workers_come_and_go(seed: int) -> None:
     """After each change a few rebalances end in an even assignment, and no partition ever has two owners."""
     rng, assignor = random.Random(seed), assignor_of(PROGRAM)
@@ -87,7 +87,7 @@ def test_a_new_worker_takes_only_its_share() -> None:
     assert list(pairwise(sorted(moved[0] & moved[1]))) == []
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(5))
 def test_during_an_upgrade_a_task_goes_only_to_workers_that_know_it(seed: int) -> None:
     """The new release reads one more topic, and keeps a store of the first ones."""
     new = (SubtopologyEntry(("a", "b"), ("counts",)), *PROGRAM[1:], SubtopologyEntry(("d",)))

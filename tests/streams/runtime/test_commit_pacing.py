@@ -125,6 +125,7 @@ async def test_an_early_commit_leaves_a_record_that_arrives_meanwhile_to_the_nex
         assert [offsets["lines", 0] for offsets in worker.commits] == [1, 2]
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_a_sender_that_waits_for_each_result_seldom_waits_for_a_linger() -> None:
     async with idle_worker(word_count()) as worker:
@@ -139,6 +140,7 @@ async def test_a_sender_that_waits_for_each_result_seldom_waits_for_a_linger() -
         assert sum(latencies_s[-100:]) < 10 * LINGER_S
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("application", [copy, word_count])
 @pytest.mark.parametrize("per_s", [15, 50])
 @in_virtual_time
@@ -214,6 +216,7 @@ async def test_without_transactions_only_outputs_after_a_pause_are_flushed() -> 
     assert flushed_after == [1, 11]
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_the_work_of_many_tasks_grows_with_their_number(monkeypatch) -> None:
     partitions, calls = 100, []

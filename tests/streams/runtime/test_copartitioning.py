@@ -19,6 +19,8 @@ from tests.client.time_limit import limited
 
 from .stopping import stopped
 
+pytestmark = pytest.mark.slow
+
 KEYS = [f"c{number}" for number in range(60)]
 
 
@@ -118,7 +120,6 @@ def test_one_key_in_two_partitions_of_a_store_is_reported(caplog: pytest.LogCapt
     assert "orders has the same key in several partitions" in caplog.text
 
 
-@pytest.mark.slow
 @limited
 async def test_the_remedy_in_the_log_joins_a_table_that_librdkafka_has_written(
     tmp_path: Path, caplog: pytest.LogCaptureFixture

@@ -16,6 +16,8 @@ from tests.client.time_limit import limited
 
 from .stopping import stopped
 
+pytestmark = pytest.mark.slow
+
 LAG_MS = 60_000
 
 
@@ -27,7 +29,6 @@ def meters() -> App:
     return app
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_expired", [False, True])
 @limited
 async def test_windows_close_although_another_worker_has_the_empty_partition(

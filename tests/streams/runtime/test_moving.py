@@ -270,6 +270,7 @@ def partitions(entries: Sequence[WorkerEntry]) -> dict[str, set[int]]:
     return {entry.worker: {task.partition for task in entry.tasks} for entry in entries}
 
 
+@pytest.mark.slow
 @limited
 async def test_a_worker_that_starts_again_gets_its_large_tasks_back(
     servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -21,6 +21,8 @@ from ottla.streams.state.store import EntryChange
 from tests.client.time_limit import limited
 from tests.streams.runtime.stopping import stopped
 
+pytestmark = pytest.mark.slow
+
 COUNT = 2_000
 
 
@@ -48,7 +50,6 @@ async def until_all(client: ottla.Client, topic: str, count: int) -> list[int]:
     return found
 
 
-@pytest.mark.slow
 @limited
 async def test_workers_share_the_partitions_and_lose_nothing(servers: LocalCluster) -> None:
     app = App("shared")
@@ -120,7 +121,6 @@ async def test_a_missing_topic_is_named(servers: LocalCluster) -> None:
         await app.serve(",".join(servers))
 
 
-@pytest.mark.slow
 @limited
 async def test_counts_are_exact_though_nodes_and_workers_die(servers: LocalCluster, tmp_path: Path) -> None:
     app = App("exact")
@@ -148,6 +148,7 @@ async def test_counts_are_exact_though_nodes_and_workers_die(servers: LocalClust
     assert stored == expected, "each count is there once"
 
 
+@pytest.mark.smoke
 @limited
 async def test_a_worker_that_starts_again_has_its_stores(
     servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -181,7 +182,6 @@ async def test_a_worker_that_starts_again_has_its_stores(
     assert missing == [0] * 12, "the files have everything up to the ends of the changelogs"
 
 
-@pytest.mark.slow
 @limited
 async def test_a_standby_continues_without_reading_everything(
     servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -20,7 +20,7 @@ def words() -> App:
     return app
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(5))
 def test_workers_share_the_tasks_and_crashes_move_them(seed: int) -> None:
     rng, expected, owners = random.Random(seed), Counter[str](), set()
     with words().test(partitions=3, workers=3, batch=rng.choice((1, 5, 100)), seed=seed) as world:

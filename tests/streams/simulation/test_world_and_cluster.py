@@ -16,6 +16,8 @@ from ottla.streams.tools.dead_letters import retry, waiting_dead_letters
 from tests.client.time_limit import limited
 from tests.streams.runtime.stopping import stopped
 
+pytestmark = pytest.mark.slow
+
 HOUR_MS = 3_600_000
 BASE_MS = time.time_ns() // 1_000_000 // HOUR_MS * HOUR_MS - 5 * HOUR_MS
 FAR_MS = BASE_MS + 100 * HOUR_MS

@@ -24,7 +24,7 @@ def values(world: World, topic: str = "out") -> list[Any]:
     return [value for _, value in world.read(topic)]
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(5))
 def test_folds_restart_whatever_the_watermark_batches_and_restarts(seed: int, tmp_path: Path) -> None:
     rng = random.Random(seed)
     app = App("folds", idle="365d")

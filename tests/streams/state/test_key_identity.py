@@ -27,6 +27,7 @@ def shown(record):
     return [f"{record.key!r} {record.value}"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "keys"), KEYS)
 @pytest.mark.parametrize("window", WINDOWS)
 @pytest.mark.parametrize("every", [None, "5s"])

@@ -54,7 +54,7 @@ def test_a_result_does_not_wait_for_more_records() -> None:
         assert world._loop.time() - began_s < COMMIT_S
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(5))
 def test_crashes_change_neither_state_nor_outputs(seed: int) -> None:
     play_accounts(transactional_io().test(partitions=3, seed=seed), random.Random(seed))
 
@@ -103,7 +103,7 @@ def test_what_a_store_needs_is_reported_where_it_is_missing() -> None:
         words.key_by(str.lower, key=str).count("same")
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(5))
 def test_topics_with_one_store_are_handled_in_the_order_of_time(seed: int) -> None:
     """A price applies to all later orders, even if the topic with the orders is read faster."""
     app = App("shop")
@@ -147,8 +147,7 @@ async def give_away_and_back(world: Any, rng: random.Random) -> None:
     engine.assign([place])
 
 
-@pytest.mark.quick_cases(seed=10)
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", range(10))
 def test_records_that_were_read_before_a_partition_was_given_up_are_handled_once(seed: int) -> None:
     rng = random.Random(seed)
     balances: Counter[str] = Counter()

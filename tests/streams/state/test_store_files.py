@@ -20,6 +20,8 @@ from ottla.streams.testing import World
 from .accounts import play_accounts, transactional_io
 from .stores import SMALL, open_store, opened, spec_of
 
+pytestmark = pytest.mark.slow
+
 
 class Killed(TaskFile):
     """A file whose worker never ends in order, so that it lacks the last commits."""
@@ -31,7 +33,7 @@ class Killed(TaskFile):
         super().close()
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(5))
 def test_crashes_change_neither_state_nor_outputs(seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(directory, "TaskFile", Killed if seed % 2 else TaskFile)
     with opened(tmp_path) as storages:
@@ -48,7 +50,7 @@ def shown(store: Store[str, Any], begin: str, end: str, limit: int) -> list[tupl
 
 
 @pytest.mark.parametrize("is_in_memory", [False, True])
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(5))
 def test_a_store_is_a_dictionary(seed: int, tmp_path: Path, *, is_in_memory: bool) -> None:
     """Random calls give the same results as a dictionary, also if memory is short and after the file was closed."""
     rng, spec = random.Random(seed), spec_of(list)

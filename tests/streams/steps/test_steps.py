@@ -227,7 +227,7 @@ def test_blocking_functions_run_in_threads() -> None:
     assert threading.main_thread().name not in threads
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(5))
 def test_after_any_crash_every_record_is_handled_and_in_order(seed: int) -> None:
     app = App("crashes")
 

@@ -21,6 +21,8 @@ from ottla.streams.tools.dead_letters import retry, waiting_dead_letters
 from tests.client.time_limit import limited
 from tests.streams.runtime.stopping import stopped
 
+pytestmark = pytest.mark.slow
+
 MOVED = next(key for key in "abcdefghij" if [ottla.partition_for_key(key.encode(), n) for n in (2, 3)] == [0, 1])
 """A key that moves to another of the old partitions if a topic grows from 2 to 3."""
 
@@ -257,7 +259,6 @@ async def test_the_stores_of_all_kinds_of_steps_pass_the_checks(servers: LocalCl
     assert {name for name, row in stores.items() if row.advice.endswith(": 0.")} == {"seen", "pairs-right-pending"}
 
 
-@pytest.mark.slow
 @limited
 async def test_missing_permissions_are_foreseen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (secret := tmp_path / "cluster.key").write_text("0123456789abcdef" * 2)

@@ -14,6 +14,8 @@ from ottla.streams import App, StepFailed, tumbling
 from ottla.streams.tools.dead_letters import retry, waiting_dead_letters
 from tests.client.time_limit import limited
 
+pytestmark = pytest.mark.slow
+
 BASE_MS = 1_700_000_000_000
 
 
@@ -226,7 +228,6 @@ async def test_a_retry_refuses_a_step_before_it_runs_any(servers, tmp_path, chan
     assert effects == [Order(5)]
 
 
-@pytest.mark.slow
 @limited
 async def test_a_retried_result_of_another_application_keeps_its_window(servers, tmp_path):
     def program(is_fixed: bool) -> App:

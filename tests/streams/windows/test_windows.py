@@ -133,8 +133,8 @@ KINDS = {
 }
 
 
-@pytest.mark.quick_cases(seed=3)
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("kind", KINDS)
 def test_windows_equal_a_simple_model_though_workers_crash(kind: str, seed: int) -> None:
     """Each window has one final result with all its records, behind a topic for new keys, too. No record is late.

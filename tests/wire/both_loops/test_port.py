@@ -333,6 +333,7 @@ async def test_each_connection_is_counted_until_its_end(loaded: LoadedCertificat
         await until(lambda: counts == [(1, tls), (-1, tls)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tls", [False, True])
 async def test_without_files_only_a_few_connections_wait_for_their_proof(loaded: LoadedCertificate, tls: bool) -> None:
     counts, nodes, limits = [], [], PortLimits()

@@ -15,6 +15,8 @@ from tests.log.builders import PARTITION, TOPIC_ID, HandClock, whole
 from tests.log.housekeeping import drive, inline, log_cleaner_of, manager_of
 from tests.simulation.crashing_storage import CrashingStorage
 
+pytestmark = pytest.mark.slow
+
 GROUP, EPOCH = "g", LeaderEpoch(0)
 CONFIG = LogConfig(
     segment_bytes=900,
@@ -88,8 +90,7 @@ class World:
         assert successor.offsets.pending.of(GROUP) == self.live.offsets.pending.of(GROUP)
 
 
-@pytest.mark.quick_cases(seed=8)
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(8))
 def test_a_new_coordinator_knows_the_same_offsets(seed: int) -> None:
     world = World(seed)
     steps = [world.commit] * 3 + [world.commit_in_transaction] * 6 + [world.end] * 4

@@ -33,6 +33,8 @@ from tests.helpers.polling import until
 from .coordinating import GROUP as BILLING, TOPIC, Coordinating, here
 from .worlds import GROUP, Reader, World, topic_id
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["here"]
 
 

@@ -2,6 +2,8 @@
 
 from typing import Any
 
+import pytest
+
 from ottla.client import connect
 from ottla.client.testing import cluster
 from ottla.protocol.committed_offsets import (
@@ -15,6 +17,8 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import FindCoordinatorRequest
 from ottla.protocol.transactions import EndTransactionRequest, InitTransactionsRequest
 from tests.helpers.polling import until
+
+pytestmark = pytest.mark.slow
 
 STARTING = (ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.NOT_COORDINATOR)
 

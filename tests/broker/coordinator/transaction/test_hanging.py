@@ -20,6 +20,8 @@ from tests.broker.transaction_markers import wait_for_markers
 from tests.helpers.first_level import founding_at_the_first_level
 from tests.helpers.inside_node import OneNode, append, one_node
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def one() -> Iterator[OneNode]:

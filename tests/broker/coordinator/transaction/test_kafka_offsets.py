@@ -15,6 +15,8 @@ from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from tests.broker.transaction_markers import wait_for_markers
 
+pytestmark = pytest.mark.slow
+
 COUNT = 6
 AT_ONCE = 2
 WAIT_S = 60
@@ -262,7 +264,6 @@ def test_a_member_that_was_put_out_commits_nothing(
     assert written(three, name) == numbered(0, 1, 2, 3)
 
 
-@pytest.mark.slow
 def test_records_and_offsets_stay_together_while_nodes_die(three: LocalCluster, name: str) -> None:
     """Each node in turn dies with an open transaction: one coordinates the group, one the transaction."""
     servers = ",".join(three.kafka_servers)

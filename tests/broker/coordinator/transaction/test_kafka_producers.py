@@ -14,6 +14,8 @@ from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from tests.broker.transaction_markers import wait_for_markers
 
+pytestmark = pytest.mark.slow
+
 TOPIC = "t"
 PARTITIONS = 3
 
@@ -144,7 +146,6 @@ def test_transactions_of_a_kafka_client(three: LocalCluster, make: Callable[[str
     successor.close()
 
 
-@pytest.mark.slow
 def test_transactions_stay_whole_while_nodes_die(three: LocalCluster) -> None:
     """Each node in turn dies with an open transaction, and returns: coordinators and leaders change every time."""
     producer = Confluent(",".join(three.kafka_servers), "bills")

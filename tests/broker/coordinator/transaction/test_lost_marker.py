@@ -5,6 +5,8 @@ import pytest
 from ottla.client import sync
 from ottla.client.testing import cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("is_remembered", [True, False])
 def test_readers_continue_after_an_unclean_election_lost_a_marker(is_remembered: bool) -> None:

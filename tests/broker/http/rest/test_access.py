@@ -16,6 +16,8 @@ from ottla.client import sync
 from ottla.client.errors import AuthenticationFailed
 from ottla.client.testing import LocalCluster, cluster
 
+pytestmark = pytest.mark.slow
+
 
 class Rest:
     """Sends requests to the first node. ``login`` is a user with its password, or a token."""

@@ -14,6 +14,8 @@ from ottla.client.testing import LocalCluster, cluster
 
 from .requests import ask, refused
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[LocalCluster]:

@@ -12,6 +12,8 @@ from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from tests.broker.kafka_client import connected
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[LocalCluster]:

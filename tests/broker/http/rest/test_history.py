@@ -11,6 +11,8 @@ from tests.connect.workers.running import until_answered
 
 from .requests import ask, refused
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[LocalCluster]:

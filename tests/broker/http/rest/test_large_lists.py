@@ -13,6 +13,8 @@ from ottla.broker.http.rest.topics import list_topics
 from ottla.broker.metrics.kafka_names import encode_labels
 from tests.helpers.calls import counted_calls, counted_lines
 
+pytestmark = pytest.mark.slow
+
 NAMES = [f"t{number:05}" for number in range(8_000)]
 OFFLINE = SimpleNamespace(leader=None, under_replicated=True, replicas=(1,))
 IMAGE: Any = SimpleNamespace(

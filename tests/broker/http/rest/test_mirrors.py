@@ -18,6 +18,8 @@ from ottla.client.testing import cluster
 from ottla.protocol.mirror_state import Notice, PartitionStatus, TopicStatus, encode_state
 from tests.mirror.states import behind, running, store
 
+pytestmark = pytest.mark.slow
+
 Get = Callable[[str, str], tuple[int, Any]]
 
 

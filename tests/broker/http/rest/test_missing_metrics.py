@@ -4,8 +4,12 @@ import json
 import urllib.request
 from typing import Any
 
+import pytest
+
 from ottla.client.testing import LocalCluster, cluster
 from tests.helpers.first_level import founding_at_the_first_level
+
+pytestmark = pytest.mark.slow
 
 
 def unanswered(servers: LocalCluster, path: str) -> Any:

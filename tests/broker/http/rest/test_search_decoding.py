@@ -17,6 +17,8 @@ from ottla.client.testing import LocalCluster, cluster
 
 from .requests import ask
 
+pytestmark = pytest.mark.slow
+
 FIELDS = [{"name": "id", "type": "long"}, {"name": "city", "type": "string"}]
 SCHEMAS = {
     "avro-value": ("AVRO", json.dumps({"type": "record", "name": "Order", "fields": FIELDS})),

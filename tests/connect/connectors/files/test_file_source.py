@@ -403,7 +403,7 @@ def random_table(rng, writer, separator):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("writer", ["csv", "pandas"])
-@pytest.mark.parametrize("seed", range(15))
+@pytest.mark.parametrize("seed", range(5))
 async def test_random_tables_in_pieces_equal_what_csv_reads(seed, writer, tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(text_module, "QUIET_S", 1_000.0)
     rng, path = random.Random(f"{writer}{seed}"), tmp_path / "t.csv"

@@ -14,7 +14,7 @@ from tests.helpers.polling import until
 
 __all__ = ["server"]  # fixtures
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 @pytest.fixture(scope="module")

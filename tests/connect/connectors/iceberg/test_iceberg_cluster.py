@@ -19,6 +19,8 @@ from tests.connect.tasks.harness import client, name, running, servers  # noqa: 
 from tests.helpers.ports import free_ports
 from tests.log.remote import servers as stores
 
+pytestmark = pytest.mark.slow
+
 # ruff: noqa: F811
 
 
@@ -57,7 +59,6 @@ class Order:
     tags: dict[str, int]
 
 
-@pytest.mark.slow
 @limited
 async def test_keys_and_values_with_schemas(lake, client, name):
     topic = f"{name}.orders"
@@ -126,7 +127,6 @@ async def test_a_store_that_fails_holds_the_sink_and_loses_nothing(lake):
     assert lake.ids() == [1]
 
 
-@pytest.mark.slow
 def test_only_a_running_sink_imports_the_libraries():
     program = """
 import sys, ottla.broker.main, ottla.cli.app

@@ -14,6 +14,8 @@ from ottla.connect.connectors.iceberg import catalog, expiry, maintenance
 from ottla.connect.connectors.iceberg.expiry import DAY_S
 from tests.connect.lake import captured, lake  # noqa: F401
 
+pytestmark = pytest.mark.slow
+
 # ruff: noqa: F811
 
 
@@ -194,7 +196,6 @@ async def test_a_preview_needs_no_tables_in_the_database_of_the_catalog(lake):
     assert not database.read_bytes()
 
 
-@pytest.mark.slow
 async def test_a_table_that_each_commit_replaces_keeps_few_copies(lake, monkeypatch, caplog):
     monkeypatch.setattr(expiry, "HISTORY_BYTES_MIN", 0)
     sink, paths = lake.sink(keys=["id"]), []

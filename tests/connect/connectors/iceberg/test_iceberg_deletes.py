@@ -14,6 +14,8 @@ from ottla.connect.connectors.iceberg.position_deletes import PositionDeletes
 from ottla.connect.typed_sink import BadRecords
 from tests.connect.lake import captured, lake  # noqa: F401
 
+pytestmark = pytest.mark.slow
+
 # ruff: noqa: F811
 
 

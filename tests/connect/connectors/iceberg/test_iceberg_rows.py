@@ -18,6 +18,8 @@ from ottla.connect.tasks.transforms import chain
 from ottla.connect.typed_sink import BadRecords
 from tests.connect.lake import as_bytes, captured, lake  # noqa: F401
 
+pytestmark = pytest.mark.slow
+
 # ruff: noqa: F811
 PLAIN = captured({"id": "integer", "v": "text"})
 A_UUID = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"
@@ -96,8 +98,7 @@ async def test_a_tombstone_deletes_a_key_of_any_type(lake, key):
     assert lake.rows("bytea") == []
 
 
-@pytest.mark.quick_cases(seed=2)
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(2))
 async def test_random_changes_equal_a_dictionary(lake, monkeypatch, seed):
     monkeypatch.setattr(data_files, "UPSERTED_BYTES", 500)
     chance, expected = random.Random(seed), {}
@@ -308,7 +309,6 @@ async def test_types_that_iceberg_lacks_and_a_growing_scale(lake, caplog):
     assert "nanoseconds" in caplog.text
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("items", [[{"a": 1}, None], [[{"unit-price": 1}], None, []]])
 async def test_lists_of_objects_keep_nulls_and_fields_when_written_and_rewritten(lake, items):
     sink = lake.sink(keys=["id"])
@@ -317,7 +317,6 @@ async def test_lists_of_objects_keep_nulls_and_fields_when_written_and_rewritten
     assert lake.rows("id", "items") == [(1, items), (2, []), (3, None)]
 
 
-@pytest.mark.slow
 async def test_a_missing_map_of_objects_stays_null(lake):
     lake.catalog.create_namespace("default")
     prices = pa.map_(pa.string(), pa.struct({"a": pa.int64()}))

@@ -21,6 +21,8 @@ from ottla.connect.connectors.iceberg import expiry, locations, sink as sink_mod
 from ottla.connect.connectors.iceberg.expiry import DAY_S
 from tests.connect.lake import captured, lake  # noqa: F401
 
+pytestmark = pytest.mark.slow
+
 # ruff: noqa: F811
 
 

@@ -18,6 +18,8 @@ from ottla.connect.tasks.offset_store import ClusterOffsetStore, change_position
 from tests.connect.connectors.kafka.foreign_cluster import confluent
 from tests.helpers.polling import until, while_running
 
+pytestmark = pytest.mark.slow
+
 SOURCE, CUTOVER = (f"ottla.connect.connectors.kafka.{name}" for name in ("source", "cutover"))
 COMPACTED = {"cleanup.policy": "compact"}
 

@@ -27,12 +27,13 @@ pytest.importorskip("obstore", reason="obstore is not installed")
 
 from ottla.connect.connectors.objects import ObjectSink
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["endpoint", "settings", "store"]  # fixtures
 
 DAY_MS = 86_400_000
 
 
-@pytest.mark.slow
 @limited
 async def test_a_killed_sink_writes_each_record_once(store: Any, settings: dict[str, Any]) -> None:
     async def read() -> dict[str, list[bytes]]:

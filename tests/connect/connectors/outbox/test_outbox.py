@@ -30,6 +30,8 @@ from tests.connect.tasks.harness import client, drain, name, register, running, 
 from tests.connect.workers.running import until_answered, workers
 from tests.helpers.polling import until
 
+pytestmark = pytest.mark.slow
+
 # ruff: noqa: F811
 
 POSTGRES = pytest.param("postgresql", marks=pytest.mark.real_system)
@@ -437,7 +439,6 @@ async def test_it_continues_after_its_connection_was_ended_and_after_a_crash_of_
     assert await values(client, name) == numbered(3)
 
 
-@pytest.mark.slow
 @on_sqlite
 @limited
 async def test_rows_stay_and_the_lag_grows_while_the_cluster_is_down(shop, name):
@@ -488,7 +489,6 @@ async def test_a_row_that_the_sdk_has_not_written_stops_the_relay_or_is_a_dead_l
     assert b"headers is invalid" in dict(dead[2].headers)[f"{PREFIX}exception.message"]
 
 
-@pytest.mark.slow
 @on_sqlite
 @limited
 async def test_rows_stay_while_their_topic_cannot_be_created(shop, name, caplog):
@@ -502,7 +502,6 @@ async def test_rows_stay_while_their_topic_cannot_be_created(shop, name, caplog)
         assert await values(client, name) == [b"0"]
 
 
-@pytest.mark.slow
 @on_sqlite
 @limited
 async def test_rows_stay_while_the_relay_may_not_write_their_topic(shop, name, caplog, tmp_path):
@@ -525,7 +524,6 @@ async def test_rows_stay_while_the_relay_may_not_write_their_topic(shop, name, c
             assert await values(admin, name) == [b"0"]
 
 
-@pytest.mark.slow
 @both
 @limited
 async def test_a_backlog_of_large_rows_needs_bounded_memory(shop, monkeypatch):
@@ -586,7 +584,6 @@ async def test_it_works_behind_a_transaction_pooler(client, shop, name):
     assert await values(client, name) == numbered(10)
 
 
-@pytest.mark.slow
 @on_sqlite
 async def test_a_worker_runs_it_also_if_its_first_record_is_too_large(servers, client, shop, name, tmp_path):
     shop.send(bytes(2 << 20), b"0")

@@ -37,6 +37,8 @@ from tests.connect.connectors.parquet.archives import (
 )
 from tests.connect.tasks.harness import client, dead, drain, name, recreate, running, servers
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["client", "name", "servers"]  # fixtures
 
 

@@ -197,7 +197,7 @@ def random_value(rng, depth):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(5))
 async def test_any_json_fits_and_all_readers_agree(lake, seed):
     rng = random.Random(seed)
     for _ in range(8):

@@ -23,6 +23,8 @@ from tests.connect.tasks.harness import client, dead, drain, name, running  # no
 # ruff: noqa: F811
 from ottla.connect.connectors.objects.folder import ObjectFolder  # isort: skip
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def servers():
@@ -106,7 +108,6 @@ def pause_once(archive, monkeypatch, suffix):
     return paused, resume
 
 
-@pytest.mark.slow
 @limited
 async def test_lost_responses_and_a_paused_writer_repeat_nothing(archive, monkeypatch):
     await lose_responses(archive, monkeypatch, 3)

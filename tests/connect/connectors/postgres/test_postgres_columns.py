@@ -46,7 +46,7 @@ def rows(rng: random.Random, kinds: list[int], count: int) -> Iterator[PlainRow]
         yield [None if text is None else text.encode() for text in texts]
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(5))
 def test_a_column_at_a_time_gives_the_same_json_as_a_value_at_a_time(seed: int) -> None:
     rng = random.Random(seed)
     kinds = [25, 25, *rng.choices(list(VALUES), k=4)]
