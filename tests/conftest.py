@@ -13,7 +13,6 @@ from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, settings
 
 from ottla.common import compiled
 from tests.helpers import timeouts
@@ -21,7 +20,7 @@ from tests.helpers.examples import NIGHTLY
 from tests.helpers.forms import select_form
 from tests.helpers.tiers import TIERS, beyond_quick_cases, tier_of
 
-pytest_plugins = ["tests.helpers.delayed_metadata"]
+pytest_plugins = ["tests.helpers.delayed_metadata", "tests.soak.seeds"]
 select_form()  # before anything imports the data path
 for _variable in (
     "REQUIRE_ALL",
@@ -40,11 +39,6 @@ for _variable in (
 for _ignored in (signal.SIGHUP, signal.SIGINT):  # under nohup or in the background: the tested programs inherit it
     if signal.getsignal(_ignored) is signal.SIG_IGN:
         signal.signal(_ignored, signal.SIG_DFL if _ignored is signal.SIGHUP else signal.default_int_handler)
-# Property tests have the same examples in each run, leave no files, and may take longer on a busy machine.
-settings.register_profile(
-    "repeatable", derandomize=True, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow]
-)
-settings.load_profile("repeatable")
 REQUIRE_ALL = os.environ.get("TESTS_REQUIRE_ALL", "0") not in ("", "0")
 NOT_OFFERED = "not offered"
 """The beginning of a reason for a skipped test in which nothing is missing, because the client lacks the function."""
@@ -97,11 +91,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in beyond_quick_cases(items):
         item.add_marker("nightly")
     left, tiers = set(), config.getoption("tier") or TIERS
+    runs_nightly = NIGHTLY or config.getoption("seed") is not None
     for item in items:
         tier, is_nightly = tier_of(item), item.get_closest_marker("nightly") is not None
         if config.getoption("timeout") is None and not item.get_closest_marker("timeout"):
             item.add_marker(pytest.mark.timeout(timeouts.TIMEOUTS_S["nightly" if NIGHTLY or is_nightly else tier]))
-        if tier not in tiers or (is_nightly and not NIGHTLY and COMPATIBILITY not in item.path.parents):
+        if tier not in tiers or (is_nightly and not runs_nightly and COMPATIBILITY not in item.path.parents):
             left.add(item)
         if compiled.IS_COMPILED and item.get_closest_marker("interpreted"):
             left.add(item)

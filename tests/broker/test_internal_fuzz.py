@@ -182,8 +182,8 @@ def leader() -> Lonely:
 
 
 @pytest.mark.parametrize("start", [follower, leader])
-def test_no_message_of_a_proved_peer_takes_back_what_is_committed(start: Callable[[], Lonely]) -> None:
-    rng = random.Random(7)
+def test_no_message_of_a_proved_peer_takes_back_what_is_committed(seed: int, start: Callable[[], Lonely]) -> None:
+    rng = random.Random(seed + 7)
     world, broken = start(), 0
     for _ in range(examples(4_000, quick=1_200)):
         core, wal = world.one.core, world.one.wal
@@ -230,8 +230,8 @@ def test_a_term_that_no_elections_lead_to_is_dropped() -> None:
     assert world.one.core.term == 3 + TERM_STEP_MAX
 
 
-def test_no_command_of_a_proved_peer_stops_the_state_machine() -> None:
-    rng = random.Random(9)
+def test_no_command_of_a_proved_peer_stops_the_state_machine(seed: int) -> None:
+    rng = random.Random(seed + 9)
     machine = MetadataStateMachine()
     decided = 0
     for index in range(1, 4_001):
@@ -255,9 +255,9 @@ def body_of(data: bytes) -> StreamReader:
 
 
 async def test_a_bootstrap_request_without_a_proof_learns_and_changes_nothing(
-    nothing_is_made: Path, tmp_path: Path
+    seed: int, nothing_is_made: Path, tmp_path: Path
 ) -> None:
-    rng, harmful = random.Random(3), pickles(nothing_is_made)
+    rng, harmful = random.Random(seed + 3), pickles(nothing_is_made)
     with open_directory(tmp_path / "data", SystemStorage(), RNG) as directory:
         handler = BootstrapHandler(directory, ["a:1", "b:1"], SECRET, RNG)
         bare = BootstrapHandler(directory, ["a:1", "b:1"], None, RNG)
@@ -277,8 +277,8 @@ async def test_a_bootstrap_request_without_a_proof_learns_and_changes_nothing(
         assert not handler.asked.is_set()
 
 
-async def test_no_piece_of_a_snapshot_goes_out_without_a_proof() -> None:
-    rng = random.Random(4)
+async def test_no_piece_of_a_snapshot_goes_out_without_a_proof(seed: int) -> None:
+    rng = random.Random(seed + 4)
     world = Lonely(3)
     store: SnapshotStore = world.one.store
     store.save(encode_snapshot(SnapshotMeta(1, 0, "c", 1), bytes(100)))

@@ -21,7 +21,6 @@ from . import bugs, commands
 from .each_failpoint import die_everywhere
 from .faults.kinds import ALL_KINDS
 from .selftest import main as prove_checkers
-from .suites import SUITES, run_suite
 from .workloads import WORKLOADS
 
 
@@ -61,9 +60,6 @@ def _parser() -> argparse.ArgumentParser:
         one = acts.add_parser(name, help=text)
         one.add_argument("directory", type=Path)
         one.set_defaults(act=act)
-    suite = acts.add_parser("suite", help="what there is time for")
-    suite.add_argument("name", nargs="?", default="smoke", choices=sorted(SUITES))
-    suite.set_defaults(act=run_suite)
     each = acts.add_parser("failpoints", help="a node dies at every named place of the product")
     each.add_argument("--only", default="", help="places with this in their name")
     each.add_argument("--jobs", type=int, default=1)

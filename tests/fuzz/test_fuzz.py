@@ -10,8 +10,8 @@ from .targets import TARGETS
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("_compiled_form")
-def test_both_forms_have_the_same_outcomes() -> None:
-    for name, kinds in compare(list(TARGETS), range(200), {}).items():
+def test_both_forms_have_the_same_outcomes(seed: int) -> None:
+    for name, kinds in compare(list(TARGETS), range(seed, seed + 200), {}).items():
         assert kinds["returned"] >= 20, f"{name} refuses nearly all of its inputs: {kinds}"
 
 

@@ -4,7 +4,8 @@ default       has no marker, or ``smoke``, which exempts an end-to-end case from
 slow          needs only Python, but too much time for ``make test``.
 real_system   needs a program that pip does not install.
 
-In any tier, a case runs only with TESTS_NIGHTLY=1 if it is marked ``nightly``, or is beyond its ``quick_cases``.
+In any tier, a case runs only with TESTS_NIGHTLY=1 or ``--seed`` if it is marked ``nightly``, or is beyond its
+``quick_cases``.
 """
 
 from collections import defaultdict

@@ -1,4 +1,4 @@
-"""A few hundred of the crash points. tests/log/crash_points.py runs thousands."""
+"""A hundred of the crash points. tests/log/crash_points.py runs thousands."""
 
 import pytest
 
@@ -7,11 +7,10 @@ from tests.log.crash_points import CrashPoint
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.quick_cases(first=2)
-@pytest.mark.parametrize("first", range(0, 400, 50))
-def test_power_cuts_in_random_histories(first: int) -> None:
-    for seed in range(first, first + 50):
-        CrashPoint(seed).run()
+@pytest.mark.parametrize("seed", [0, 50])
+def test_power_cuts_in_random_histories(seed: int) -> None:
+    for each_seed in range(seed, seed + 50):
+        CrashPoint(each_seed).run()
 
 
 @pytest.mark.parametrize("seed", [198, 1657, 4231, 9262, 10584])

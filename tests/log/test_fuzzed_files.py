@@ -75,13 +75,12 @@ def spoil(storage: CrashingStorage, name: str, random: Random) -> None:
     file.append(data)
 
 
-@pytest.mark.quick_cases(first=1)
 @pytest.mark.parametrize("how", ["clean", "kill"])
-@pytest.mark.parametrize("first", range(0, 200, 50))
-def test_damage_beside_the_records_costs_no_record(how: str, first: int) -> None:
-    for seed in range(first, first + 50):
+@pytest.mark.parametrize("seed", [0])
+def test_damage_beside_the_records_costs_no_record(how: str, seed: int) -> None:
+    for each_seed in range(seed, seed + 50):
         storage, content, recovery_point = stopped(how)
-        random = Random(seed)
+        random = Random(each_seed)
         names = [name for name in storage.listdir(DIRECTORY) if name.endswith(BESIDE)]
         for name in random.sample(names, random.randrange(1, 4)):
             if random.random() < 0.15:
@@ -89,21 +88,20 @@ def test_damage_beside_the_records_costs_no_record(how: str, first: int) -> None
             else:
                 spoil(storage, name, random)
         log = opened(storage, recovery_point, clean=how == "clean")
-        assert whole(log) == content, seed
+        assert whole(log) == content, each_seed
         check_consistent(log)
         log.prepare_clean_stop()
         log.close()
         check_consistent(opened(storage, log.recovery_point, clean=True))
 
 
-@pytest.mark.quick_cases(first=1)
 @pytest.mark.parametrize("how", ["clean", "kill"])
-@pytest.mark.parametrize("first", range(0, 400, 100))
-def test_damage_in_the_records_is_refused_or_cut_behind_the_last_good_one(how: str, first: int) -> None:
+@pytest.mark.parametrize("seed", [0])
+def test_damage_in_the_records_is_refused_or_cut_behind_the_last_good_one(how: str, seed: int) -> None:
     refused = 0
-    for seed in range(first, first + 100):
+    for each_seed in range(seed, seed + 100):
         storage, content, recovery_point = stopped(how)
-        random = Random(seed)
+        random = Random(each_seed)
         name = random.choice([name for name in storage.listdir(DIRECTORY) if name.endswith(".log")])
         spoil(storage, name, random)
         stored = b"".join(

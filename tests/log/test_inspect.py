@@ -115,7 +115,7 @@ FILES = [name for name in a_log().listdir(DIRECTORY) if name.endswith((".log", "
 
 
 @pytest.mark.slow
-@settings(max_examples=400, deadline=None, derandomize=True)
+@settings(max_examples=400, deadline=None)
 @given(st.sampled_from(FILES), st.integers(0, 10**6), st.integers(1, 255))
 def test_any_changed_byte_is_found(name: str, place: int, mask: int) -> None:
     storage = a_log()

@@ -278,7 +278,6 @@ LogMachine.TestCase.settings = settings(
     max_examples=100,
     stateful_step_count=30,
     deadline=None,
-    derandomize=True,
     phases=(Phase.explicit, Phase.generate),
     suppress_health_check=list(HealthCheck),
 )

@@ -21,14 +21,14 @@ patterns = st.recursive(
 names = st.frozensets(st.text("ab-._", min_size=1, max_size=8), max_size=8)
 
 
-@settings(max_examples=300, derandomize=True, database=None, deadline=None)
+@settings(max_examples=300, database=None, deadline=None)
 @given(patterns, names)
 def test_what_both_libraries_know_means_the_same_whole_names(pattern: str, topics: frozenset[str]) -> None:
     assert matching(pattern, topics) == tuple(sorted(name for name in topics if re.fullmatch(pattern, name)))
 
 
 @pytest.mark.slow
-@settings(max_examples=200, derandomize=True, database=None, deadline=None)
+@settings(max_examples=200, database=None, deadline=None)
 @given(st.lists(st.tuples(patterns, names), max_size=12))
 def test_what_is_cached_from_one_image_to_the_next_equals_a_fresh_computation(
     steps: list[tuple[str, frozenset[str]]],

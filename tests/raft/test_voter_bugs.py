@@ -32,14 +32,13 @@ def test_a_recorded_seed_fails_with_its_bug_and_holds_without(name: str) -> None
     assert failure_without_bug(BUGS[name].history, seed) is None
 
 
-@pytest.mark.quick_cases(first=1)
-@pytest.mark.parametrize("first", range(20, 100, 4))
+@pytest.mark.parametrize("seed", [20])
 @pytest.mark.parametrize(
     "history", [live_with_voter_managers, live_through_upgrade, live_through_recovery, live_beside_first_release]
 )
-def test_histories_hold(history: Callable[[int], object], first: int) -> None:
-    for seed in range(first, first + 4):
-        history(seed)
+def test_histories_hold(history: Callable[[int], object], seed: int) -> None:
+    for each_seed in range(seed, seed + 4):
+        history(each_seed)
 
 
 @pytest.mark.nightly

@@ -14,6 +14,7 @@ WIDER["fields"].append({"name": "note", "type": ["null", "string"], "default": N
 VALUES = SerializationContext("avro-orders", MessageField.VALUE)
 
 
+@pytest.mark.smoke
 def test_records_of_old_and_new_versions_are_read(registry: SchemaRegistryClient) -> None:
     old = AvroSerializer(registry, TEXT)({"number": 9007199254740993}, VALUES)
     new = AvroSerializer(registry, json.dumps(WIDER))({"number": 2, "note": "tea"}, VALUES)

@@ -44,7 +44,7 @@ def through(writer: JsonWriter, given: object) -> bytes:
 
 # --- Avro ------------------------------------------------------------------------------------------------------------
 
-REPEATABLE = settings(max_examples=60, derandomize=True, deadline=None, database=None)
+REPEATABLE = settings(max_examples=60, deadline=None, database=None)
 Kind = tuple[Any, st.SearchStrategy[Any]]
 """A type, and its values as fastavro writes them."""
 

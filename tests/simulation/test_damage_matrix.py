@@ -13,8 +13,6 @@ QUICK = (
     Run("clean", "logs/P/N.* first", "delete"),
     Run("clean", "logs/P/N.txnindex middle", "empty"),
     Run("clean", "raft/wal/N.wal last", "flip"),
-)
-LONG = (
     Run("clean", "logs/P/N.log middle", "flip"),
     Run("clean", "logs/P/N.log middle", "delete"),
     Run("clean", "logs/P/N.txnindex middle", "delete"),
@@ -33,13 +31,13 @@ LONG = (
 
 
 def marks_of(run: Run) -> list[pytest.MarkDecorator]:
-    return [] if run in QUICK else [pytest.mark.slow] if run in LONG else [pytest.mark.nightly]
+    return [] if run in QUICK else [pytest.mark.nightly]
 
 
 @pytest.mark.parametrize("run", [pytest.param(run, id=str(run), marks=marks_of(run)) for run in all_runs()])
 def test_consumers_read_the_same_and_the_replicas_end_equal(run: Run) -> None:
     if not run.changes():  # for example, an empty file cannot be cut
-        assert run not in (*QUICK, *LONG)
+        assert run not in QUICK
         return
     outcome = run_cells(run)
     again = f"python -m tests.simulation.damage --only '{run}' --trace FILE"
@@ -51,7 +49,7 @@ def test_consumers_read_the_same_and_the_replicas_end_equal(run: Run) -> None:
 
 def test_the_matrix_has_every_kind_of_file() -> None:
     assert not unknown_kinds(scene_of("clean").versions), "add these to KINDS"
-    assert {*QUICK, *LONG} <= set(all_runs())
+    assert set(QUICK) <= set(all_runs())
 
 
 @pytest.mark.nightly

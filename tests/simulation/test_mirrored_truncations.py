@@ -198,15 +198,15 @@ def test_many_logs_share_the_writes_of_the_checkpoints() -> None:
     run_mirrored(story, brokers=1)
 
 
-@pytest.mark.quick_cases(seed=2)
-@pytest.mark.parametrize("seed", range(1, 41))  # the number of the change; a reset makes fewer than 40
+@pytest.mark.quick_cases(change=2)
+@pytest.mark.parametrize("change", range(1, 41))  # a reset makes fewer than 40
 @pytest.mark.parametrize("is_reset", [False, True], ids=["truncation", "reset"])
-def test_the_power_fails_at_each_change_of_the_disk(is_reset: bool, seed: int) -> None:
+def test_the_power_fails_at_each_change_of_the_disk(is_reset: bool, change: int) -> None:
     async def story(t: Mirrored) -> None:
         await t.write(range(100, 108), size=60)
         await until_checkpointed()
         request = TruncateMirroredRequest(WRITER, (Truncation(t.topic_id, 0, 103, is_reset),), "once")
-        await t.nodes(t.cluster.cut_power_at, "b1", seed)
+        await t.nodes(t.cluster.cut_power_at, "b1", change)
         asking = asyncio.create_task(t.ask(request))
         await asyncio.sleep(1)
         await t.nodes(t.cluster.power_loss, "b1")
@@ -218,7 +218,7 @@ def test_the_power_fails_at_each_change_of_the_disk(is_reset: bool, seed: int) -
         await t.restart(t.cluster.kill)
         assert await t.read() == records(range(100, first), size=60) | records(range(first, first + 2), b"b")
 
-    run_mirrored(story, seed, brokers=1, config=SMALL_SEGMENTS)
+    run_mirrored(story, change, brokers=1, config=SMALL_SEGMENTS)
 
 
 @pytest.mark.parametrize("seed", range(2))

@@ -497,12 +497,12 @@ async def random_story(rng: random.Random) -> tuple[Story, list[int]]:
     return story, wanted
 
 
-async def test_each_request_gets_its_response_even_if_an_append_commits_an_earlier_batch() -> None:
+async def test_each_request_gets_its_response_even_if_an_append_commits_an_earlier_batch(seed: int) -> None:
     """With ``flush=ack``, an append may be the first to notice that a sync has ended."""
-    for seed in range(200):
-        story, wanted = await random_story(random.Random(seed))
-        assert (story.answered, story.transport.aborted, story.server.inflight) == (wanted, False, 0), seed
-        assert story.server.begun == sorted(story.server.begun), seed
+    for each_seed in range(seed, seed + 200):
+        story, wanted = await random_story(random.Random(each_seed))
+        assert (story.answered, story.transport.aborted, story.server.inflight) == (wanted, False, 0), each_seed
+        assert story.server.begun == sorted(story.server.begun), each_seed
         story.connection.connection_lost(None)
 
 

@@ -105,9 +105,9 @@ def any_fetch(topic_id: UUID, rng: random.Random) -> Any:
 
 @pytest.mark.interpreted
 def test_fetches_get_the_same_bytes_with_and_without_a_cache_and_a_task(
-    servers: LocalCluster, filled: UUID, raw: Raw, paths: Paths
+    seed: int, servers: LocalCluster, filled: UUID, raw: Raw, paths: Paths
 ) -> None:
-    rng = random.Random(1)
+    rng = random.Random(seed + 1)
     for _ in range(300):
         frame = frame_of(any_fetch(filled, rng))
         cached, counted = paths.exchange(raw, frame, "filled")
@@ -167,9 +167,9 @@ def test_a_reader_of_committed_records_learns_of_transactions(servers: LocalClus
     assert [each.first_offset for each in read(1).aborted_transactions] == [1]
 
 
-def test_produces_get_the_bytes_that_kio_writes(servers: LocalCluster, raw: Raw, paths: Paths) -> None:
+def test_produces_get_the_bytes_that_kio_writes(seed: int, servers: LocalCluster, raw: Raw, paths: Paths) -> None:
     create(servers, "varied", config={"max.message.bytes": "50000"})
-    rng, sequence, errors, ends = random.Random(2), 0, set(), Counter()
+    rng, sequence, errors, ends = random.Random(seed + 2), 0, set(), Counter()
     for _ in range(300):
         sequence = max(0, sequence + rng.choice([1, 1, 1, 0, -1, 2]))
         batch = a_batch(b"x" * rng.choice([0, 60, 200, 20_000, 60_000]), 1, rng.choice([None, (7, 0, sequence)]))
@@ -204,8 +204,8 @@ def test_the_time_of_the_append_is_reported(servers: LocalCluster, raw: Raw, pat
 
 
 @pytest.mark.interpreted
-def test_responses_of_mixed_requests_keep_their_order(servers: LocalCluster, raw: Raw, paths: Paths) -> None:
-    topic_id, rng = create(servers, "mixed"), random.Random(3)
+def test_responses_of_mixed_requests_keep_their_order(seed: int, servers: LocalCluster, raw: Raw, paths: Paths) -> None:
+    topic_id, rng = create(servers, "mixed"), random.Random(seed + 3)
     kinds = [produce("mixed", a_batch()), produce("mixed", a_batch(), acks=1), fetch(topic_id, {})]
     for _ in range(50):
         asked = rng.choices(kinds, k=4)
@@ -224,8 +224,8 @@ def test_produces_that_wait_for_syncs_all_get_responses(servers: LocalCluster, r
             assert struct.unpack_from(">i", raw.receive()) == (number - 5,)
 
 
-def test_produce_requests_are_decoded_as_their_schema_says() -> None:
-    rng, accepted = random.Random(4), 0
+def test_produce_requests_are_decoded_as_their_schema_says(seed: int) -> None:
+    rng, accepted = random.Random(seed + 4), 0
     for _ in range(2_000):
         asked = produce("t" * rng.choice([1, 126, 127]), a_batch(b"x" * rng.choice([0, 60, 17_000])))
         body = spoilt(body_of(asked), rng)
@@ -241,7 +241,7 @@ def test_produce_requests_are_decoded_as_their_schema_says() -> None:
     assert accepted > 100
 
 
-def test_headers_are_decoded_as_a_cursor_reads_them() -> None:
+def test_headers_are_decoded_as_a_cursor_reads_them(seed: int) -> None:
     def by_cursor(frame: bytes) -> object:
         cursor = Cursor(frame)
         key, version, correlation_id = cursor.int16(), cursor.int16(), cursor.int32()
@@ -257,7 +257,7 @@ def test_headers_are_decoded_as_a_cursor_reads_them() -> None:
         except Malformed:
             return None
 
-    rng, frames = random.Random(5), []
+    rng, frames = random.Random(seed + 5), []
     fields = attrgetter("key", "version", "correlation_id", "client_id", "body_at", "is_supported")
     for _ in range(5_000):
         name = rng.choice([b"", b"id", "größe".encode(), b"x" * 255, b"x" * 256, b"\xff"])

@@ -152,9 +152,9 @@ def any_commit(topics: list[Topic], rng: random.Random) -> Any:
 
 @pytest.mark.slow
 def test_commits_get_the_same_bytes_and_state_on_both_paths(
-    servers: LocalCluster, topics: list[Topic], path: FastPath
+    seed: int, servers: LocalCluster, topics: list[Topic], path: FastPath
 ) -> None:
-    rng, stored = random.Random(1), 0
+    rng, stored = random.Random(seed + 1), 0
     for number in range(900):
         frame = frame_of(any_commit(topics, rng))
         if number % 3 == 2:

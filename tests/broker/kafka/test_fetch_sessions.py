@@ -58,9 +58,9 @@ def advance(node, positions, results):
 
 
 @pytest.mark.parametrize("version", [4, 7, 11, 12, 16])
-async def test_a_client_without_sessions_gets_the_same_responses_as_without_a_cache(version, monkeypatch):
+async def test_a_client_without_sessions_gets_the_same_responses_as_without_a_cache(seed, version, monkeypatch):
     monkeypatch.setattr(fetch_module, "TURN", 3)
-    node, rng = await Node().start(6), random.Random(version)
+    node, rng = await Node().start(6), random.Random(seed + version)
     consumer, positions = Consumer(node, version), dict.fromkeys(range(6), 0)
     for _ in range(150):
         for _ in range(rng.randrange(3)):
@@ -77,8 +77,8 @@ async def test_a_client_without_sessions_gets_the_same_responses_as_without_a_ca
 
 
 @pytest.mark.parametrize("version", [7, 12, 16])
-async def test_incremental_responses_have_exactly_what_has_changed(version):
-    node, rng = await Node().start(6), random.Random(version)
+async def test_incremental_responses_have_exactly_what_has_changed(seed, version):
+    node, rng = await Node().start(6), random.Random(seed + version)
     consumer, positions = Consumer(node, version), dict.fromkeys(range(6), 0)
     first = await consumer.ask(positions, session_epoch=0)
     sent, known = dict(positions), by_partition(first)

@@ -63,14 +63,14 @@ def fuzz(count: int, seed: int) -> None:
             swallow(struct.pack(">hhi", key, version, 1) + rng.randbytes(rng.randrange(200)))
 
 
-def test_any_inputs_are_requests_or_malformed() -> None:
+def test_any_inputs_are_requests_or_malformed(seed: int) -> None:
     before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    fuzz(INPUTS, seed=7)
+    fuzz(INPUTS, seed + 7)
     assert (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before) * 1024 < MEMORY_MAX
 
 
-def test_streams_of_anything_are_cut_into_requests_or_malformed() -> None:
-    rng = random.Random(3)
+def test_streams_of_anything_are_cut_into_requests_or_malformed(seed: int) -> None:
+    rng = random.Random(seed + 3)
     shared = bytearray(1 << 12)
     for _ in range(2_000):
         reader = RequestFrameReader(shared, 1 << 20)
@@ -89,8 +89,8 @@ def test_streams_of_anything_are_cut_into_requests_or_malformed() -> None:
             continue
 
 
-def test_a_node_lives_through_it_and_serves_on(caplog: pytest.LogCaptureFixture) -> None:
-    rng = random.Random(11)
+def test_a_node_lives_through_it_and_serves_on(seed: int, caplog: pytest.LogCaptureFixture) -> None:
+    rng = random.Random(seed + 11)
     whole = [frame for frame in corpus(rng) if struct.unpack_from(">h", frame)[0] != ApiKey.JOIN_GROUP]
     with cluster(kafka=True, offsets_topic_num_partitions=1) as running:
         for _ in range(400):

@@ -40,9 +40,9 @@ def test_which_replica_leaves(source: DirectorySpace, target: DirectorySpace, mo
     assert next_directory_move({SOURCE: source, TARGET: target}, sizes, 0.85) == (moved and (moved, TARGET))
 
 
-def test_no_replica_moves_twice() -> None:
-    for seed in range(200):
-        rng, moved = Random(seed), []
+def test_no_replica_moves_twice(seed: int) -> None:
+    for each_seed in range(seed, seed + 200):
+        rng, moved = Random(each_seed), []
         sizes = {Path(disk): {(disk, n): rng.randrange(125) for n in range(rng.choice((3, 14)))} for disk in "abc"}
         while found := next_directory_move(
             {path: space(sum(each.values())) for path, each in sizes.items()}, sizes, 0.85

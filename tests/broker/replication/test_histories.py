@@ -11,19 +11,18 @@ pytestmark = pytest.mark.slow
 SEEDS_PER_TEST = 25
 
 
-@pytest.mark.quick_cases(block=3)
 @pytest.mark.parametrize("short", [False, True], ids=["long", "short"])
-@pytest.mark.parametrize("block", range(8))
-def test_nothing_acknowledged_is_lost(block: int, short: bool):
+@pytest.mark.parametrize("seed", range(0, 3 * SEEDS_PER_TEST, SEEDS_PER_TEST))
+def test_nothing_acknowledged_is_lost(seed: int, short: bool):
     counts: Counter[str] = Counter()
-    for seed in range(block * SEEDS_PER_TEST, (block + 1) * SEEDS_PER_TEST):
-        world = World(seed, short=short)
+    for each_seed in range(seed, seed + SEEDS_PER_TEST):
+        world = World(each_seed, short=short)
         try:
             world.run(600)
             world.heal()
             world.check()
         except AssertionError as violation:
-            raise AssertionError(f"seed {seed}: {violation}") from violation
+            raise AssertionError(f"seed {each_seed}: {violation}") from violation
         counts.update(world.counts)
     # A history in which nothing happened proves nothing.
     for kind in ("acked", "truncated", "power", "kill", "fenced", "isr changed", "isr refused", "lost", "consumed"):

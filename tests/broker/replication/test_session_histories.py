@@ -87,17 +87,17 @@ class Leader:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("block", range(2))
-async def test_recent_batches_change_no_response(block: int) -> None:
+@pytest.mark.parametrize("seed", [0, 40])
+async def test_recent_batches_change_no_response(seed: int) -> None:
     counts: Counter[str] = Counter()
-    for seed in range(block * 40, block * 40 + 40):
+    for each_seed in range(seed, seed + 40):
         warm, cold = Leader(keeps_recent=True), Leader(keeps_recent=False)
         for leader in (warm, cold):
             await leader.start()
-            rng = random.Random(seed)
+            rng = random.Random(each_seed)
             for _ in range(120):
                 await leader.step(rng)
-        assert warm.output == cold.output, seed
+        assert warm.output == cold.output, each_seed
         counts += warm.counts
     assert min(counts["memory"], counts["file"]) > 100, counts
 

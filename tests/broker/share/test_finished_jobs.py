@@ -10,9 +10,9 @@ from ottla.broker.share.record_states import FinishedRanges
 pytestmark = pytest.mark.slow
 
 
-def test_finished_jobs_are_like_a_dictionary():
-    for seed in range(300):
-        rng, finished, model, start = random.Random(seed), FinishedRanges(), {}, 0
+def test_finished_jobs_are_like_a_dictionary(seed):
+    for each_seed in range(seed, seed + 300):
+        rng, finished, model, start = random.Random(each_seed), FinishedRanges(), {}, 0
         for _ in range(80):
             offset = start + rng.randrange(40)
             match rng.randrange(5):

@@ -207,10 +207,10 @@ class Model:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seeds", range(0, 400, 100))
-def test_random_histories_deliver_exactly_the_jobs_that_may_begin(seeds):
-    for seed in range(seeds, seeds + 100):
-        model = Model(seed)
+@pytest.mark.parametrize("seed", range(0, 400, 100))
+def test_random_histories_deliver_exactly_the_jobs_that_may_begin(seed):
+    for each_seed in range(seed, seed + 100):
+        model = Model(each_seed)
         for _ in range(model.rng.randrange(150)):
             model.step()
         model.write_dead_letters()
@@ -218,4 +218,4 @@ def test_random_histories_deliver_exactly_the_jobs_that_may_begin(seeds):
         while taken := model.take(100):
             for offset in taken:
                 model.settle(offset, ACK)
-        assert (model.unfinished, model.partition.jobs.start) == (set(), model.partition.end), seed
+        assert (model.unfinished, model.partition.jobs.start) == (set(), model.partition.end), each_seed

@@ -18,9 +18,9 @@ def as_jobs(ranges):
     }
 
 
-def test_ranges_are_like_a_dictionary_of_jobs():
-    for seed in range(300):
-        rng = random.Random(seed)
+def test_ranges_are_like_a_dictionary_of_jobs(seed):
+    for each_seed in range(seed, seed + 300):
+        rng = random.Random(each_seed)
         ranges, jobs, start = StateBatches(), {}, 0
         for _ in range(60):
             first = start + rng.randrange(30)

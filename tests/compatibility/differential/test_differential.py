@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.helpers.examples import NIGHTLY
 from tests.processes.harness import Cluster
 
 from ..oracle import ApacheKafka
@@ -30,8 +29,6 @@ broker.session.timeout.ms=60000
 log.cleaner.backoff.ms=200
 log.cleaner.dedupe.buffer.size=4000000
 """
-FIRST_SEED = int(os.environ.get("TESTS_DIFFERENTIAL_SEED", "0"))
-SEEDS = range(FIRST_SEED, FIRST_SEED + (10 if NIGHTLY else 2))
 
 
 @pytest.fixture(scope="module")
@@ -57,19 +54,19 @@ def addresses(tmp_path_factory):
 
 @pytest.mark.processes
 @pytest.mark.xdist_group("differential")
-def test_ottla_responds_as_apache_kafka_does(addresses):
-    """One test runs all seeds, so that parallel workers do not each start both brokers."""
+def test_ottla_responds_as_apache_kafka_does(addresses, seed):
+    """One test runs both seeds, so that parallel workers do not each start both brokers."""
     unknown, compared = [], 0
-    for seed in SEEDS:
+    for each_seed in (seed, seed + 1):
         for scenario in SCENARIOS:
-            name = f"{scenario.__name__}-{seed}"
+            name = f"{scenario.__name__}-{each_seed}"
             with closing(Pair(*addresses, random.Random(name), name)) as pair:
                 scenario(pair)
             assert pair.compared, name
             compared += pair.compared
             unknown += [f"{name}: {each}" for each in pair.differences if not is_known(each)][:5]
     print(f"{compared} comparisons")
-    assert not unknown, "\n".join(["TESTS_DIFFERENTIAL_SEED=N repeats the run from seed N.", *unknown])
+    assert not unknown, "\n".join(unknown)
 
 
 def test_every_known_difference_is_documented():

@@ -95,20 +95,20 @@ class History:
         self.rng.choice([*appends, self.elect, self.compact, self.compact, self.truncate, self.trim, self.reset])()
 
 
-def test_memory_equals_the_files_after_every_operation():
+def test_memory_equals_the_files_after_every_operation(seed):
     hits = 0
-    for seed in range(30):
-        history = History(seed)
+    for each_seed in range(seed, seed + 30):
+        history = History(each_seed)
         log = history.log
         for _ in range(60):
             history.step()
-            assert log.latest_epoch == log.epochs.latest, seed
+            assert log.latest_epoch == log.epochs.latest, each_seed
             for _ in range(10):
                 offset, bound = history.any_offset(), history.any_offset() + history.rng.randrange(3)
                 if (data := log.recent.read(offset, ALL, bound)) is not None:
                     hits += 1
-                    assert (type(data), end_of(data)) == (bytes, bound), seed
-                    assert data == log.read(offset, ALL, bound), seed
+                    assert (type(data), end_of(data)) == (bytes, bound), each_seed
+                    assert data == log.read(offset, ALL, bound), each_seed
                     assert [log.recent.read(offset, len(data) - less, bound) for less in (0, 1)] == [data, None]
     assert hits > 500
 

@@ -36,9 +36,9 @@ def written(path: Path, keys: list[int], start: int = 0) -> KeyRun:
 
 
 @pytest.mark.parametrize("count", [0, 1, 80, 81, 1000])
-def test_a_merged_run_finds_each_key(count: int, tmp_path: Path, monkeypatch) -> None:
+def test_a_merged_run_finds_each_key(seed: int, count: int, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(key_runs, "BLOCKS_AT_ONCE", 2)
-    rng = Random(count)
+    rng = Random(seed + count)
     keys = [rng.choice([0, rng.randrange(200)]) for _ in range(count)]  # one key has half of them
     runs = [written(tmp_path / "a", keys[: count // 3]), written(tmp_path / "b", keys[count // 3 :], count // 3)]
     list(write_run(STORAGE, tmp_path / "c", merged_pieces(STORAGE, runs), merged_extent(runs)))

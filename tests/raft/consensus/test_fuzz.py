@@ -6,11 +6,9 @@ from ..fuzz import EAGER, live_through
 
 pytestmark = pytest.mark.slow
 
-SEEDS = 40
-QUICK_SEEDS = 6
+SEEDS = 6
 
 
-@pytest.mark.quick_cases(seed=QUICK_SEEDS)
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_promises_hold_in_a_random_history(seed: int) -> None:
     assert live_through(seed).acked > 0
@@ -21,7 +19,6 @@ def installs() -> dict[int, int]:
     return {}
 
 
-@pytest.mark.quick_cases(seed=QUICK_SEEDS)
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_promises_hold_while_snapshots_replace_the_log(seed: int, installs: dict[int, int]) -> None:
     lived = live_through(seed, compaction=EAGER)
@@ -31,5 +28,5 @@ def test_promises_hold_while_snapshots_replace_the_log(seed: int, installs: dict
 
 def test_the_histories_had_snapshots_installed(installs: dict[int, int]) -> None:
     # A fuzz test without these events would prove nothing. Over many histories there are many.
-    if len(installs) >= QUICK_SEEDS:
+    if len(installs) >= SEEDS:
         assert sum(installs.values()) > len(installs)

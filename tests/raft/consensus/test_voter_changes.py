@@ -120,8 +120,7 @@ def test_records_of_voters() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.quick_cases(seeds=1)
-@pytest.mark.parametrize("seeds", [range(first, first + 10) for first in range(0, 40, 10)], ids=str)
-def test_random_histories_lose_nothing(seeds: range) -> None:
-    records = sum(live_through_changes(seed).records for seed in seeds)
+def test_random_histories_lose_nothing(seed: int) -> None:
+    seeds = range(seed, seed + 10)
+    records = sum(live_through_changes(each).records for each in seeds)
     assert records > len(seeds)

@@ -1,6 +1,6 @@
 """Commands as bytes: applying them raises no error, whatever bytes they are."""
 
-from hypothesis import given, settings, strategies as st
+from hypothesis import given, strategies as st
 from msgspec.structs import replace
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId
@@ -22,7 +22,6 @@ from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ..metadata_cluster import TOPIC, code
 
 
-@settings(derandomize=True, deadline=None)
 @given(st.binary(max_size=200))
 def test_any_bytes_are_refused_and_change_nothing_but_the_index(data: bytes) -> None:
     machine = MetadataStateMachine(empty_image("c"))
@@ -31,7 +30,6 @@ def test_any_bytes_are_refused_and_change_nothing_but_the_index(data: bytes) -> 
     assert machine.image == replace(empty_image("c"), index=5)
 
 
-@settings(derandomize=True, deadline=None)
 @given(st.integers(min_value=0, max_value=400), st.integers(min_value=0, max_value=255))
 def test_a_damaged_command_never_raises(position: int, byte: int) -> None:
     body = CreateTopic("t", TOPIC, 3, None, ((BrokerId(1),),), {"segment.bytes": "100"}, 7, False)

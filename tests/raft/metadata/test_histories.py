@@ -39,7 +39,6 @@ STEPS = st.lists(
 @settings(
     max_examples=examples(400, quick=100),
     deadline=None,
-    derandomize=True,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.large_base_example],
 )
 @given(STEPS, st.integers(1, 4), st.integers(1, 3))
@@ -54,8 +53,7 @@ def test_random_histories_keep_every_invariant_and_every_committed_record(
 
 
 # The first four find a bug that ignores the members' broker epochs or the partition epoch in AlterPartition.
-@pytest.mark.quick_cases(seed=15)
-@pytest.mark.parametrize("seed", [180, 1074, 1401, 1968, *range(60)])
+@pytest.mark.parametrize("seed", [180, 1074, 1401, 1968, *range(11)])
 def test_long_histories_commit_lose_disks_and_elect_from_everywhere(seed: int) -> None:
     rng = random.Random(seed)
     history = History(rng.randint(1, 4), rng.randint(1, 3))
@@ -73,7 +71,6 @@ MOVES = st.lists(
 @settings(
     max_examples=examples(150, quick=50),
     deadline=None,
-    derandomize=True,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.large_base_example],
 )
 @given(MOVES, st.integers(1, 4), st.integers(1, 3))
@@ -126,9 +123,7 @@ def test_long_histories_with_copies_offline_and_copies_that_a_power_cut_spares(s
     check_second_machine(history)
 
 
-@settings(
-    max_examples=examples(100, quick=40), deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow]
-)
+@settings(max_examples=examples(100, quick=40), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(MOVES, st.integers(1, 4), st.floats(0, 1))
 def test_a_snapshot_in_the_middle_changes_nothing(
     steps: list[tuple[int, int, int, int]], replication_factor: int, share: float

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Mapping
 
-from hypothesis import given, settings, strategies as st
+from hypothesis import given, strategies as st
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId
 from ottla.raft.metadata.image import Broker
@@ -27,7 +27,6 @@ def spread(counts: Counter[BrokerId], brokers: Mapping[BrokerId, Broker]) -> int
     return max(counts[each] for each in brokers) - min(counts[each] for each in brokers)
 
 
-@settings(derandomize=True, deadline=None)
 @given(st.integers(1, 9), st.integers(1, 40), st.data(), st.integers(0, 2**64 - 1))
 def test_leaders_and_replicas_are_spread_evenly(size: int, partitions: int, data: st.DataObject, seed: int) -> None:
     factor = data.draw(st.integers(1, size))
@@ -40,7 +39,6 @@ def test_leaders_and_replicas_are_spread_evenly(size: int, partitions: int, data
     assert placed == place(dict(reversed(brokers.items())), partitions, factor, seed, topic=NONE, cluster=NONE)
 
 
-@settings(derandomize=True, deadline=None)
 @given(st.lists(st.sampled_from("abc"), min_size=3, max_size=9), st.integers(1, 30), st.integers(0, 2**32))
 def test_racks_are_distinct_when_possible(racks: list[str], partitions: int, seed: int) -> None:
     brokers = cluster(*(broker(number, rack) for number, rack in enumerate(racks, 1)))
@@ -48,7 +46,6 @@ def test_racks_are_distinct_when_possible(racks: list[str], partitions: int, see
         assert len({brokers[replica].rack for replica in replicas}) == min(3, len(set(racks)))
 
 
-@settings(derandomize=True, deadline=None)
 @given(st.lists(st.sampled_from(["", "a", "b", "c"]), min_size=1, max_size=9), st.integers(1, 30), st.data())
 def test_machines_are_always_distinct(machines: list[str], partitions: int, data: st.DataObject) -> None:
     brokers = cluster(*(broker(number, fenced=number % 4 == 2, machine=m) for number, m in enumerate(machines, 1)))

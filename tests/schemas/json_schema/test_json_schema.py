@@ -184,9 +184,9 @@ def test_only_normal_texts_are_sorted() -> None:
     assert stored(SchemaText(spaced), normalize=True).schema == sorted_text
 
 
-def test_what_fits_reads_every_value() -> None:
+def test_what_fits_reads_every_value(seed: int) -> None:
     """The validator of jsonschema decides: a compatible reader accepts each value that the writer allows."""
-    dice = random.Random(27)
+    dice = random.Random(seed + 27)
 
     def schema(depth: int) -> Any:
         kind = dice.choice(["string", "integer", "number", "null", "object", "array", "any", "choice"])

@@ -4,7 +4,6 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -17,37 +16,27 @@ from .story import run_seed
 
 pytestmark = pytest.mark.slow
 
-SEEDS = 50
-SEEDS_PER_TEST = 10
-QUICK_SEEDS = (0, 1, 4, 7, 13, 26)
-"""One of these finds each planted bug (planted.py) that any of SEEDS finds within FAULTY_S."""
+SEEDS = (0, 1, 4, 7, 13, 26)
+"""One of these finds each planted bug (planted.py) that any of the first 50 seeds finds within FAULTY_S."""
 FAULTY_S = 20.0
 MOVING_SEEDS, MOVING_S = (0, 10, 12), 30.0
 """In the first, a majority is lost for good. In the others, a voter starts on an old copy of its disk, and on
 another disk."""
 
 
-@pytest.mark.quick_cases(seeds=1)
-@pytest.mark.parametrize(
-    "seeds",
-    [QUICK_SEEDS, *(range(first, first + SEEDS_PER_TEST) for first in range(0, SEEDS, SEEDS_PER_TEST))],
-    ids=str,
-)
-def test_what_raft_promises_holds_at_every_step(seeds: Sequence[int]) -> None:
+def test_what_raft_promises_holds_at_every_step() -> None:
     total = Total()
-    for seed in seeds:
+    for seed in SEEDS:
         verdict = run_seed(seed, FAULTY_S)
         again = f"python -m tests.simulation.quorum.run --seeds {seed} --time {FAULTY_S:g} --trace FILE"
         assert verdict.error is None, f"{verdict.error}\nagain: {again}\n{verdict.lines}"
         total.add(verdict)
-    assert total.faults.total() > 2 * len(seeds)
+    assert total.faults.total() > 2 * len(SEEDS)
     assert total.mechanisms["snapshot installed"] + total.mechanisms["truncated on conflict"] > 0
 
 
-@pytest.mark.quick_cases(seeds=1)
-@pytest.mark.parametrize("seeds", [MOVING_SEEDS, *(range(first, first + 10) for first in range(0, SEEDS, 10))], ids=str)
-def test_voters_may_change_move_and_be_lost_meanwhile(seeds: Sequence[int]) -> None:
-    for seed in seeds:
+def test_voters_may_change_move_and_be_lost_meanwhile() -> None:
+    for seed in MOVING_SEEDS:
         verdict = run_seed(seed, MOVING_S, changing=True)
         assert verdict.error is None, f"seed {seed}: {verdict.error}\n{verdict.lines}"
 

@@ -105,13 +105,13 @@ def test_a_crash_neither_loses_nor_repeats_a_periodic_change(kind):
     [tumbling("1s", grace="2s"), session(gap="1s", grace="2s"), sliding("1s", grace="2s")],
     ids=lambda kind: kind.meaning,
 )
-def test_no_result_is_behind_the_watermark_of_its_port(kind, port):
+def test_no_result_is_behind_the_watermark_of_its_port(seed, kind, port):
     """A window of one millisecond behind the port would drop such a result."""
     app, windows = windows_of(kind)
     counts = windows.count("counts")
     results = counts.final() if port == "final" else counts.changes(every="3s" if port == "periodic" else 0)
     results.window(tumbling("1ms")).count("again").final().to("out")
-    rng = random.Random(1)
+    rng = random.Random(seed + 1)
     with app.test(batch=1) as world:
         for number in range(60):
             send(world, (number * 500 - rng.choice((0, 0, 500, 2_000)), f"k{rng.randrange(6)}", 1))
@@ -124,10 +124,10 @@ KINDS = tumbling("1s"), hopping("2s", every="1s"), session(gap="1s"), sliding("1
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.meaning)
-def test_final_results_are_in_the_order_of_their_ends_and_keys(kind):
+def test_final_results_are_in_the_order_of_their_ends_and_keys(seed, kind):
     app, windows = windows_of(kind, disorder="1m")
     windows.count("counts").final().to("out")
-    rng = random.Random(2)
+    rng = random.Random(seed + 2)
     times = [rng.randrange(40) * 250 for _ in range(60)]
     with app.test() as world:
         send(world, *((time, f"k{rng.randrange(9)}", time + 500) for time in times), (900_000, "end", 900_001))

@@ -217,8 +217,8 @@ def any_offset(rng: random.Random, producer=None) -> GroupRecord:
     return GroupRecord(key, None if producer is None and rng.random() < 0.1 else value, producer)
 
 
-def test_the_fast_decoders_agree_with_the_general_ones() -> None:
-    rng, handled = random.Random(1), Counter[str]()
+def test_the_fast_decoders_agree_with_the_general_ones(seed: int) -> None:
+    rng, handled = random.Random(seed + 1), Counter[str]()
     for _ in range(10_000):
         record = any_offset(rng)
         key, value = encode_key(record.key), encode_value(record.value) if record.value else b""
@@ -244,8 +244,8 @@ def replayed(data: bytes, **options) -> GroupCoordinatorShard:
     return state
 
 
-def test_skipping_superseded_offsets_gives_the_same_state() -> None:
-    rng = random.Random(2)
+def test_skipping_superseded_offsets_gives_the_same_state(seed: int) -> None:
+    rng = random.Random(seed + 2)
     for _ in range(200):
         data = b""
         for _ in range(rng.randrange(40)):

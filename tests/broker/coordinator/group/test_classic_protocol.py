@@ -402,9 +402,7 @@ class Members(RuleBasedStateMachine):
         assert len(self.world.shard.timers) <= len(found.members) + len(found.pending) + 2
 
 
-Members.TestCase.settings = settings(
-    max_examples=60, stateful_step_count=30, deadline=None, derandomize=True, database=None
-)
+Members.TestCase.settings = settings(max_examples=60, stateful_step_count=30, deadline=None, database=None)
 TestMembers = Members.TestCase
 
 

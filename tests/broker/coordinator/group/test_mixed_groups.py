@@ -181,9 +181,7 @@ class Mixed(RuleBasedStateMachine):
             assert len(self.world.shard.timers) <= 3 * (len(group.members) + len(self.readers)) + 40
 
 
-Mixed.TestCase.settings = settings(
-    max_examples=80, stateful_step_count=40, deadline=None, derandomize=True, database=None
-)
+Mixed.TestCase.settings = settings(max_examples=80, stateful_step_count=40, deadline=None, database=None)
 TestMixed = Mixed.TestCase
 
 

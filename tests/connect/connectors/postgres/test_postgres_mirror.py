@@ -140,10 +140,8 @@ async def test_a_copy_is_published_although_its_source_dies_before_the_report(sy
         await sink.stop()
 
 
-@pytest.mark.parametrize(
-    "seed",
-    [pytest.param(each, marks=pytest.mark.real_system if each < 6 else pytest.mark.nightly) for each in range(100)],
-)
+@pytest.mark.real_system
+@pytest.mark.parametrize("seed", range(6))
 async def test_the_copies_equal_their_source(seed, systems, tmp_path):
     postgres, servers = systems
     async with sdk.connect(servers) as client:

@@ -1,0 +1,67 @@
+"""The simulated workloads at their full length. ``make soak`` gives them fresh seeds, and ``make test-all`` one each.
+
+A new workload of tests/chaos runs here by itself, with all its faults. Another setup is one line of ``SETUPS``.
+"""
+
+from random import Random
+
+import pytest
+
+from tests.chaos import story as chaos
+from tests.chaos.commands import default_kinds, replay_command
+from tests.chaos.workloads import WORKLOADS
+from tests.simulation import run as cluster
+from tests.simulation.damage.cells import all_runs, run_cells
+from tests.simulation.quorum import story as quorum
+
+from .inconclusive import require_coverage
+
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
+
+ROT = "corrupt,torn,rot,kill,power,partition"
+CLEANING = "corrupt,rot,kill,power,failpoint,partition,pause,comeback,rolling,slowdisk"
+"""No clocks jump in these, because they measure how long a tombstone stays."""
+DELETION = "kill,kill-all,comeback,rolling,power,failpoint,partition,pause,diskfull"
+"""No clocks jump in these, because they decide when records expire."""
+
+
+def config(workload, faults="", seconds=30, **options):
+    kinds = tuple(faults.split(",")) if faults else default_kinds(workload)
+    return chaos.Config(workload=workload, nemeses=kinds, seconds=seconds, **options)
+
+
+SETUPS = {
+    **{name: config(name) for name in WORKLOADS},
+    "compact": config("compact", CLEANING, 40),
+    "compact-txn": config("compact-txn", CLEANING, 40),
+    "deletion": config("deletion", DELETION, 40),
+    "damaged-disks": config("queue", ROT, 40),
+    "five-nodes": config("queue", seconds=60, nodes=5),
+    **{f"tiered-{name}": config(name, remote=True) for name in ("queue", "idem", "txn", "deletion")},
+}
+
+
+@pytest.mark.parametrize("workload", SETUPS)
+def test_faults(workload, seed):
+    verdict = chaos.run_seed(seed, SETUPS[workload]).verdict
+    history = replay_command(seed, SETUPS[workload])
+    assert verdict.valid is not False, f"{verdict.bad_error_types}: {str(verdict.errors)[:2000]}\nhistory: {history}"
+    require_coverage(verdict.valid is True, verdict.invalid_because)
+
+
+def test_cluster(seed):
+    outcome = cluster.run_seed(seed, 30)
+    assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
+
+
+@pytest.mark.parametrize("workload", ["fixed-voters", "changing-voters"])
+def test_quorum(workload, seed):
+    verdict = quorum.run_seed(seed, 30, changing=workload == "changing-voters")
+    assert verdict.error is None, f"{verdict.error}\n{verdict.lines}"
+
+
+def test_damaged_files(seed):
+    runs = list(all_runs(seed))
+    run = next(each for each in Random(seed).sample(runs, len(runs)) if each.changes())
+    outcome = run_cells(run)
+    assert outcome.error is None, f"{run}: {outcome.error!r}\n{outcome.loop.trace.tail()}"
