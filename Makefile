@@ -1,10 +1,10 @@
 # Two commands on a fresh machine: `make demo` and `make test`. Both need Python 3.11 or later, nothing else.
-# docs/internals/contributing.md describes the other tiers of tests: `make quick`, `make test-systems` and `make test-all`.
-# `make durations` measures again how long the tests take, which decides whether `make test` runs them.
+# docs/internals/contributing.md describes `make check`, `make test-systems`, `make soak` and `make test-all`.
 # `make compile` compiles the data path in the working tree, for an editable installation.
 # `make docs` builds the manual into site/.
 # `make upgrade-tools` raises the exact versions that the tests run with (tools/constraints.txt, tools/constraints-lowest.txt).
 PYTHON ?= python3
+MINUTES ?= 30
 VENV := .venv
 BIN := $(VENV)/bin
 SEAWEEDFS := .tox/seaweedfs
@@ -22,7 +22,10 @@ ifneq ($(PIP_INDEX),)
 export UV_DEFAULT_INDEX ?= $(PIP_INDEX)
 endif
 
-.PHONY: compile demo docs durations quick test test-systems test-delayed test-all all-tiers-and-clients fault-suite upgrade-tools clean
+# The parts of test-all. .github/workflows/nightly.yml has a job for each.
+PARTS := test-nightly test-covered test-lowest test-delayed test-clients test-bugs test-faults
+
+.PHONY: check compile demo docs soak test test-systems test-all $(PARTS) upgrade-tools clean
 
 demo: $(VENV)/installed
 	$(BIN)/python -m ottla.cli.demo
@@ -33,41 +36,47 @@ compile:
 docs: $(BIN)/tox
 	$(BIN)/tox run -e docs
 
-# The checks keep only one core busy, so the tests run beside them.
-CHECKS_AND_TESTS := $(BIN)/tox run-parallel --parallel 2 --parallel-live -e checks,tests
+check: $(BIN)/tox
+	$(INTERPRETED) $(BIN)/tox run -e checks
+
+test: $(BIN)/tox
+	$(INTERPRETED) $(BIN)/tox run -e tests
+
 # Outside of tox, which would hide the settings of npm, Maven and Go from their installation.
 CLIENTS := .tox/tests/bin/python -m tests.compatibility $(if $(CLIENTS_DIR),--clients $(CLIENTS_DIR))
 
-quick: $(BIN)/tox
-	$(INTERPRETED) $(CHECKS_AND_TESTS) -- -m unit
-
-test: $(BIN)/tox
-	$(INTERPRETED) $(CHECKS_AND_TESTS) -- -m "unit or integration" --record-durations=new
-
-durations: $(BIN)/tox
-	$(INTERPRETED) $(BIN)/tox run -e tests -- -m "unit or integration or extended" --record-durations=all
-
 test-systems: $(BIN)/tox
-	$(BIN)/tox run -e tests -- -n 4 --failures-at-once -m "smoke or extended or long or real_system"
+	$(BIN)/tox run -e tests -- -n 4 --failures-at-once -m "smoke or slow or real_system"
 	$(CLIENTS) --ci
+
+# One workload compares the compiled form with the interpreted one. Only a run that may skip nothing waits for it.
+soak: $(BIN)/tox
+	$(BIN)/tox run -e soak --notest
+	$(if $(filter-out 0,$(OTTLA_REQUIRE_ALL)),.tox/soak/bin/python tools/compile_data_path.py)
+	.tox/soak/bin/python -m tests.soak --minutes $(MINUTES) $(ONLY)
+
+# Each part runs even if another has failed.
+test-all:
+	$(MAKE) --keep-going check docs $(PARTS)
+
+test-nightly test-covered: export PATH := $(PATH):$(abspath $(SEAWEEDFS))/bin:$(abspath $(COVERAGE_PYTHON))/bin
+
+test-nightly: $(BIN)/tox $(SEAWEEDFS)/bin/weed $(ICEBERG_JARS)
+	OTTLA_ICEBERG_JARS="$(abspath $(ICEBERG_JARS))" $(BIN)/tox run -e nightly
+
+test-covered: $(BIN)/tox $(SEAWEEDFS)/bin/weed $(COVERAGE_PYTHON)/bin/python
+	TESTS_COVERAGE_PYTHON="$$(command -v "$(abspath $(COVERAGE_PYTHON))/bin/python" || echo "$(abspath $(BIN))/python")" \
+		$(BIN)/tox run -e covered
+
+test-lowest test-bugs test-faults: test-%: $(BIN)/tox
+	$(BIN)/tox run -e $*
 
 test-delayed: $(BIN)/tox
 	$(BIN)/tox run -e tests -- -n 3 --dist loadfile --failures-at-once --delay-metadata -m "not real_system"
 
-# Each part runs even if another has failed. Most fault tests use virtual time, so they can run at a lower priority.
-test-all: $(BIN)/tox $(SEAWEEDFS)/bin/weed $(ICEBERG_JARS) $(COVERAGE_PYTHON)/bin/python
-	$(BIN)/tox run -e tests,chaos-nightly --notest
-	$(MAKE) --keep-going --jobs 2 all-tiers-and-clients fault-suite
-
-# The two halves of test-all, which installs their environments first.
-# The nightly tier runs before the others, because CI has already run those for each change.
-all-tiers-and-clients: export TESTS_COVERAGE_PYTHON = $(abspath $(firstword $(wildcard $(COVERAGE_PYTHON)/bin/python) $(BIN)/python))
-all-tiers-and-clients:
-	$(CLIENTS) --no-page; code=$$?; PATH="$$PATH:$(abspath $(SEAWEEDFS))/bin:$(abspath $(COVERAGE_PYTHON))/bin" \
-		OTTLA_ICEBERG_JARS="$(abspath $(ICEBERG_JARS))" $(BIN)/tox run -e checks,docs,lowest,nightly,covered && exit $$code
-
-fault-suite:
-	nice -n 5 $(BIN)/tox run -e chaos-nightly --skip-pkg-install
+test-clients: $(BIN)/tox
+	$(BIN)/tox run -e tests --notest
+	$(CLIENTS) --no-page
 
 # A real S3 server. Without micromamba, its tests use a `weed` in the PATH, or are skipped with its name.
 $(SEAWEEDFS)/bin/weed:

@@ -9,9 +9,14 @@ permissions:
   contents: read
 
 jobs:
-  test-all:
+  nightly:
+    name: ${{ matrix.target }}
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [soak, test-nightly, test-covered, test-lowest, test-delayed, test-clients, test-bugs, test-faults]
     runs-on: ubuntu-latest
-    timeout-minutes: 360
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
         with:
@@ -23,22 +28,15 @@ jobs:
         with:
           micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
       # Root installs the real systems, and creates the network namespaces of the fault tests.
-      - run: sudo env "PATH=$RUNNER_TEMP/bin:$PATH" .ci/run test-all
+      - run: sudo -H env "PATH=$RUNNER_TEMP/bin:$PATH" .ci/run ${{ matrix.target }}
       - uses: actions/upload-artifact@v4
-        if: always()
+        if: always() && matrix.target == 'test-covered'
         with:
           name: coverage
           path: .tox/coverage
           include-hidden-files: true
-
-  test-delayed:
-    runs-on: ubuntu-latest
-    timeout-minutes: 60
-    steps:
-      - uses: actions/checkout@v4
+      - uses: actions/upload-artifact@v4
+        if: failure() && matrix.target == 'soak'
         with:
-          fetch-depth: 0
-      - uses: actions/setup-python@v5
-        with:
-          python-version: "3.11"
-      - run: make test-delayed
+          name: found-seeds
+          path: tests/soak/found_seeds.txt

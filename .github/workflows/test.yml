@@ -13,7 +13,34 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
+  check:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - run: make check docs
+
   test:
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.14"] # the oldest and the newest that setup.cfg names
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+      - run: make test
+        env:
+          OTTLA_REQUIRE_ALL: "1"
+      - run: git diff --exit-code
+
+  test-systems:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     steps:
@@ -26,6 +53,5 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
-      - run: make docs
       # Root installs the real systems, and creates the network namespaces of the fault tests.
-      - run: sudo -H env "PATH=$RUNNER_TEMP/bin:$PATH" .ci/run
+      - run: sudo -H env "PATH=$RUNNER_TEMP/bin:$PATH" .ci/run test-systems

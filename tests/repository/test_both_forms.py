@@ -48,7 +48,7 @@ def run_module(*arguments: str, is_compiled: bool) -> str:
     ],
 )
 def test_the_tests_pass_compiled(paths: list[str]) -> None:
-    options = "-q", "--tb=short", "-p", "no:cacheprovider", "-m", "unit or integration or extended"
+    options = "-q", "--tb=short", "-p", "no:cacheprovider", "-m", "not real_system"
     run_module("pytest", *options, *(f"tests/{path}" for path in paths), is_compiled=True)
 
 

@@ -1,18 +1,28 @@
-"""Every test runs in some command, and ``make test`` is fast and has tests of every area."""
+"""Every test runs in some command, and ``make test`` has an end-to-end case of each package."""
 
 import ast
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
-from tests import durations
 from tests.compatibility.__main__ import CASES
-from tests.helpers.tiers import BUDGET_S, REAL_SYSTEM_DIRECTORIES, SMOKE_TESTS, TESTS, TIERS, area_of, is_too_slow
+
+TESTS = Path(__file__).parents[1]
+END_TO_END = {
+    "log raft broker wire protocol common": "processes/test_failover.py",
+    "client": "client/test_transaction.py",
+    "cli connect": "cli/connect/test_connect.py",
+    "streams": "streams/runtime/test_workers.py",
+    "schemas": "schemas/test_clients.py",
+    "backup": "backup/test_restore.py",
+    "mirror": "mirror/test_promotion.py",
+}
+"""Packages, and a file with a case that uses them in a cluster and is marked ``smoke``."""
 
 COLLECT = """
 import json, sys, pytest
@@ -38,80 +48,31 @@ def path_of(test: str) -> Path:
 
 
 @pytest.mark.slow
-def test_every_test_is_in_one_tier_and_every_area_is_in_make_test(tmp_path: Path) -> None:
+def test_every_test_runs_somewhere_and_make_test_has_a_case_of_each_package(tmp_path: Path) -> None:
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("OTTLA_", "PYTEST_"))}
     command = [sys.executable, "-c", COLLECT, str(tmp_path / "tests.json")]
     done = subprocess.run(command, cwd=TESTS.parent, env={**environment, "TESTS_NIGHTLY": "1"}, capture_output=True)
     assert done.returncode == 0, done.stdout.decode()[-4000:]
     rows = json.loads((tmp_path / "tests.json").read_text())
 
-    tiers = {test: set(markers) & set(TIERS) for test, markers, selected in rows if selected}
-    assert {test: found for test, found in tiers.items() if len(found) != 1} == {}
-    assert set().union(*tiers.values()) == set(TIERS)
     left_out = {test for test, _, selected in rows if not selected}
     assert {test for test in left_out if str(path_of(test)) not in CASES} == set(), "not in the client matrix either"
     assert [test for test, markers, _ in rows if "skip" in markers] == []
 
-    areas = {area_of(path_of(test)) for test in tiers}
-    sampled = {area_of(path_of(test)) for test, found in tiers.items() if found <= {"unit", "integration"}}
-    compare_both_forms = {"fuzz", "test_both_forms.py"}  # make test does not wait for the compiler
-    assert areas - sampled - compare_both_forms <= {directory.name for directory in REAL_SYSTEM_DIRECTORIES}
-    assert {promise: tiers.get(test) for promise, test in SMOKE_TESTS.items()} == {
-        promise: {"integration"} for promise in SMOKE_TESTS
-    }
-    recorded = durations.read()
-    quick = {test for test, found in tiers.items() if found <= {"unit", "integration"}}
-    assert {test for test in quick if is_too_slow(recorded.get(durations.function_of(test)))} <= {*SMOKE_TESTS.values()}
+    smoke = [(path_of(test), set(markers)) for test, markers, selected in rows if selected and "smoke" in markers]
+    assert [path for path, markers in smoke if markers & {"real_system", "nightly"}] == []
+    assert {TESTS / file for file in END_TO_END.values()} <= {path for path, _ in smoke}
+    assert set(" ".join(END_TO_END).split()) == {path.parent.name for path in TESTS.parent.glob("*/py.typed")}
 
 
-def test_the_recorded_durations_fit_into_make_test() -> None:
-    recorded = durations.read()
-    smoke = [recorded[durations.function_of(test)] for test in SMOKE_TESTS.values()]
-    quick_s = sum(duration.seconds for duration in recorded.values() if not is_too_slow(duration))
-    assert quick_s + sum(seconds / cases for seconds, cases in smoke) <= BUDGET_S, (
-        "lower the limits in tests/helpers/tiers.py"
-    )
+def test_the_workflows_run_each_part_of_test_all_and_the_newest_python() -> None:
+    def found(pattern: str, file: str) -> list[str]:
+        return re.findall(pattern, (TESTS.parent / file).read_text())
 
-
-@pytest.mark.parametrize(
-    ("seconds", "cases", "expected"), [(0.05, 1, False), (0.9, 1, True), (0.9, 20, False), (9, 900, True)]
-)
-def test_a_slow_case_or_many_cases_are_too_slow(seconds: float, cases: int, expected: bool) -> None:
-    assert is_too_slow(durations.Duration(seconds, cases)) == expected
-
-
-def report(name: str, seconds: float, when: str = "call", outcome: str = "passed", tier: str = "unit"):
-    location = ("tests/test_a.py", 1, name)
-    return pytest.TestReport(f"{location[0]}::{name}", location, {tier: 1}, outcome, None, when, duration=seconds)
-
-
-@pytest.mark.parametrize(("replace", "old"), [(False, (7, 1)), (True, (2, 1))])
-def test_durations_are_recorded_for_functions_that_pass_and_exist(tmp_path: Path, replace: bool, old) -> None:
-    file = tmp_path / "tests" / "durations.txt"
-    file.parent.mkdir()
-    file.with_name("test_a.py").write_text("test_old, test_new, test_skipped, test_long, test_leaks, TestMachine")
-    file.write_text("7 1 tests/test_a.py::test_old\n1 1 tests/test_a.py::test_deleted\n1 1 tests/test_b.py::test_old\n")
-    recorder, lines = durations.Recorder(replace=replace, file=file), []
-    with file.open("a") as entries:
-        entries.write("3 1 tests/test_a.py::TestMachine::runTest\n")
-    for each in (
-        report("test_old", 4, "setup"),
-        report("test_old", 1),
-        report("test_new[a::b]", 2),
-        report("test_new[c]@group", 3),
-        report("test_skipped", 0, outcome="skipped"),
-        report("test_long", 50, tier="long"),
-        report("test_leaks", 1),
-        report("test_leaks", 0, "teardown", "failed"),
-    ):
-        recorder.pytest_runtest_logreport(each)
-    recorder.pytest_terminal_summary(SimpleNamespace(line=lambda text, bold: lines.append(text)))
-    assert durations.read(file) == {
-        "tests/test_a.py::test_old": old,
-        "tests/test_a.py::test_new": (7, 2),
-        "tests/test_a.py::TestMachine::runTest": (3, 1),
-    }
-    assert f"Commit {file}" in lines[0]
+    [parts], [jobs] = found(r"PARTS := (.*)", "Makefile"), found(r"target: \[(.*)]", ".github/workflows/nightly.yml")
+    assert jobs.split(", ") == ["soak", *parts.split()]
+    oldest, *_, newest = found(r"Python :: (3\.\d+)", "setup.cfg")
+    assert found(r"python: (\[.*])", ".github/workflows/test.yml") == [json.dumps([oldest, newest])]
 
 
 def test_this_test_has_a_timeout(request: pytest.FixtureRequest) -> None:
