@@ -1,6 +1,6 @@
 """The compiled data path passes the tests of the interpreted one, and takes the same steps in the simulator.
 
-A process has one form, and that of pytest is interpreted (forms.py). So these tests start processes of their own.
+A process has one form, and that of pytest is interpreted (helpers/forms.py). So these tests start other processes.
 """
 
 import os

@@ -58,7 +58,7 @@ async def run_worker(index: int, count: int, arguments: list[str], results: Resu
     """Collect the results of one worker until it has no workload left, or this task is cancelled."""
     reading, writing = os.pipe()
     command = [sys.executable, "-m", "pytest", "-q", "--seed=0", "--tb=short", f"--timeout={RUN_TIMEOUT_S}"]
-    command += ["-p", f"{__package__}.worker", f"--soak-worker={index},{count},{writing}"]
+    command += ["-p", "tests.soak.seeds", "-p", "tests.soak.worker", f"--soak-worker={index},{count},{writing}"]
     command += ["-p", "no:cacheprovider", "-o", "tmp_path_retention_policy=failed", *arguments]
     events, running = asyncio.StreamReader(limit=2**28), None
     with TemporaryFile("w+", errors="replace") as log, open(reading, "rb") as pipe:
