@@ -1,0 +1,354 @@
+"""Runs the worked examples of event time in the reference, with the values that its pages have."""
+
+import pytest
+
+from ottla.streams import App, Collect, hopping, session, sliding, tumbling
+from ottla.streams.runtime.watermarks import IdlePolicy, InputProgress, PartitionWatermark, TimeContext
+from tests.manual.worked_examples import MIDNIGHT_MS, example, table
+
+PAGE = "event-time.md"
+SECOND, MINUTE, HOUR = 1000, 60_000, 3_600_000
+
+
+def collecting(window, *, disorder=0, rekeyed=False, **options):
+    app = App("example", **options)
+    stream = app.stream("in", key=str, value=int, disorder=disorder)
+    stream = stream.key_by(lambda _: "all", key=str) if rekeyed else stream
+    results = stream.window(window).agg("windows", times=Collect())
+    results.final().to("final")
+    results.changes().to("changes")
+    results.late().to("late")
+    return app
+
+
+def send(world, *times, key="a", topic="in", partition=0):
+    """Send records whose values are their timestamps. Each is handled before the next one is written."""
+    for time in times:
+        world.send(topic, time, key=key, timestamp_ms=time, partition=partition)
+        world.advance("1ms")
+
+
+def values(world, topic):
+    return [record.value for record in world.records(topic)]
+
+
+def closed(world):
+    """Return the times in each closed window of the key ``a``, by the window's start and end."""
+    return {tuple(record.window): record.value["times"] for record in world.records("final") if record.key == "a"}
+
+
+def lateness(record):
+    return int(dict(record.headers)["ottla.streams.late"])
+
+
+def watermark(world, partition=0):
+    """Measure the window's watermark by how far a very late record is behind it."""
+    send(world, MIDNIGHT_MS, key="probe", partition=partition)
+    return MIDNIGHT_MS + lateness(world.records("late")[-1])
+
+
+def advance_to(world, time):
+    world.advance((time - world.now_ms) / SECOND)
+
+
+# --- watermarks ------------------------------------------------------------------------------------------------------
+
+
+def test_the_watermark_is_the_largest_time_minus_the_disorder_and_the_smallest_applies_after_key_by():
+    disorder, first, second, of_first, other, of_other, combined = example(
+        PAGE,
+        '`disorder="{}"`, partition 0 has records of {} and then {}, so its watermark is {}. '
+        "Partition 1 has reached {}, so its watermark is {}. A window after `key_by` sees {}.",
+    )
+    for rekeyed, expected in ((False, [of_first, of_other]), (True, [combined, combined])):
+        with collecting(tumbling("1s"), disorder=disorder, rekeyed=rekeyed).test(partitions=2) as world:
+            send(world, first, second)
+            send(world, other, partition=1)
+            assert [watermark(world, 0), watermark(world, 1)] == expected
+
+
+def idle_example(**options):
+    """Return the application of the section on idle inputs, and the time of its last record."""
+    disorder, last = example(PAGE, 'a minute without `grace`, `disorder="{}"`, ... last record has the time {}.')
+    return collecting(tumbling("1m"), disorder=disorder, **options), last
+
+
+def test_the_clock_closes_the_window_of_an_idle_live_partition():
+    before, start, end = example(PAGE, "Its watermark is {}, so the window from {} to {} is open")
+    arrival, closing = example(PAGE, "| {}, so the partition is live | default | at {},")
+    delayed, delayed_arrival = example(PAGE, "a record of {} that arrives at {} is late")
+    app, last = idle_example()
+    with app.test(start=arrival) as world:
+        send(world, last)
+        assert watermark(world) == before
+        advance_to(world, closing - SECOND)
+        assert closed(world) == {}
+        advance_to(world, closing + SECOND)
+        assert closed(world) == {(start, end): [last]}
+        advance_to(world, delayed_arrival)
+        send(world, delayed)
+        assert values(world, "late")[-1] == delayed
+
+
+@pytest.mark.parametrize("wall_clock", [True, False])
+def test_only_a_record_closes_the_window_if_the_partition_is_not_live_or_the_clock_is_off(wall_clock):
+    app, last = idle_example(wall_clock=wall_clock)
+    if wall_clock:
+        arrival, closing = example(PAGE, "| {}, so it is not live | default | only when a record of {} or later")
+    else:
+        arrival, [closing] = last, example(PAGE, "| `wall_clock=False` | only when a record of {} or later")
+    with app.test(start=arrival) as world:
+        send(world, last)
+        world.advance("3m")
+        send(world, closing - 1)
+        assert closed(world) == {}
+        send(world, closing)
+        assert list(closed(world).values()) == [[last]]
+
+
+def test_with_idle_the_clock_closes_the_window_of_a_partition_that_is_not_live():
+    arrival, idle, closing, jump = example(PAGE, '| {} | `idle="{}"` | at {}, when the watermark jumps to {} |')
+    app, last = idle_example(idle=idle)
+    with app.test(start=arrival) as world:
+        send(world, last)
+        advance_to(world, closing - SECOND)
+        assert closed(world) == {}
+        advance_to(world, closing + SECOND)
+        assert list(closed(world).values()) == [[last]]
+        assert watermark(world) == pytest.approx(jump + SECOND, abs=SECOND / 2)
+
+
+def time_context(partners):
+    return TimeContext(IdlePolicy(), InputProgress(), partners, warns=(), is_watched=False)
+
+
+def test_a_live_partition_gets_one_more_minute_after_a_restart():
+    disorder_s, start, oldest, age_s = example(
+        PAGE, '`disorder="{}s"` and a start at {}, that record must be of {} or later. ... at most {} s old.'
+    )
+
+    def follows_the_clock(*times):
+        saved, earlier = {}, start - HOUR
+        PartitionWatermark("in", "in", disorder_s * SECOND, time_context({}), saved, earlier).seen([earlier], earlier)
+        restarted = PartitionWatermark("in", "in", disorder_s * SECOND, time_context({}), saved, start)
+        for time in times:
+            restarted.seen([time], start)
+        restarted.seen_at_end(start + HOUR)
+        return restarted.time_ms > start
+
+    assert follows_the_clock(oldest)
+    assert not follows_the_clock(oldest - 1)
+    assert follows_the_clock(oldest - 1, start - age_s * SECOND)
+    assert not follows_the_clock(oldest - 1, start - age_s * SECOND - 1)
+
+
+def test_the_empty_partitions_of_a_lagging_feed_follow_its_newest_record():
+    disorder_s, now, newest, expected = example(
+        PAGE, '`disorder="{}s"`. At {} its newest record is of {}, so its empty partitions have the watermark {}.'
+    )
+    [minutes] = example(PAGE, "Detecting such a feed takes ... to {} minutes.")
+    context, began = time_context({"in": ["in"]}), now - minutes * MINUTE
+    fed, empty = (PartitionWatermark("in", "in", disorder_s * SECOND, context, {}, began) for _ in range(2))
+    for clock in range(began, now + 1, SECOND):
+        fed.seen([clock - (now - newest)], clock)
+    empty.seen_at_end(now, is_empty=True)
+    assert empty.time_ms == expected
+
+
+def test_a_stateful_step_merges_its_partitions_by_their_next_records():
+    written = example(PAGE, "partition 0 has records of the seconds {}, {} and {}, and partition 1 of {}, {} and {}.")
+    merged = example(PAGE, "gets {} from partition 1, then {} and {} from partition 0, then {} and {}, and finally {}.")
+    app = App("example")
+    stream = app.stream("in", key=str, value=int).key_by(lambda _: "all", key=str)
+    stream.window(tumbling(records=6)).agg("windows", seconds=Collect()).final().to("final")
+    with app.test(partitions=2) as world:
+        for number, second in enumerate(written):
+            world.send("in", second, key="a", timestamp_ms=MIDNIGHT_MS + second * SECOND, partition=number // 3)
+        assert values(world, "final") == [{"seconds": merged}]
+
+
+# --- windows ---------------------------------------------------------------------------------------------------------
+
+
+def test_a_window_closes_when_the_watermark_reaches_its_end_plus_grace():
+    disorder, grace_s, start, end = example(PAGE, '`disorder="{}"` and a `grace` of {} s: ... window from {} to {} |')
+    added, is_closed = [], False
+    with collecting(tumbling("1m", grace=grace_s), disorder=disorder).test() as world:
+        for time, expected, effect in table(PAGE, "| Record | Watermark |"):
+            send(world, time)
+            added += [time] * (effect == "gets this record")
+            is_closed |= effect == "closes"
+            assert watermark(world) == expected
+            assert closed(world) == ({(start, end): added} if is_closed else {})
+            assert (time in values(world, "late")) == effect.endswith("is late")
+        [final] = world.records("final")
+        [change] = [record for record in world.records("changes") if tuple(record.window) == (start, end)]
+        [late] = [record for record in world.records("late") if record.key == "a"]
+    timestamps = example(PAGE, "| `final()` | ... | {} | | `changes()` | ... | {}, ... | `late()` | ... | {} |")
+    assert [final.timestamp_ms, change.timestamp_ms, late.timestamp_ms] == timestamps
+    assert [lateness(late)] == example(PAGE, "behind the watermark: {} in the example")
+
+
+def test_a_record_is_added_to_those_hopping_windows_that_are_open():
+    size_s, every_s, reached = example(PAGE, "of {} s that begin every {} s, without `grace`, and the watermark {}:")
+    for time, ends, added, counted, passed_on in table(PAGE, "| Record | Its windows end at |"):
+        with collecting(hopping(size_s, every=every_s)).test() as world:
+            send(world, reached, key="other")
+            send(world, time)
+            send(world, reached + HOUR, key="other")
+            assert [end for _, end in closed(world)] == {"all three": ends, "the last one": ends[-1:], "none": []}[
+                added
+            ]
+            assert world.dropped.total() == {"no": 0, "once": 1}[counted]
+            assert values(world, "late") == {"no": [], "yes": [time]}[passed_on]
+
+
+def test_a_sliding_window_ends_a_millisecond_after_its_record():
+    size, time, first, last, outside = example(
+        PAGE, '`sliding("{}")`, the window of {} has the records from {} to {}, and so not one of {}.'
+    )
+    with collecting(sliding(size)).test() as world:
+        send(world, outside, first, last, last + 1, last + HOUR)
+        assert closed(world)[first, time + 1] == [first, last]
+
+
+def test_a_session_takes_a_record_at_its_end_and_closes_after_that():
+    gap_s, first, second, end = example(PAGE, "a gap of {} s, records of {} and {} form one session. It ends at {},")
+    with collecting(session(gap=gap_s)).test() as world:
+        send(world, first, second)
+        send(world, end, key="other")
+        assert closed(world) == {}
+        send(world, end + 1, key="other")
+        assert closed(world) == {(first, end): [first, second]}
+
+
+def test_a_closed_session_is_never_extended():
+    gap_s, reached, first, beginning, late = example(
+        PAGE,
+        "a gap of {} s, no `grace` and the watermark {}, a key's session of {} is closed. "
+        "Its record of {} begins a new session. If its record of {} came instead, that would be late.",
+    )
+    for time, expected in ((beginning, ([[first], [beginning]], [])), (late, ([[first]], [late]))):
+        with collecting(session(gap=gap_s)).test() as world:
+            send(world, first)
+            send(world, reached, key="other")
+            send(world, time)
+            send(world, reached + HOUR, key="other")
+            assert (list(closed(world).values()), values(world, "late")) == expected
+
+
+def test_sessions_merge_in_the_order_of_their_starts():
+    gap_s, disorder, *records = example(
+        PAGE, 'a gap of {} s and `disorder="{}"`, a key gets `{}` of {}, `{}` of {}, and `{}` of {}, in this order.'
+    )
+    *collected, removed = example(PAGE, "`Collect` then has `{}`, `{}`, `{}`. ... began at {} gets the result `None`")
+    times = dict(zip(records[::2], records[1::2], strict=True))
+    with collecting(session(gap=gap_s), disorder=disorder).test() as world:
+        send(world, *times.values())
+        results = {record.window[0]: record.value for record in world.records("changes")}
+    assert results == {min(times.values()): {"times": [times[name] for name in collected]}, removed: None}
+
+
+# --- joins, timers and expiry ----------------------------------------------------------------------------------------
+
+
+def join_example():
+    """Return a left join whose results are the times of the right records, and the time of the left record."""
+    within_s, time = example(PAGE, "joined within {} s, without `grace`. A left record of {} matches")
+    app = App("example")
+    left, right = (app.stream(topic, key=str, value=int) for topic in ("in", "right"))
+    left.left_join(right, lambda _, match: match, within=within_s).to("out")
+    return app, time
+
+
+def advance_both_sides(world, time):
+    for topic in ("in", "right"):
+        send(world, time, key=f"only {topic}", topic=topic)
+
+
+def joined(world):
+    return [(record.value, record.timestamp_ms) for record in world.records("out") if record.key == "a"]
+
+
+def test_a_join_includes_both_bounds_and_a_pair_has_the_later_timestamp():
+    first, last, match, timestamp = example(
+        PAGE, "right records from {} to {}, both included. Its pair with one of {} has the timestamp {}."
+    )
+    app, left = join_example()
+    with app.test() as world:
+        send(world, left)
+        send(world, first - 1, first, match, last, last + 1, topic="right")
+        assert joined(world) == [(first, left), (match, timestamp), (last, last)]
+
+
+def test_a_left_join_reports_a_missing_match_once_none_can_come():
+    last, timestamp = example(PAGE, "a left join reports it once the watermark is past {}, with the timestamp {}.")
+    app, left = join_example()
+    with app.test() as world:
+        send(world, left)
+        advance_both_sides(world, last)
+        assert joined(world) == []
+        advance_both_sides(world, last + 1)
+        assert joined(world) == [(None, timestamp)]
+
+
+def test_a_record_is_late_for_a_join_once_a_match_may_be_forgotten():
+    [last] = example(PAGE, "The left record is late if the watermark is past {} when it comes")
+    app, left = join_example()
+    with app.test() as world:
+        for reached, expected in ((last, []), (last + 1, ["late"])):
+            advance_both_sides(world, reached)
+            send(world, left)
+            assert [reason for _, reason in world.dropped.elements()] == expected
+
+
+def test_a_table_with_history_keeps_the_version_that_was_valid_at_the_horizon():
+    horizon, first, second, finds_second, finds_first, late = example(
+        PAGE,
+        "the horizon is {}, and a key has versions of {} and {}. "
+        "A record of {} finds the second, one of {} finds the first, and one of {} is late.",
+    )
+    app = App("example")
+    versions = app.table("versions", key=str, value=int, history=(second - horizon) / SECOND)
+    app.stream("in", key=str, value=int).left_join(versions, lambda _, version: version).to("out")
+    with app.test() as world:
+        send(world, first, second, topic="versions")
+        send(world, finds_second, finds_first, late)
+        assert joined(world) == [(second, finds_second), (first, finds_first)]
+        assert [reason for _, reason in world.dropped.elements()] == ["late"]
+
+
+def test_a_timer_fires_before_a_later_record_of_its_key_although_another_partition_is_slow():
+    disorder_s, due, before, after, held = example(
+        PAGE,
+        '`disorder="{}s"`, the key `a` has a timer for {}. A record of {} is processed before it fires. '
+        "... the time {} is processed after it, even if a slow partition keeps the watermark at {}.",
+    )
+    setting, slow = due - MINUTE, held + disorder_s * SECOND
+
+    def handle(record, _):
+        yield record.at("1m") if record.value == setting else record.value
+
+    app = App("example")
+    stream = app.stream("in", key=str, value=int, disorder=disorder_s).key_by(lambda _: "a", key=str)
+    store = app.store("timers", key=str, value=int)
+    stream.process(handle, store, on_time=lambda record, _: [record.timestamp_ms]).to("out")
+    with app.test(partitions=2) as world:
+        send(world, setting, slow, partition=1)
+        send(world, before, after)
+        assert values(world, "out") == [slow, before, due, after]
+
+
+def test_an_entry_expires_its_ttl_after_the_latest_event_time_that_wrote_it():
+    ttl, disorder = example("streams.md", '`count("n", ttl="{}")` and `disorder="{}"`')
+    app = App("example")
+    app.stream("in", key=str, value=int, disorder=disorder).count("n", ttl=ttl)
+    times = []
+    for time, count, expiry in table("streams.md", "| Record | Count | The entry expires at |"):
+        times.append(time)
+        for following, expected in ((expiry - 1, count + 1), (expiry, 1)):
+            with app.test() as world:
+                send(world, *times)
+                assert world.get("n", "a") == count
+                send(world, following)
+                assert world.get("n", "a") == expected
