@@ -66,6 +66,7 @@ async def test_one_of_many_writers_wins(client, topic):
     assert [each.value for each in await client.history(topic, b"once")] == [b"%d" % winner]
 
 
+@pytest.mark.smoke
 async def test_a_tombstone_lets_a_key_be_new_again(client, topic):
     async with client.producer() as producer:
         opened = await producer.send(topic, b"", key=b"", after=ottla.NEW)

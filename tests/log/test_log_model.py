@@ -122,17 +122,18 @@ class LogMachine(RuleBasedStateMachine):
     @rule()
     def retain(self) -> None:
         before = self.log.log_start_offset
+        segments = [(each.base_offset, each.next_offset, each.size_bytes) for each in self.log.segments]
+        records = self.read_all()
         drive(self.log_cleaner.retain())
         after = self.log.log_start_offset
         if after > before:
             assert self.config.deletes
             assert after <= self.high_watermark
-            in_time = all(
-                self.clock.now_ms() - written.timestamp_ms > 60_000
-                for offset, written in self.written.items()
-                if before <= offset < after
-            )
-            assert in_time or self.config.retention_bytes is not None
+        for number, (base, end, _) in enumerate(segments):
+            if max(base, before) < min(end, after):
+                ages_ms = [self.clock.now_ms() - each.timestamp_ms for at, each in records.items() if base <= at < end]
+                later_bytes, limit = sum(size for _, _, size in segments[number + 1 :]), self.config.retention_bytes
+                assert all(age_ms > 60_000 for age_ms in ages_ms) or (limit is not None and later_bytes >= limit)
         self.deleted_to = after
 
     @rule(percent=st.integers(0, 100))

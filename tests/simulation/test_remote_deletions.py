@@ -19,6 +19,7 @@ from ottla.cli.remote.check import check_store
 from ottla.cli.remote.deleted import pending_deletions, purge, resume, show_deletions, undelete
 from ottla.client.client import connect
 from ottla.client.errors import OttlaError, TopicExists
+from ottla.log.remote.deletion_notes import USED
 from ottla.log.remote_note import DeletionNote
 from ottla.protocol.backups import Purged, PurgeRequest
 from ottla.protocol.remote_storage import remote_problems
@@ -208,6 +209,25 @@ def test_a_purge_or_an_explicit_delay_deletes_before_the_grace_period_ends(how: 
         if how == "purge":
             await purge(t.client, await pending_deletions(t.client), is_forced=False)
         await until_empty(t, 0 if how == "purge" else 6)
+
+    run(story)
+
+
+@pytest.mark.parametrize("cause", ["a longer delay", "an objection"])
+def test_a_deletion_that_is_already_noted_is_postponed_by(cause: str) -> None:
+    async def story(t: Tiered) -> None:
+        await fill(t)
+        parts, later_s = t.numbers(), 20
+        await t.client.admin.delete_topic("t")
+        await asyncio.sleep(later_s)
+        (pending,) = await pending_deletions(t.client)
+        if cause == "an objection":
+            t.store.objects[f"{pending.name}{USED}{t.client.cluster.clock.now_ms()}"] = b""
+        else:
+            await t.client.admin.alter_broker_config(None, {"log.segment.delete.delay.ms": (GRACE_S + later_s) * 1000})
+        await asyncio.sleep(GRACE_S - 1)
+        assert t.numbers() == parts
+        await until_empty(t, 10)
 
     run(story)
 

@@ -42,7 +42,9 @@ def test_data_is_appended_and_the_high_watermark_follows():
     assert (step.truncate_to, step.append, step.high_watermark, step.wait) == (None, True, 7, False)
 
 
-@pytest.mark.parametrize("error", [ErrorCode.FENCED_LEADER_EPOCH, ErrorCode.UNKNOWN_TOPIC_ID])
+@pytest.mark.parametrize(
+    "error", [ErrorCode.FENCED_LEADER_EPOCH, ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.UNKNOWN_SERVER_ERROR]
+)
 def test_an_error_changes_nothing(error: ErrorCode):
     step = follower().handle_response(result(error=error, high_watermark=Offset(3)), Offset(9), lambda epoch: None)
     assert step.wait

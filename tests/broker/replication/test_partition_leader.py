@@ -55,6 +55,21 @@ def test_the_high_watermark_stands_still_below_min_insync_whatever_is_acknowledg
     assert leader.high_watermark == 10
 
 
+def test_a_leader_without_followers_commits_only_what_meets_its_flush_policy():
+    leader = make_leader(isr=(A,), min_insync=1)
+    assert not leader.appended(Offset(10), held=Offset(0))
+    assert leader.synced(Offset(6))
+    assert not leader.synced(Offset(6))
+    assert leader.high_watermark == 6
+
+
+def test_a_follower_that_keeps_fetching_but_never_catches_up_leaves_the_isr():
+    leader = make_leader(log_end=10)
+    for follower in (B, C):
+        leader.fetched(follower, Offset(9), stream(LAG_S + 1))
+    assert leader.propose_isr(LAG_S + 1, anyone) == {A}
+
+
 def test_a_member_asked_for_already_holds_the_high_watermark_back():
     """As in KIP-497, the quorum may have committed the expansion before the leader learns of it."""
     leader = make_leader(isr=(A, B))
@@ -136,14 +151,15 @@ def test_one_closed_stream_is_noticed_while_all_others_are_heard():
     assert leader.propose_isr(LAG_S + 1, anyone) == {A, C}
 
 
-def test_joining_needs_the_high_watermark_and_the_start_of_the_epoch():
+@pytest.mark.parametrize(("high_watermark", "needed"), [(12, 12), (7, 10)])
+def test_joining_needs_the_high_watermark_and_the_start_of_the_epoch(high_watermark, needed):
     leader = make_leader(isr=(A, B), log_end=10)
-    leader.appended(Offset(12))
-    leader.fetched(B, Offset(12), stream())
-    assert leader.high_watermark == 12
-    leader.fetched(C, Offset(9), stream())
+    leader.appended(Offset(14))
+    leader.fetched(B, Offset(high_watermark), stream())
+    assert (leader.high_watermark, leader.epoch_start) == (high_watermark, 10)
+    leader.fetched(C, Offset(needed - 1), stream())
     assert leader.propose_isr(0.0, anyone) is None
-    leader.fetched(C, Offset(12), stream())
+    leader.fetched(C, Offset(needed), stream())
     assert leader.propose_isr(0.0, lambda broker: broker != C) is None
     assert leader.propose_isr(0.0, anyone) == {A, B, C}
 

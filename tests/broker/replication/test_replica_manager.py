@@ -1,6 +1,7 @@
 """Images become roles: in one step, only once for an epoch, and only for logs of the same topic."""
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 
@@ -47,6 +48,19 @@ async def test_roles_follow_the_image(quorum):
     assert followed.leader is not None
     assert followed.follower is None
     assert broker.fetchers.replicas == []
+
+
+async def test_a_former_leader_confirms_only_what_it_had_committed(quorum):
+    quorum.create("t", TOPIC, A)
+    broker = OneBroker(quorum)
+    await broker.start()
+    replica, committed, beyond = broker.replica(), Mock(), Mock()
+    replica.append(memoryview(a_batch()), need_all=False)
+    replica.leave()
+    replica.when_committed(1, committed)
+    replica.when_committed(2, beyond)
+    committed.committed.assert_called_once_with(replica)
+    beyond.committed.assert_not_called()
 
 
 async def test_no_role_is_taken_before_this_incarnation_is_registered(quorum):

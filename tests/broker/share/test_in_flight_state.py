@@ -9,8 +9,6 @@ from ottla.broker.share.record_states import AcknowledgeType
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 
-pytestmark = pytest.mark.slow
-
 DAY_MS = 86_400_000
 LIMITS = ShareLimits(lock_s=10.0, attempts_max=2)
 
@@ -39,7 +37,8 @@ def test_a_repeated_acknowledgement_is_ok_and_a_different_one_is_not(
             True,
             True,
         ]
-    assert not jobs.acknowledge(second, refused, 0.0, 0, acquisition=2) or jobs.start > second
+        # Below the start offset, the outcome of a job is forgotten.
+        assert jobs.acknowledge(job, refused, 0.0, 0, acquisition=1) == (job == first)
 
 
 def test_a_late_acknowledgement_of_a_dead_job_succeeds_only_below_the_start_offset() -> None:
@@ -185,3 +184,45 @@ def test_a_postponed_job_keeps_its_delay_and_its_attempts_with_the_next_leader(d
     assert not jobs.acquire("worker", 1)
     jobs.expire(0.0, until_ms)
     assert [(each.acquisition, each.attempt) for each in jobs.acquire("worker", 1)] == [(2, 1)]
+
+
+def test_a_job_is_dead_after_exactly_its_last_attempt() -> None:
+    jobs = jobs_with(1, ShareLimits(attempts_max=3))
+    for attempt in (1, 2, 3):
+        assert [each.attempt for each in jobs.acquire("worker", 1)] == [attempt]
+        assert jobs.acknowledge(Offset(0), AcknowledgeType.RETRY, 0.0, 0, member="worker")
+    assert (jobs.acquire("worker", 1), jobs.counts["dead"]) == ([], 1)
+
+
+@pytest.mark.parametrize("as_range", [False, True])
+@pytest.mark.parametrize("current", [1, 2, 300])
+def test_only_the_current_holder_of_a_job_can_accept_it(current, as_range) -> None:
+    def accept(acquisition=None, member=None):
+        if as_range:
+            return jobs.accept_range(Offset(0), Offset(0), acquisition=acquisition, member=member)
+        return jobs.acknowledge(Offset(0), AcknowledgeType.ACK, 0.0, 0, acquisition=acquisition, member=member)
+
+    jobs = jobs_with(1)
+    for _ in range(current - 1):
+        jobs.acquire("ann", 1)
+        jobs.acknowledge(Offset(0), AcknowledgeType.GIVE_BACK, 0.0, 0, member="ann")
+    jobs.acquire("bob", 1)
+    assert [accept(member="ann"), accept(member="cy"), accept(current - 1), accept(current + 1)] == [False] * 4
+    assert (jobs.start, jobs.held) == (0, 1)
+    assert accept(current, "bob")
+    assert (jobs.start, jobs.held) == (1, 0)
+
+
+def test_each_job_of_an_accepted_range_is_counted_once() -> None:
+    jobs = jobs_with(10)
+    jobs.acquire("worker", 10)
+    assert jobs.accept_range(Offset(3), Offset(8), acquisition=1, member="worker")
+    assert (jobs.counts[AcknowledgeType.ACK.value], jobs.held) == (6, 4)
+
+
+def test_a_job_whose_dead_letter_is_being_written_can_only_be_rejected_again() -> None:
+    jobs = jobs_with(1, ShareLimits(dead_letter_topic="dead"))
+    jobs.acquire("worker", 1)
+    assert jobs.acknowledge(Offset(0), AcknowledgeType.REJECT, 0.0, 0, acquisition=1)
+    accepted = [how for how in AcknowledgeType if jobs.acknowledge(Offset(0), how, 0.0, 0, acquisition=1)]
+    assert (accepted, list(jobs.archiving), jobs.start) == ([AcknowledgeType.REJECT], [0], 0)

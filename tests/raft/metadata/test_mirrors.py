@@ -103,6 +103,13 @@ def test_only_its_writer_truncates_a_topic_and_only_a_mirrored_one() -> None:
     assert (cluster.image.topics, cluster.image.truncations) == (before, {})
 
 
+def test_the_truncation_of_an_unknown_partition_or_topic_is_refused() -> None:
+    cluster = mirroring()
+    assert code(cluster(TruncateMirrored("m", (Truncation(TOPIC, 7, 5),)))) == "UNKNOWN_TOPIC_OR_PARTITION"
+    refusal = cluster(TruncateMirrored("m", (Truncation("x" * 200, 0, 5),)))
+    assert (code(refusal), refusal.message) == ("UNKNOWN_TOPIC_ID", f"there is no topic with id '{'x' * 100}'")
+
+
 def test_a_truncation_begins_an_epoch_and_lowers_the_fork_offset() -> None:
     cluster = mirroring()
     leader = cluster.partition().leader

@@ -81,6 +81,15 @@ def test_a_transaction_from_its_begin_to_its_end() -> None:
     assert driven.ask(init()).producer_epoch == 1
 
 
+@pytest.mark.parametrize(("version", "epoch"), [(0, 0), (1, 0), (2, 1), (3, 0)])
+def test_only_a_commit_of_version_2_raises_the_epoch(version, epoch) -> None:
+    driven = Driven()
+    driven.ask(init())
+    driven.ask(AddToTransactionRequest("tx", ProducerId(100), 0, (("t", 0),), version=version))
+    ended = driven.ask(EndTransactionRequest("tx", ProducerId(100), 0, commits=True, version=version))
+    assert (ended.error, ended.producer_epoch) == (ErrorCode.NONE, epoch)
+
+
 def test_the_next_producer_waits_for_the_abort_of_the_one_before() -> None:
     driven = Driven()
     driven.ask(init())

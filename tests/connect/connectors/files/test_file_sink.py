@@ -1,5 +1,6 @@
 """The sink for files writes every line exactly once."""
 
+import os
 import shutil
 from functools import partial
 from pathlib import Path
@@ -7,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ottla.connect import Bad, Batch, Record, testing
-from ottla.connect.connectors.files import FileSink
+from ottla.connect.connectors.files import FileSink, sink as file_sink
 from ottla.connect.connectors.rows import line_of
 from ottla.connect.settings import configured
 from ottla.connect.testing import check_sink
@@ -85,3 +86,11 @@ def test_a_new_file_follows_one_that_is_gone(tmp_path, monkeypatch):
 def test_a_deeply_nested_value_of_several_lines_is_a_bad_record() -> None:
     with pytest.raises(Bad, match="nested too deeply"):
         line_of(Record("t", b"[\n" * 100_000 + b"]" * 100_000))
+
+
+def test_lines_are_durable_before_the_position_that_covers_them(tmp_path, monkeypatch):
+    sink, synced = opened(tmp_path, 0), []
+    monkeypatch.setattr(file_sink, "sync_file", lambda descriptor: synced.append(os.fstat(descriptor)))
+    sink.write(batch(0, 0, 1))
+    expected = [path.stat() for path in (tmp_path / "t-0.jsonl", tmp_path / file_sink.STATE, tmp_path)]
+    assert [(each.st_ino, each.st_size) for each in synced[-3:]] == [(each.st_ino, each.st_size) for each in expected]
