@@ -136,6 +136,14 @@ class LogMachine(RuleBasedStateMachine):
                 assert all(age_ms > 60_000 for age_ms in ages_ms) or (limit is not None and later_bytes >= limit)
         self.deleted_to = after
 
+    @rule(keys=st.lists(st.sampled_from(KEYS), min_size=2, max_size=5))
+    def grow_and_retain(self, keys: list[bytes]) -> None:
+        """Single steps seldom commit enough bytes for retention by size."""
+        for key in keys:
+            self.append([(key, bytes(200))], Compression.NONE, idempotent=False)
+        self.commit(100)
+        self.retain()
+
     @rule(percent=st.integers(0, 100))
     def delete_records(self, percent: int) -> None:
         start = self.log.log_start_offset
