@@ -5,6 +5,7 @@ them evenly among its members. A standby task goes to a process that does not ha
 """
 
 import heapq
+from bisect import bisect_left, insort
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from .records import NO_TASKS, TaskId, TasksByRole
@@ -125,34 +126,48 @@ def _place_standbys(
     active: Mapping[str, Sequence[TaskId]],
     before: _Before,
 ) -> dict[str, list[TaskId]]:
-    """Return the standby tasks of each process. A task's standbys and its active task are in different processes."""
-    placed: dict[str, list[TaskId]] = {process: [] for process in weights}
-    holders = {task: {process} for process, there in active.items() for task in there}
+    """Return the standby tasks of each process. A task's standbys and its active task are in different processes.
+
+    A standby that moves must restore its state, so it moves only if its new process then has less load than its old
+    one had. The result allows no such move, and therefore stays the same in the next assignment.
+    """
+    owners = {task: process for process, there in active.items() for task in there}
+    standbys: dict[TaskId, list[str]] = {task: [] for task in tasks}
     taken = {process: len(active[process]) for process in weights}
     copies = min(copies, len(weights) - 1)
-    limit = (sum(taken.values()) + copies * len(tasks)) / sum(weights.values())
 
     def rank(process: str) -> tuple[float, str]:
-        return taken[process] / weights[process], process
+        """Order processes by the load that they would have with another task."""
+        return (taken[process] + 1) / weights[process], process
 
-    def place(task: TaskId, process: str) -> None:
-        placed[process].append(task)
-        holders[task].add(process)
-        taken[process] += 1
+    def count(process: str, change: int) -> None:
+        del ranks[bisect_left(ranks, rank(process))]
+        taken[process] += change
+        insort(ranks, rank(process))
+
+    def least_loaded(task: TaskId) -> str:
+        return next(process for _, process in ranks if process != owners[task] and process not in standbys[task])
 
     for task in tasks:
-        had = [
-            each for each in before.processes(task) if each not in holders[task] and taken[each] < limit * weights[each]
-        ]
-        for process in sorted(had, key=rank)[:copies]:
-            place(task, process)
-    least = sorted(map(rank, weights))
-    for task in tasks:
-        passed = []
-        while len(holders[task]) <= copies:
-            passed.append(process := heapq.heappop(least)[1])
-            if process not in holders[task]:
-                place(task, process)
-        for process in passed:
-            heapq.heappush(least, rank(process))
+        standbys[task] = sorted((each for each in before.processes(task) if each != owners[task]), key=rank)[:copies]
+        for process in standbys[task]:
+            taken[process] += 1
+    ranks = sorted(map(rank, weights))
+    for task, processes in standbys.items():
+        while len(processes) < copies:
+            processes.append(least_loaded(task))
+            count(processes[-1], 1)
+    may_move = copies < len(weights) - 1
+    while may_move:
+        may_move = False
+        for task, processes in standbys.items():
+            for index, old in enumerate(processes):
+                if rank(new := least_loaded(task))[0] < taken[old] / weights[old]:
+                    processes[index], may_move = new, True
+                    count(old, -1)
+                    count(new, 1)
+    placed: dict[str, list[TaskId]] = {process: [] for process in weights}
+    for task, processes in standbys.items():
+        for process in processes:
+            placed[process].append(task)
     return placed

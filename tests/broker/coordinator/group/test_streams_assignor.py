@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from hypothesis import given, strategies as st
+from hypothesis import example, given, strategies as st
 
 from ottla.broker.coordinator.group.streams.assignor import assign
 from ottla.broker.coordinator.group.streams.records import TaskId, TasksByRole
@@ -38,6 +38,7 @@ def check(target: dict[str, TasksByRole], processes: dict[str, str], counts: dic
 
 
 @given(members, members, counts, standbys)
+@example({"m0": "p", "m1": "p", "m2": "q", "m3": "q"}, {"m0": "p", "m1": "q", "m3": "r"}, {"0": 1, "1": 4}, 1)
 def test_tasks_are_shared_evenly_whoever_had_them(first, second, counts, standbys) -> None:
     before = assign(first, counts, {"1"}, standbys, {})
     check(before, first, counts, standbys)
