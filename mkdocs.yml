@@ -114,6 +114,7 @@ nav:
       - internals/glossary.md
       - internals/raft.md
       - internals/simulation.md
+      - internals/benchmarks.md
       - internals/contributing.md
       - internals/releasing.md
       - internals/decisions/index.md

@@ -1,6 +1,6 @@
 """Notes the long steps of a node's event loop. Python loads this in each process that has its directory in its path.
 
-A step is the CPU time of the loop's thread in one turn. Unlike the stalls of ``timed_node``, it leaves out waits for
+A step is the CPU time of the loop's thread in one turn. Unlike the lateness of a timer, it leaves out waits for
 the disk and for other threads, and measuring it costs an idle node nothing: a timer on CPU time samples the stack and
 queues a callback, and a step lies between two callbacks. So it may be too long by one interval.
 """
