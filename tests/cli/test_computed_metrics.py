@@ -201,7 +201,7 @@ def test_a_started_node_names_all_its_addresses(capsys: pytest.CaptureFixture[st
 def tally(*lines: tuple[str, bytes]) -> dict[str, tuple[str, int]]:
     counted = FileDigests()
     for name, line in lines:
-        counted.add(name, line)
+        counted.add(name, [line])
     return counted.result()
 
 
