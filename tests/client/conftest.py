@@ -3,14 +3,28 @@
 import asyncio
 import threading
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 import pytest
 
 from tests.client.asked_coordinators import Asked
+from tests.client.both_apis import APIS, Connect, connect_with
 from tests.client.fake_broker import FakeCluster
 
 SECONDS_MAX = 120
+
+
+@pytest.fixture(params=APIS)
+def connect(request: pytest.FixtureRequest) -> Connect:
+    """Run a case twice: with the asyncio SDK's ``connect``, and with one that drives the blocking SDK."""
+    return partial(connect_with, request.param)
+
+
+@pytest.fixture
+def api() -> str:
+    """The API of a module's fixture ``client``. ``@both_apis`` runs a case with each."""
+    return "asyncio"
 
 
 @pytest.fixture

@@ -17,6 +17,7 @@ from ottla.log.batch.records import RecordBatch
 from ottla.log.model import LeaderEpoch, Offset, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchRequest
+from tests.client.both_apis import Connect
 from tests.client.fake_broker import FakeCluster, Topic
 from tests.helpers.nobody import NOBODY
 
@@ -41,7 +42,7 @@ def offsets(records: list[ConsumerRecord], partition: int = 0) -> list[int]:
     return [record.offset for record in records if record.partition == partition]
 
 
-async def test_every_record_of_every_partition_in_order_and_then_the_end() -> None:
+async def test_every_record_of_every_partition_in_order_and_then_the_end(connect: Connect) -> None:
     async with FakeCluster(2) as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t", 3)
         for partition, count in enumerate((12, 0, 30)):
@@ -55,7 +56,7 @@ async def test_every_record_of_every_partition_in_order_and_then_the_end() -> No
             assert offsets(await take(consumer, 2), 1) == [0, 1]  # later records are read, too
 
 
-async def test_read_to_end_stops_at_the_end_of_its_beginning() -> None:
+async def test_read_to_end_stops_at_the_end_of_its_beginning(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t")
         fill(topic, 0, 7)
@@ -71,7 +72,7 @@ async def test_read_to_end_stops_at_the_end_of_its_beginning() -> None:
 
 
 @pytest.mark.parametrize("last", [0, 1, 2])
-async def test_who_leaves_a_reading_early_misses_nothing(last: int) -> None:
+async def test_who_leaves_a_reading_early_misses_nothing(connect: Connect, last: int) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 30, per_batch=10)
         async with client.consumer("t") as consumer:
@@ -83,7 +84,7 @@ async def test_who_leaves_a_reading_early_misses_nothing(last: int) -> None:
             assert offsets(await take(consumer, 28 - last)) == list(range(2 + last, 30))
 
 
-async def test_an_end_inside_of_a_batch_is_kept_to_and_read_on_from() -> None:
+async def test_an_end_inside_of_a_batch_is_kept_to_and_read_on_from(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 30, per_batch=10)
         async with client.consumer("t") as consumer:
@@ -92,7 +93,7 @@ async def test_an_end_inside_of_a_batch_is_kept_to_and_read_on_from() -> None:
             assert offsets(await take(consumer, 16)) == list(range(14, 30))
 
 
-async def test_a_loop_follows_a_seek_from_inside() -> None:
+async def test_a_loop_follows_a_seek_from_inside(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 20, per_batch=10)
         seen = []
@@ -117,14 +118,14 @@ async def test_a_loop_follows_a_seek_from_inside() -> None:
             assert offsets(await take(consumer, 2)) == [4, 5]  # one loop goes on where another has got to
 
 
-async def test_a_start_inside_of_a_batch_skips_what_is_before_it() -> None:
+async def test_a_start_inside_of_a_batch_skips_what_is_before_it(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 20, per_batch=10)
         async with client.consumer("t", start=13) as consumer:
             assert offsets(await read_all(consumer)) == list(range(13, 20))
 
 
-async def test_latest_starts_at_the_end() -> None:
+async def test_latest_starts_at_the_end(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t")
         fill(topic, 0, 20)
@@ -135,7 +136,7 @@ async def test_latest_starts_at_the_end() -> None:
             assert offsets(await take(consumer, 1)) == [20]
 
 
-async def test_seek_goes_back_and_forth_and_drops_what_was_read_ahead() -> None:
+async def test_seek_goes_back_and_forth_and_drops_what_was_read_ahead(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 50)
         async with client.consumer("t") as consumer:
@@ -148,7 +149,7 @@ async def test_seek_goes_back_and_forth_and_drops_what_was_read_ahead() -> None:
             assert consumer.position(0) == 50
 
 
-async def test_a_paused_partition_is_silent_and_loses_nothing() -> None:
+async def test_a_paused_partition_is_silent_and_loses_nothing(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t", 2)
         fill(topic, 0, 40)
@@ -162,7 +163,7 @@ async def test_a_paused_partition_is_silent_and_loses_nothing() -> None:
             assert offsets(await take(consumer, 37)) == list(range(3, 40))
 
 
-async def test_batches_hold_no_more_than_asked_and_no_less_than_one() -> None:
+async def test_batches_hold_no_more_than_asked_and_no_less_than_one(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 23)
         seen: list[ConsumerRecord] = []
@@ -242,7 +243,7 @@ async def test_a_full_partition_does_not_hold_up_another_and_a_long_poll_not_its
             assert offsets(await take(consumer, 29)) == list(range(1, 30))
 
 
-async def test_a_moved_leader_is_followed_and_nothing_is_read_twice() -> None:
+async def test_a_moved_leader_is_followed_and_nothing_is_read_twice(connect: Connect) -> None:
     async with FakeCluster(3) as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t")
         fill(topic, 0, 10)
@@ -326,7 +327,7 @@ async def test_reading_continues_when_a_revoked_permission_is_granted_again() ->
             assert [offsets(records, number) for number in range(3)] == [[2, 3], [0, 1], [0, 1]]
 
 
-async def test_a_start_beyond_the_end_waits_for_the_log_to_get_there() -> None:
+async def test_a_start_beyond_the_end_waits_for_the_log_to_get_there(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t")
         fill(topic, 0, 4)
@@ -337,7 +338,7 @@ async def test_a_start_beyond_the_end_waits_for_the_log_to_get_there() -> None:
             assert offsets(await take(consumer, 2)) == [6, 7]
 
 
-async def test_a_seek_beyond_the_end_does_not_restart_at_the_beginning() -> None:
+async def test_a_seek_beyond_the_end_does_not_restart_at_the_beginning(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 4)
         async with client.consumer("t", start="earliest") as consumer:
@@ -347,7 +348,7 @@ async def test_a_seek_beyond_the_end_does_not_restart_at_the_beginning() -> None
             assert caught.value.code == "OTTLA-OFFSET-OUT-OF-RANGE"
 
 
-async def test_a_truncated_log_is_reported_and_reading_can_continue() -> None:
+async def test_a_truncated_log_is_reported_and_reading_can_continue(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t")
         fill(topic, 0, 10)
@@ -365,7 +366,7 @@ async def test_a_truncated_log_is_reported_and_reading_can_continue() -> None:
 
 
 @pytest.mark.parametrize("damage", ["bytes", "records"])
-async def test_a_damaged_batch_is_named_and_can_be_passed(damage: str) -> None:
+async def test_a_damaged_batch_is_named_and_can_be_passed(connect: Connect, damage: str) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t")
         fill(topic, 0, 15)
@@ -390,7 +391,7 @@ async def test_a_damaged_batch_is_named_and_can_be_passed(damage: str) -> None:
             assert offsets(await take(consumer, 5)) == [10, 11, 12, 13, 14]
 
 
-async def test_a_deleted_topic_ends_the_reading() -> None:
+async def test_a_deleted_topic_ends_the_reading(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t")
         fill(topic, 0, 5)
@@ -401,7 +402,7 @@ async def test_a_deleted_topic_ends_the_reading() -> None:
                 await take(consumer, 1)
 
 
-async def test_chosen_partitions_only() -> None:
+async def test_chosen_partitions_only(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t", 3)
         for partition in range(3):
@@ -415,7 +416,7 @@ async def test_chosen_partitions_only() -> None:
             await client.consumer("nothing").start()
 
 
-async def test_batches_as_stored() -> None:
+async def test_batches_as_stored(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 15)
         async with client.consumer("t") as consumer:

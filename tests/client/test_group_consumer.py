@@ -10,6 +10,7 @@ from ottla.client.consume.options import NotAssigned
 from ottla.client.errors import ConfigError, OttlaError
 from ottla.client.group.commits import CommitFailed
 from ottla.protocol.error_codes import ErrorCode
+from tests.client.both_apis import Connect
 from tests.client.consumers import fill
 from tests.client.fake_broker import FakeCluster
 from tests.helpers.nobody import NOBODY
@@ -18,7 +19,7 @@ from tests.helpers.polling import until
 from .consumers import QUICK, SECONDS_MAX, in_group, soon, take
 
 
-async def test_a_member_alone_reads_everything_and_the_next_continues_where_it_left() -> None:
+async def test_a_member_alone_reads_everything_and_the_next_continues_where_it_left(connect: Connect) -> None:
     async with FakeCluster(2) as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t", 3)
         for number in range(3):
@@ -34,7 +35,7 @@ async def test_a_member_alone_reads_everything_and_the_next_continues_where_it_l
             assert await take(consumer, 2) == [(1, 10), (1, 11)]
 
 
-async def test_an_automatic_commit_never_passes_what_is_in_hand() -> None:
+async def test_an_automatic_commit_never_passes_what_is_in_hand(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 10)
         async with in_group(client) as consumer:
@@ -47,7 +48,7 @@ async def test_an_automatic_commit_never_passes_what_is_in_hand() -> None:
             assert cluster.groups.offsets["t", 0] == 3
 
 
-async def test_an_exception_in_the_handler_leaves_its_record_to_the_next() -> None:
+async def test_an_exception_in_the_handler_leaves_its_record_to_the_next(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 10)
 
@@ -64,7 +65,7 @@ async def test_an_exception_in_the_handler_leaves_its_record_to_the_next() -> No
             assert await take(consumer, 1) == [(0, 4)]
 
 
-async def test_a_seek_from_inside_a_loop_leaves_the_next_record_in_hand() -> None:
+async def test_a_seek_from_inside_a_loop_leaves_the_next_record_in_hand(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 10)
 
@@ -81,7 +82,7 @@ async def test_a_seek_from_inside_a_loop_leaves_the_next_record_in_hand() -> Non
         assert cluster.groups.offsets["t", 0] == 6
 
 
-async def test_a_batch_is_finished_when_the_next_is_asked_for() -> None:
+async def test_a_batch_is_finished_when_the_next_is_asked_for(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 20)
         async with in_group(client) as consumer:
@@ -276,7 +277,7 @@ async def test_a_stale_epoch_is_learnt_and_the_commit_made_again() -> None:
             assert cluster.groups.offsets["t", 0] == 4
 
 
-async def test_the_coordinator_moves_and_loads() -> None:
+async def test_the_coordinator_moves_and_loads(connect: Connect) -> None:
     async with FakeCluster(3) as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 10)
         async with in_group(client, auto_commit=False) as consumer:
@@ -292,7 +293,7 @@ async def test_the_coordinator_moves_and_loads() -> None:
             assert await take(consumer, 1) == [(0, 2)]
 
 
-async def test_several_topics_and_one_that_is_deleted() -> None:
+async def test_several_topics_and_one_that_is_deleted(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("a"), 0, 3)
         fill(cluster.create("b", 2), 1, 3)
@@ -353,7 +354,7 @@ async def test_a_static_member_keeps_its_assignment_and_a_taken_name_is_waited_f
                 assert (await soon(reading)).offset == 1
 
 
-async def test_a_refusal_for_good_ends_iteration_with_its_code() -> None:
+async def test_a_refusal_for_good_ends_iteration_with_its_code(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 3)
         reply = cluster.groups.handle
@@ -371,7 +372,7 @@ async def test_a_refusal_for_good_ends_iteration_with_its_code() -> None:
             assert raised.value.code == "OTTLA-GROUP-MAX-SIZE-REACHED"
 
 
-async def test_a_callback_that_raises_is_heard() -> None:
+async def test_a_callback_that_raises_is_heard(connect: Connect) -> None:
     def refuse(keys: object) -> None:
         raise ValueError("not today")
 
@@ -440,7 +441,7 @@ async def test_a_consumer_that_was_closed_does_not_join_any_more() -> None:
         assert len({beat.member_id for beat in cluster.groups.heartbeats}) == 1
 
 
-async def test_a_pause_while_a_batch_is_handled_finishes_nothing_of_it() -> None:
+async def test_a_pause_while_a_batch_is_handled_finishes_nothing_of_it(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t", 2)
         for number in range(2):

@@ -25,6 +25,7 @@ from ottla.log.batch import batch_builder
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.produce import InitProducerIdRequest, ProduceRequest
+from tests.client.both_apis import Connect
 from tests.client.fake_broker import FakeCluster
 from tests.helpers.nobody import NOBODY
 from tests.helpers.polling import until
@@ -60,7 +61,7 @@ def patient(producer: Any) -> Iterator[None]:
         producer._accumulator.limits = limits
 
 
-async def test_a_record_is_acknowledged_with_its_partition_and_offset() -> None:
+async def test_a_record_is_acknowledged_with_its_partition_and_offset(connect: Connect) -> None:
     async with FakeCluster(2) as cluster, connect(cluster.servers) as client:
         cluster.create("t", 4)
         async with client.producer() as producer:
@@ -94,7 +95,9 @@ async def test_leaving_the_block_flushes() -> None:
         ErrorCode.KAFKA_STORAGE_ERROR,
     ],
 )
-async def test_each_record_is_stored_once_and_in_order_across_a_failure(event: ErrorCode | str) -> None:
+async def test_each_record_is_stored_once_and_in_order_across_a_failure(
+    connect: Connect, event: ErrorCode | str
+) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         cluster.script.extend([None, event, None, None, event])
@@ -127,7 +130,7 @@ async def test_random_failures_and_moving_leaders_store_each_record_once(seed: i
             assert await values(cluster, partition=partition) == expected
 
 
-async def test_a_hint_is_followed_without_asking_for_metadata() -> None:
+async def test_a_hint_is_followed_without_asking_for_metadata(connect: Connect) -> None:
     async with FakeCluster(2) as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         async with client.producer(linger_ms=0) as producer:
@@ -138,7 +141,7 @@ async def test_a_hint_is_followed_without_asking_for_metadata() -> None:
             assert len(cluster.asked(MetadataRequest)) == asked
 
 
-async def test_without_a_hint_fresh_metadata_names_the_leader() -> None:
+async def test_without_a_hint_fresh_metadata_names_the_leader(connect: Connect) -> None:
     async with FakeCluster(2) as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         cluster.hints = False
@@ -193,7 +196,9 @@ async def test_a_record_not_acknowledged_in_time_fails_and_the_next_ones_do_not(
 
 
 @pytest.mark.parametrize("timestamp_ms", [-1, 1 << 63, -(10**20)])
-async def test_a_timestamp_that_no_batch_can_hold_fails_its_own_record_only(timestamp_ms: int) -> None:
+async def test_a_timestamp_that_no_batch_can_hold_fails_its_own_record_only(
+    connect: Connect, timestamp_ms: int
+) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         async with client.producer(linger_ms=5) as producer:
@@ -248,7 +253,7 @@ async def test_the_buffer_is_bounded_and_send_waits_for_space() -> None:
             assert [meta.offset for meta in metas] == sorted(meta.offset for meta in metas)
 
 
-async def test_a_record_over_the_limit_is_refused_before_it_is_sent() -> None:
+async def test_a_record_over_the_limit_is_refused_before_it_is_sent(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         cluster.create("tiny", **{"max.message.bytes": "500"})
@@ -276,7 +281,7 @@ async def test_a_record_fits_if_its_compressed_batch_does() -> None:
         assert all(batch.size_bytes < 10_000 for batch in cluster.topics["t"].partitions[0].batches)
 
 
-async def test_the_order_of_calls_is_kept_while_the_topic_is_looked_up() -> None:
+async def test_the_order_of_calls_is_kept_while_the_topic_is_looked_up(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         async with client.producer() as producer:  # made by the first record
             futures = [producer.send_nowait("t", b"%d" % number) for number in range(5)]
@@ -297,7 +302,7 @@ async def test_what_waits_for_metadata_counts_until_it_does_not() -> None:
             assert producer.metrics().buffered_bytes == 0
 
 
-async def test_a_deleted_topic_fails_its_records() -> None:
+async def test_a_deleted_topic_fails_its_records(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         async with client.producer(linger_ms=0) as producer:
@@ -308,7 +313,7 @@ async def test_a_deleted_topic_fails_its_records() -> None:
                 await asyncio.wait_for(producer.send("t", b"b"), SECONDS_MAX)
 
 
-async def test_partitions_that_do_not_exist() -> None:
+async def test_partitions_that_do_not_exist(connect: Connect) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t", 2)
         async with client.producer() as producer:
@@ -317,7 +322,7 @@ async def test_partitions_that_do_not_exist() -> None:
 
 
 @pytest.mark.parametrize(("acks", "offset"), [(0, None), (1, 0), ("all", 0), (-1, 0)])
-async def test_acks(acks: int | str, offset: int | None) -> None:
+async def test_acks(connect: Connect, acks: int | str, offset: int | None) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         async with client.producer(acks=acks) as producer:
@@ -330,7 +335,7 @@ async def test_acks(acks: int | str, offset: int | None) -> None:
 
 
 @pytest.mark.parametrize("codec", ["gzip", "snappy", "lz4", "zstd"])
-async def test_compression(codec: str) -> None:
+async def test_compression(connect: Connect, codec: str) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         async with client.producer(compression=codec) as producer:
@@ -484,7 +489,7 @@ async def test_a_wrong_time_is_refused_and_harms_no_record_beside_it(wrong: Any,
 
 
 @pytest.mark.parametrize(("topic", "partition"), [(None, None), (5, 0), ("t", "0"), ("t", 1.0), ("t", True)])
-async def test_a_position_of_a_wrong_type_is_refused_at_once(topic: Any, partition: Any) -> None:
+async def test_a_position_of_a_wrong_type_is_refused_at_once(connect: Connect, topic: Any, partition: Any) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client, client.producer() as producer:
         cluster.create("t", 2)
         with pytest.raises(TypeError, match=r"(topic|partition) is "):

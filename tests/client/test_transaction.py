@@ -6,7 +6,7 @@ import contextvars
 import gc
 import logging
 import urllib.request
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -21,6 +21,7 @@ from ottla.log.model import ProducerEpoch, ProducerId, ProducerIdAndEpoch
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.transactions import EndTransactionRequest, InitTransactionsRequest, TransactionResponse
 from tests.client.asked_coordinators import Asked, give_up_commit_soon
+from tests.client.both_apis import both_apis, cluster_per_api, connect_with
 from tests.client.time_limit import limited
 
 pytestmark = pytest.mark.slow
@@ -29,14 +30,18 @@ DEPOSED = 99
 
 
 @pytest.fixture(scope="module")
-def servers() -> Iterator[LocalCluster]:
-    with cluster(nodes=1, num_partitions=3) as running:
-        yield running
+def clusters() -> Iterator[Callable[[str], LocalCluster]]:
+    yield from cluster_per_api(nodes=1, num_partitions=3)
 
 
 @pytest.fixture
-async def client(servers: LocalCluster) -> AsyncIterator[ottla.Client]:
-    async with ottla.connect(servers) as connected:
+def servers(clusters: Callable[[str], LocalCluster], api: str) -> LocalCluster:
+    return clusters(api)
+
+
+@pytest.fixture
+async def client(servers: LocalCluster, api: str) -> AsyncIterator[ottla.Client]:
+    async with connect_with(api, servers) as connected:
         yield connected
 
 
@@ -62,6 +67,7 @@ async def until_over(client: ottla.Client, topic: str, partition: int = 0) -> No
 
 
 @pytest.mark.smoke
+@both_apis
 @limited
 async def test_leaving_the_block_commits_all_topics_and_partitions(client: ottla.Client, asked: Asked) -> None:
     expected: list[bytes] = []
@@ -80,6 +86,7 @@ async def test_leaving_the_block_commits_all_topics_and_partitions(client: ottla
     assert asked.take() == [InitTransactionsRequest, EndTransactionRequest, EndTransactionRequest]
 
 
+@both_apis
 @limited
 async def test_columns_belong_to_the_transaction(client: ottla.Client) -> None:
     async with client.transaction("columns") as tx:
@@ -130,6 +137,7 @@ async def test_an_exception_or_a_cancellation_aborts(client: ottla.Client) -> No
     assert await stored(client, "aborted") == [b"kept", b"later"]
 
 
+@both_apis
 @limited
 async def test_an_empty_transaction_needs_no_end(client: ottla.Client, asked: Asked) -> None:
     async def fails() -> None:
@@ -147,6 +155,7 @@ async def test_an_empty_transaction_needs_no_end(client: ottla.Client, asked: As
     assert asked.take() == [EndTransactionRequest]
 
 
+@both_apis
 @limited
 async def test_a_transaction_with_empty_columns_succeeds(client: ottla.Client) -> None:
     async with client.transaction("no-rows") as tx:
@@ -175,6 +184,7 @@ async def test_all_tasks_that_have_begun_to_send_take_part(client: ottla.Client)
 # --- failed sends ----------------------------------------------------------------------------------------------------
 
 
+@both_apis
 @limited
 async def test_a_failed_send_fails_the_block_even_if_it_is_not_awaited(
     client: ottla.Client, asked: Asked, caplog: pytest.LogCaptureFixture
@@ -215,6 +225,7 @@ async def test_a_caught_error_still_fails_the_block(client: ottla.Client) -> Non
     assert await stored(client, "caught") == [b"later"]
 
 
+@both_apis
 @limited
 async def test_a_transaction_without_a_stored_record_is_ended_too(client: ottla.Client, asked: Asked) -> None:
     """The leader has added its partition to the transaction before it refused the record."""
@@ -232,6 +243,7 @@ async def test_a_transaction_without_a_stored_record_is_ended_too(client: ottla.
 # --- other producers, and time ---------------------------------------------------------------------------------------
 
 
+@both_apis
 @limited
 async def test_a_second_client_fences_the_first(client: ottla.Client, servers: LocalCluster) -> None:
     async def is_interrupted(second: ottla.Client) -> None:
@@ -252,6 +264,7 @@ async def test_a_second_client_fences_the_first(client: ottla.Client, servers: L
 
 
 @pytest.mark.parametrize("sends_again", [False, True])
+@both_apis
 @limited
 async def test_after_a_timeout_the_producer_continues(client: ottla.Client, sends_again: bool) -> None:
     topic = f"slow-{sends_again}"
@@ -336,6 +349,7 @@ async def test_only_idle_ids_are_forgotten(client: ottla.Client, monkeypatch: py
     assert set(client._transactional_ids._known) == {"busy", "four"}
 
 
+@both_apis
 @limited
 async def test_one_block_per_id_at_a_time(client: ottla.Client) -> None:
     async with client.transaction("busy") as tx:
@@ -396,6 +410,7 @@ def test_two_requests_in_one_thread_of_a_pool_are_not_nested(servers: LocalClust
     "options",
     [{"acks": 1}, {"idempotent": False}, {"timeout_s": 0}, {"timeout_s": 1e9}, {"timeout": 5}, {"linger_ms": -1}],
 )
+@both_apis
 @limited
 async def test_wrong_options_are_refused(client: ottla.Client, options: dict[str, Any]) -> None:
     with pytest.raises(ottla.ConfigError):
@@ -403,6 +418,7 @@ async def test_wrong_options_are_refused(client: ottla.Client, options: dict[str
 
 
 @pytest.mark.parametrize("name", ["", None, "x" * 2000])
+@both_apis
 @limited
 async def test_wrong_ids_are_refused(client: ottla.Client, name: Any) -> None:
     with pytest.raises(ottla.ConfigError, match="transactional_id"):
@@ -472,6 +488,7 @@ def refuse_commits(monkeypatch: pytest.MonkeyPatch, script: list[str]) -> None:
 
 
 @pytest.mark.parametrize("script", [["stale"], ["stale", "stale"], ["lost", "stale"]], ids="-".join)
+@both_apis
 @limited
 async def test_a_commit_that_a_deposed_coordinator_refuses_goes_to_its_successor(
     client: ottla.Client, monkeypatch: pytest.MonkeyPatch, script: list[str]
@@ -484,6 +501,7 @@ async def test_a_commit_that_a_deposed_coordinator_refuses_goes_to_its_successor
     assert await stored(client, name) == [b"kept", b"later"]
 
 
+@both_apis
 @limited
 async def test_a_commit_that_is_always_refused_is_aborted(
     client: ottla.Client, monkeypatch: pytest.MonkeyPatch

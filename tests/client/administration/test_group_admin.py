@@ -12,6 +12,7 @@ from ottla.client.client import Client, connect
 from ottla.client.errors import ConfigError, RequestFailed, TopicNotFound
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.error_codes import ErrorCode
+from tests.client.both_apis import both_apis, connect_with
 
 pytestmark = pytest.mark.slow
 
@@ -20,9 +21,9 @@ GROUP = "billing"
 
 
 @pytest.fixture
-async def client(ottla_cluster: LocalCluster) -> AsyncIterator[Client]:
+async def client(ottla_cluster: LocalCluster, api: str) -> AsyncIterator[Client]:
     """Connect to a cluster with five records in orders-0, a second apart and long ago, and none in orders-1."""
-    async with connect(ottla_cluster) as connected:
+    async with connect_with(api, ottla_cluster) as connected:
         await connected.admin.create_topic("orders", partitions=2)
         async with connected.producer() as producer:
             for number in range(5):
@@ -36,6 +37,7 @@ async def committed(client: Client, group: str = GROUP) -> dict[tuple[str, int],
     return {(p.topic, p.partition): p.committed for p in described.partitions}
 
 
+@both_apis
 async def test_a_group_is_reset_to_every_kind_of_position(client: Client) -> None:
     admin = client.admin
     third = datetime.fromtimestamp(LONG_AGO_MS / 1000 + 2, UTC)
@@ -60,6 +62,7 @@ async def test_a_group_is_reset_to_every_kind_of_position(client: Client) -> Non
     assert change == ottla.OffsetChange("orders", 0, 0, 5, 0, 5)
 
 
+@both_apis
 async def test_a_dry_run_changes_nothing(client: Client) -> None:
     await client.admin.set_offsets(GROUP, "latest", topics=["orders"], validate_only=True)
     with pytest.raises(RequestFailed, match="there is no group"):
@@ -74,6 +77,7 @@ async def test_a_dry_run_changes_nothing(client: Client) -> None:
 
 
 @pytest.mark.parametrize("validate_only", [True, False])
+@both_apis
 async def test_what_the_log_does_not_hold_is_refused_and_nothing_is_set(client: Client, validate_only: bool) -> None:
     admin = client.admin
     await admin.set_offsets(GROUP, {("orders", 0): 2})
@@ -118,6 +122,7 @@ async def test_members_are_reported_in_a_dry_run_too(client: Client, protocol: s
         assert await admin.delete_offsets(GROUP, "others") == {("others", 0): 0}
 
 
+@both_apis
 async def test_offsets_are_forgotten_by_topic_and_by_partition(client: Client) -> None:
     admin = client.admin
     await admin.create_topic("others", partitions=1)
@@ -132,6 +137,7 @@ async def test_offsets_are_forgotten_by_topic_and_by_partition(client: Client) -
     assert (await admin.list_groups()).groups == ()
 
 
+@both_apis
 async def test_wrong_inputs_are_coded(client: Client) -> None:
     for to in (5, None, "begin", "@yesterday", datetime(2026, 1, 1), timedelta(hours=-1), [("orders", 0)]):
         with pytest.raises(ConfigError):
@@ -156,6 +162,7 @@ async def test_wrong_inputs_are_coded(client: Client) -> None:
             await client.admin.delete_offsets(group, "orders")  # type: ignore[arg-type]
 
 
+@both_apis
 async def test_a_reader_behind_a_commit_outside_of_the_log_hears_what_to_do(client: Client) -> None:
     await client.admin.set_offsets(GROUP, {("orders", 0): 2})
     await client.admin.delete_records("orders", {0: 4})

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 
 import pytest
 
-import ottla.client as ottla
 from ottla.client.administration.configs import alter_group_configs
 from ottla.client.testing import LocalCluster, cluster
+from tests.client.both_apis import connect_with, with_cluster
 
 SECONDS_MAX = 120
 
@@ -19,15 +19,15 @@ def servers() -> Iterator[LocalCluster]:
 
 
 @pytest.fixture
-async def client(servers):
-    async with asyncio.timeout(SECONDS_MAX), ottla.connect(servers) as connected:
+async def client(servers, api):
+    async with asyncio.timeout(SECONDS_MAX), connect_with(api, servers) as connected:
         yield connected
 
 
 async def put(client, topic, *values, partitions=3, **configs):
     await client.admin.create_topic(topic, partitions=partitions)
     group = {"share.retry.delay.ms": 0, "share.retry.delay.max.ms": 0, **configs}
-    await alter_group_configs(client.cluster, topic, group)
+    await with_cluster(client, lambda known: alter_group_configs(known, topic, group))
     async with client.producer() as producer:
         for value in values:
             await producer.send(topic, value, key=value)

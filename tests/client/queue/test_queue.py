@@ -9,13 +9,24 @@ import pytest
 
 import ottla.client as ottla
 from ottla.client import sync
+from tests.client.both_apis import both_apis, cluster_per_api
 from tests.helpers import polling
 
-from .queues import SECONDS_MAX, client, dead_letters, put, servers
+from .queues import SECONDS_MAX, client, dead_letters, put
 
 pytestmark = pytest.mark.slow
 
-__all__ = ["client", "servers"]  # fixtures
+__all__ = ["client"]  # a fixture
+
+
+@pytest.fixture(scope="module")
+def clusters():
+    yield from cluster_per_api(nodes=3, num_partitions=3)
+
+
+@pytest.fixture
+def servers(clusters, api):
+    return clusters(api)
 
 
 async def work(client, topic, handler, *, until, workers=1, **options):
@@ -33,6 +44,7 @@ async def work(client, topic, handler, *, until, workers=1, **options):
         assert isinstance(ended, asyncio.CancelledError), ended
 
 
+@both_apis
 async def test_each_job_goes_to_one_of_many_workers(client):
     await put(client, "many", *(b"%d" % number for number in range(500)))
     done, over = Counter(), asyncio.Event()
@@ -73,6 +85,7 @@ async def test_a_loop_acknowledges_a_job_when_it_asks_for_the_next(client):
 
 
 @pytest.mark.smoke
+@both_apis
 async def test_a_failing_job_is_retried_and_then_dead_lettered_with_its_reason(client, caplog):
     await put(client, "fails", b"bad", b"good", **{"share.delivery.count.limit": 3})
     attempts, over = [], asyncio.Event()
@@ -96,6 +109,7 @@ async def test_a_failing_job_is_retried_and_then_dead_lettered_with_its_reason(c
     assert "cannot be done" in caplog.text
 
 
+@both_apis
 async def test_a_worker_decides_by_hand(client):
     await put(client, "hand", b"reject", b"later", b"block")
     seen, over = [], asyncio.Event()
@@ -167,6 +181,7 @@ async def test_a_group_can_forbid_the_renewal_of_locks(client, caplog):
         await job.ack()  # the refusal has not ended the lock
 
 
+@both_apis
 async def test_topics_that_come_first_are_worked_off_first(client):
     for topic in ("urgent", "usual"):
         await put(client, topic, *(topic.encode() + b"%d" % number for number in range(20)))
@@ -183,6 +198,7 @@ async def test_topics_that_come_first_are_worked_off_first(client):
     assert seen == ["urgent"] * 19 + ["usual"] * 11
 
 
+@both_apis
 async def test_one_free_hand_has_one_job(client):
     await put(client, "one", *(b"%d" % number for number in range(30)))
     async with client.queue("one", group="one") as queue:
@@ -190,6 +206,7 @@ async def test_one_free_hand_has_one_job(client):
         assert (await client.admin.describe_queue("one", "one")).held == 1
 
 
+@both_apis
 async def test_what_does_not_decode_is_a_dead_letter(client):
     await put(client, "types", b'{"size": 1}', b"no JSON", b'{"size": 2}')
     seen, over = [], asyncio.Event()
@@ -204,6 +221,7 @@ async def test_what_does_not_decode_is_a_dead_letter(client):
         (dead_letter,) = await dead_letters(client, "types", 1)
         await over.wait()
         working.cancel()
+        await asyncio.wait([working])
     assert dead_letter.value == b"no JSON"
     [reason] = (text for name, text in dead_letter.headers if name.endswith(".message"))
     assert b"cannot be decoded" in reason
