@@ -45,6 +45,9 @@ KILL_AT = 0.4
 """The fraction of the stream after which the leader is killed."""
 UNACKNOWLEDGED_MAX = 0.2
 """The fraction of the stream that may await acknowledgement. Without a limit, all could be buffered before the kill."""
+LINGER_MS = 50
+"""Lets a batch collect several files, which costs the nodes less than a request for each."""
+BATCH_BYTES = 1 << 20
 TIMEOUT_S = 60.0
 
 FAN_OUT_TOPIC = "fan-out"
@@ -55,7 +58,6 @@ RECEIVERS = 3
 RECORD_BYTES = 1000
 BATCH_RECORDS = 1000
 """These nearly fill a batch of the default ``max.message.bytes``."""
-BATCH_BYTES = 1 << 20
 
 
 class DemoFile(NamedTuple):
@@ -271,7 +273,7 @@ class _Failover:
         _report(f"\nStreaming {self._total:,} lines of {len(self._sources):,} files, {mean:.0f} B on average, acks=all")
         with _progress("streaming", self._total) as bar:
             started_s = self._clock.monotonic()
-            async with self._client.producer() as producer:
+            async with self._client.producer(linger_ms=LINGER_MS, batch_size=BATCH_BYTES) as producer:
                 for source in self._sources:
                     await self._send(producer, source)
                     bar.to(self._window.acknowledged)
