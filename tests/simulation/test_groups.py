@@ -254,10 +254,10 @@ def test_a_group_changes_over_and_back_while_its_coordinators_die(seed: int) -> 
 
         tasks = [cluster.loop.spawn(CLIENT, live(f"c{n}", classic=True)) for n in range(2)]
         await cluster.until(shared, "shared", 30)
-        await change(come="m0", go="c0", classic=False, kill_after_s=0.1 + 0.15 * seed)
-        await change(come="m1", go="c1", classic=False, kill_after_s=0.5 - 0.1 * seed)
-        await change(come="c2", go="m0", classic=True, kill_after_s=0.2 + 0.2 * seed)
-        await change(come="c3", go="m1", classic=True, kill_after_s=0.1 + 0.3 * seed)
+        await change(come="m0", go="c0", classic=False, kill_after_s=0.1 + 0.15 * (seed % 4))
+        await change(come="m1", go="c1", classic=False, kill_after_s=0.5 - 0.1 * (seed % 4))
+        await change(come="c2", go="m0", classic=True, kill_after_s=0.2 + 0.2 * (seed % 4))
+        await change(come="c3", go="m1", classic=True, kill_after_s=0.1 + 0.3 * (seed % 4))
         assert not clashes, clashes[:3]
 
         def kind() -> str:

@@ -46,15 +46,15 @@ def run(tmp_path, pytestconfig):
 
 @pytest.fixture
 def search(run, tmp_path):
-    def search(source, minutes=10, jobs=1):
+    def search(source, options=""):
         (tmp_path / "test_a.py").write_text(source)
-        return run(f"'{sys.executable}' -m tests.soak --minutes {minutes} --jobs {jobs} --found found.txt .")
+        return run(f"'{sys.executable}' -m tests.soak --minutes 10 --jobs 1 {options} --found found.txt .")
 
     return search
 
 
 def test_each_failure_is_stored_and_its_command_repeats_it(search, run, tmp_path):
-    done = search(FAULTY, jobs=2)
+    done = search(FAULTY)
     failures = re.findall(r"(?s)\nFAILED .*?AssertionError: (drew \w+\.).*?To repeat it: ([^\n]*)", done.stdout)
     stored = found_seeds.read(tmp_path / "found.txt")
     assert (done.returncode, len(failures)) == (1, 3), done.stdout + done.stderr
@@ -70,12 +70,20 @@ def test_a_crash_names_its_seed(search, tmp_path):
     assert found_seeds.read(tmp_path / "found.txt") == [("test_a.py::test_crash", int((tmp_path / "seed").read_text()))]
 
 
+def test_a_hang_is_a_failure_and_the_search_continues(search, tmp_path):
+    search("import signal\ndef test_a(seed): signal.pause()\ndef test_b(seed): signal.pause()", "--timeout 0.5")
+    assert {case.test for case in found_seeds.read(tmp_path / "found.txt")} == {
+        "test_a.py::test_a",
+        "test_a.py::test_b",
+    }
+
+
 def test_a_file_that_cannot_be_collected_fails_the_search(search):
     done = search("import no_such_module\ndef test_a(seed): pass")
     assert (done.returncode, "no_such_module" in done.stdout) == (1, True)
 
 
 def test_the_deadline_ends_a_test_that_hangs_and_no_result_is_no_success(search, tmp_path):
-    done = search("import signal\ndef test_hang(seed): signal.pause()", minutes=0.1)
+    done = search("import signal\ndef test_hang(seed): signal.pause()", "--minutes 0.1")
     assert (done.returncode, "0 passed, 0 failed" in done.stdout) == (1, True)
     assert not (tmp_path / "found.txt").exists()

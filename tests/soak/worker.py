@@ -1,16 +1,12 @@
-"""The pytest plugin of one process of the search. It repeats its share of the random tests until it is interrupted.
+"""The pytest plugin of one process of the search. It lists the workloads, and runs the cases that __main__.py requests.
 
-A workload is a test function, or one value of its parameter ``workload``. Its other parameters take turns. Each run
-has its own fixtures, as in the command that repeats it. The worker reports to __main__.py in lines of JSON.
+Requests and responses are lines of JSON. Each run has its own fixtures, as in the command that repeats it.
 """
 
 import json
-import os
-import time
+import socket
 from collections import defaultdict
 from collections.abc import Generator
-from dataclasses import dataclass
-from random import SystemRandom
 
 import pytest
 from _pytest.runner import runtestprotocol
@@ -18,38 +14,19 @@ from _pytest.runner import runtestprotocol
 from .inconclusive import Inconclusive
 from .seeds import is_random, parameters_of
 
-SEED_MAX = 10**9
-RANDOM = SystemRandom()  # tests seed the global generator
 
-
-@dataclass(eq=False)
-class Workload:
-    name: str
-    cases: list[pytest.Function]
-    runs: int = 0
-    spent_s: float = 0
-
-    @property
-    def usage(self) -> float:
-        """The lowest runs next. So each runs once at first, and then its time grows with the square root of its cost.
-
-        With equal times the many small tests would displace the simulators, and with equal runs the reverse.
-        """
-        return self.runs * self.spent_s
-
-
-def workloads_of(items: list[pytest.Function]) -> list[Workload]:
-    """Of the cases that differ only in their fixed seed, the first stands for all."""
+def workloads_of(items: list[pytest.Function]) -> dict[str, list[str]]:
+    """Return the tests of each workload. Of those that differ only in their fixed seed, the first stands for all."""
     found = defaultdict(dict)
     for item in filter(is_random, items):
         others = {name: value for name, value in parameters_of(item).items() if name != "seed"}
         name = item.nodeid.partition("[")[0] + (f"[{others['workload']}]" if "workload" in others else "")
-        found[name].setdefault(tuple(map(id, others.values())), item)
-    return [Workload(name, RANDOM.sample(list(cases.values()), len(cases))) for name, cases in sorted(found.items())]
+        found[name].setdefault(tuple(map(id, others.values())), item.nodeid)
+    return {name: list(tests.values()) for name, tests in found.items()}
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--soak-worker", metavar="INDEX,COUNT,PIPE", required=True)
+    parser.addoption("--soak-worker", type=int, metavar="SOCKET", required=True)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -63,7 +40,7 @@ def pytest_runtest_makereport(call: pytest.CallInfo[None]) -> Generator[None, py
 def run(item: pytest.Function, seed: int) -> tuple[str, str]:
     """Return the outcome, and its explanation."""
     item.config.option.seed = seed
-    reports = item.ihook.pytest_runtest_protocol(item=item, nextitem=None)  # its wrappers set timeouts and warnings
+    reports = item.ihook.pytest_runtest_protocol(item=item, nextitem=None)  # its wrappers make warnings errors
     item._report_sections.clear()  # the captured output of all runs would add up
     for outcome in ("failed", "skipped", "inconclusive"):
         for report in reports:
@@ -81,23 +58,11 @@ def pytest_runtest_protocol(item: pytest.Function) -> list[pytest.TestReport]:
 def pytest_runtestloop(session: pytest.Session) -> bool:
     if session.testsfailed:
         raise session.Interrupted("some tests cannot be collected")
-    index, count, descriptor = map(int, session.config.getoption("soak_worker").split(","))
-    os.set_inheritable(descriptor, False)
-    workloads = workloads_of(session.items)[index::count]
-    RANDOM.shuffle(workloads)
-    with open(descriptor, "w", buffering=1) as pipe:
-        print(json.dumps({"workloads": [each.name for each in workloads]}), file=pipe)
-        while workloads:
-            workload = min(workloads, key=lambda each: each.usage)
-            item, seed = workload.cases[workload.runs % len(workload.cases)], RANDOM.randrange(SEED_MAX)
-            print(json.dumps({"workload": workload.name, "test": item.nodeid, "seed": seed}), file=pipe)
-            began = time.monotonic()
-            outcome, explanation = run(item, seed)
-            workload.runs += 1
-            workload.spent_s += time.monotonic() - began
-            print(json.dumps({"outcome": outcome, "explanation": explanation}), file=pipe)
-            if outcome == "skipped":
-                workload.cases.remove(item)
-            if outcome == "failed" or not workload.cases:  # further seeds would mostly show the same fault
-                workloads.remove(workload)
+    items = {item.nodeid: item for item in session.items}
+    with socket.socket(fileno=session.config.getoption("soak_worker")) as peer, peer.makefile("rw") as lines:
+        peer.set_inheritable(False)
+        print(json.dumps(workloads_of(session.items)), file=lines, flush=True)
+        while line := lines.readline():
+            test, seed = json.loads(line)
+            print(json.dumps(run(items[test], seed)), file=lines, flush=True)
     return True
