@@ -482,7 +482,7 @@ def test_ten_minutes_without_the_store_and_a_killed_leader_lose_nothing(outage: 
             if minute == 6:
                 t.cluster.start(killed)
             assert await t.read(30) == t.written_from(30)
-            await asyncio.sleep(60 + seed)
+            await asyncio.sleep(60 + seed % 10)
         assert t.cluster.in_sync()
         end = t.pointer.end_offset
         assert end <= 30
