@@ -315,8 +315,6 @@ _LEVEL_3 = _LEVEL_2.extended(
 )
 """From here on, rules judge canonical values (config_rules.py). Level 4 has the same tables."""
 
-# --- the level that is not released yet: add new configs here ---------------------------------------------------------
-
 _WRITER = re.compile(r"([A-Za-z0-9._-]{1,200}(/[A-Za-z0-9_-]{1,40})?)?")
 
 
@@ -331,11 +329,21 @@ class _MirrorWriter(ConfigRule):
 
 _LEVEL_5 = _LEVEL_3.extended(
     topic={
-        # name: rule
         KEY_INDEX: _switch("index the records by key, for lookups and conditional appends"),
         MIRROR_WRITER: _MirrorWriter(
             "string", "", description="the mirror that writes the topic, which takes no other records"
         ),
+    },
+    broker={},
+    defaults={},
+    cluster_only=(),
+)
+
+# --- the level that is not released yet: add new configs here ---------------------------------------------------------
+
+_LEVEL_6 = _LEVEL_5.extended(
+    topic={
+        # name: rule
     },
     broker={
         # name: rule
@@ -346,7 +354,7 @@ _LEVEL_5 = _LEVEL_3.extended(
     cluster_only=(),
 )
 
-TABLES = {1: _LEVEL_1, 2: _LEVEL_2, 3: _LEVEL_3, 5: _LEVEL_5}
+TABLES = {1: _LEVEL_1, 2: _LEVEL_2, 3: _LEVEL_3, 5: _LEVEL_5, 6: _LEVEL_6}
 
 
 def tables_at(level: int) -> ConfigTables:

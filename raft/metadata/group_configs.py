@@ -115,7 +115,6 @@ _LEVEL_3: Mapping[str, ConfigRule] = {
     **{f"{name}.assignor.offload.enable": one_of("false true", _AT_ONCE, "boolean") for name in _PROTOCOLS},
 }
 
-# The level that is not released yet: add new configs here.
 _LEVEL_5: Mapping[str, ConfigRule] = {
     **_LEVEL_3,
     PER_TOPIC_CONFIG: one_of(
@@ -127,7 +126,12 @@ _LEVEL_5: Mapping[str, ConfigRule] = {
     ),
 }
 
-GROUP_TABLES = {1: _LEVEL_2, 3: _LEVEL_3, 5: _LEVEL_5}
+# The level that is not released yet: add new configs here.
+_LEVEL_6: Mapping[str, ConfigRule] = {
+    **_LEVEL_5,
+}
+
+GROUP_TABLES = {1: _LEVEL_2, 3: _LEVEL_3, 5: _LEVEL_5, 6: _LEVEL_6}
 """At level 1 groups are described with these configs, but no command changes them."""
 
 

@@ -32,5 +32,5 @@ class SupportedLevels(NamedTuple):
 
 FIRST = SupportedLevels()
 """The levels of the first release, which does not send them."""
-KNOWN = SupportedLevels(1, 5)
+KNOWN = SupportedLevels(1, 6)
 """The levels of this release."""

@@ -23,7 +23,7 @@ from tests.raft.mixed_releases import random_command
 
 from .decisions import VALUES, digest_of
 
-LEVELS = {"aedb104": 2, "6f1a666": 3, "ec5eefca": 4}
+LEVELS = {"aedb104": 2, "6f1a666": 3, "ec5eefca": 4, "c749584b": 5}
 SEEDS, COMMANDS = 30, 300
 LATER_NAMES = ("remote.copy.lag.ms", "log.preallocate", "share.assignment.interval.ms")
 REPLAY = """

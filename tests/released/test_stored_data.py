@@ -102,6 +102,7 @@ def cases() -> Iterator[object]:
         ("aedb104", "killed"): (),
         ("6f1a666", "clean"): pytest.mark.nightly,
         ("ec5eefca", "clean"): pytest.mark.nightly,
+        ("c749584b", "clean"): pytest.mark.nightly,
     }
     for case in itertools.product(COMMITS, ("clean", "killed")):
         yield pytest.param(*case, marks=marks.get(case, pytest.mark.slow))

@@ -26,6 +26,7 @@ PACKAGES = (
     "connect",
     "broker",
     "backup",
+    "mirror",
     "cli",
 )
 """Directories that are installed as ``ottla.NAME``. A release has those that existed at its time."""

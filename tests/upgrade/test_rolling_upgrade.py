@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.real_system, pytest.mark.processes]
 COMMANDS = 2_500 if NIGHTLY else 1_100
 """Changes of the metadata at each stage. Nodes compare digests of the metadata after every 1,000."""
 TOPICS = ("new-sdk", "old-sdk", "kafka")
-LEVELS = {"6aea680": 1, "aedb104": 2, "6f1a666": 3, "ec5eefca": 4}
+LEVELS = {"6aea680": 1, "aedb104": 2, "6f1a666": 3, "ec5eefca": 4, "c749584b": 5}
 """The level at which each release founds a cluster."""
 FORWARD = ("new",)
 BACK_AND_FORWARD = ("new", "old", "new, killed")
@@ -38,7 +38,7 @@ def released(request: pytest.FixtureRequest, tmp_path: Path) -> Release:
     return Release(request.param, tmp_path / "released")
 
 
-@pytest.mark.quick_cases(stages=1, released=2)
+@pytest.mark.quick_cases(stages=1, released=3)
 @pytest.mark.parametrize("stages", [FORWARD, BACK_AND_FORWARD], ids=["forward", "back-and-forward"])
 async def test_a_loaded_cluster_changes_its_release_node_by_node(
     released: Release, stages: tuple[str, ...], tmp_path: Path

@@ -27,6 +27,7 @@ from ottla.cli.main import run
 from ottla.client.testing import cluster
 from ottla.raft.consensus.wal import WriteAheadLog
 from ottla.raft.metadata.image import Broker, Token, empty_image
+from ottla.raft.peers.feature_levels import KNOWN
 from tests.helpers.certificates import node_files
 from tests.helpers.polling import wait_until
 
@@ -40,7 +41,9 @@ def values(families: Iterable[Metric]) -> dict[str, float]:
 
 def state(nodes: int, voters: int, fenced: tuple[int, ...] = (), *, has_leader: bool = True, **image: Any) -> Any:
     brokers = {n: Broker(n, 1, "run", "disk", "h", n, None, n in fenced, False, 1) for n in range(1, nodes + 1)}
-    view = ClusterView(replace(empty_image("id", 5), brokers=brokers, **image), range(1, voters + 1), has_leader)
+    view = ClusterView(
+        replace(empty_image("id", KNOWN.newest), brokers=brokers, **image), range(1, voters + 1), has_leader
+    )
     return values(ClusterCollector(lambda: view, "1.2.3").collect())
 
 
@@ -73,7 +76,7 @@ def test_a_node_without_a_leader_does_not_trust_its_metadata() -> None:
 
 def test_an_upgrade_is_unfinished_until_the_level_can_be_used() -> None:
     finished, sealing = state(1, 1), state(1, 1, open_level=1)
-    assert finished["ottla_cluster_level"] == finished["ottla_release_level"] == 5
+    assert finished["ottla_cluster_level"] == finished["ottla_release_level"] == KNOWN.newest
     assert (sealing["ottla_cluster_level"], sealing["ottla_build_info 1.2.3"]) == (1, 1)
 
 

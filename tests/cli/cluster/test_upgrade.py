@@ -13,6 +13,7 @@ from ottla.cli.main import run
 from ottla.client.errors import OttlaError
 from ottla.client.testing import LocalCluster, cluster as running_cluster
 from ottla.protocol.admin import ConfigEntry
+from ottla.raft.peers.feature_levels import KNOWN
 from tests.helpers.first_level import founding_at_the_first_level
 
 from .mixed_releases import DAY_S, NEW, OLD, cluster
@@ -113,10 +114,11 @@ def test_an_upgrade_is_finished_and_what_it_brings_works(capfd: pytest.CaptureFi
         assert "ottla config set auto.balance=balance\nPartitions that were placed by hand before" in output
         assert run(["upgrade", "finalize", "--yes", *servers]) == 0
         assert "auto.balance" not in capfd.readouterr().err
-        assert run(["upgrade", "finalize", "--yes", *servers]) == 0
+        for _ in range(4, KNOWN.newest):
+            assert run(["upgrade", "finalize", "--yes", *servers]) == 0
         assert run(["upgrade", "status", *servers]) == 0
         shown = capfd.readouterr().out
-        assert shown.startswith("level    5\n")
+        assert shown.startswith(f"level    {KNOWN.newest}\n")
         assert "There is nothing to finish" in shown
 
 
@@ -125,7 +127,7 @@ def test_both_commands_ask_a_cluster(ottla_cluster: LocalCluster, capfd: pytest.
     servers = ("--servers", *ottla_cluster)
     assert run(["upgrade", "status", "-o", "json", *servers]) == 0
     [node] = json.loads(capfd.readouterr().out)["nodes"]
-    assert node["levels"] == "1-5"
+    assert node["levels"] == f"1-{KNOWN.newest}"
     assert run(["upgrade", "check", *servers]) == 1
     shown = capfd.readouterr().out
     assert "1 of 1 voters answer, and none may be down." in shown

@@ -7,7 +7,7 @@ from aiohttp.test_utils import TestServer
 from hypothesis import given, strategies as st
 
 from ottla.raft.peers import handshake
-from ottla.raft.peers.feature_levels import SupportedLevels
+from ottla.raft.peers.feature_levels import KNOWN, SupportedLevels
 from ottla.raft.peers.handshake import (
     ClientHandshake,
     HandshakeRefused,
@@ -148,7 +148,7 @@ def test_a_refusal_reaches_the_other_side_with_its_code() -> None:
 
 def test_a_node_of_the_first_release_reports_no_feature_levels() -> None:
     hello = msgspec.msgpack.decode(pair()[0].hello())
-    assert hello.pop("levels") == [1, 5]
+    assert hello.pop("levels") == [1, KNOWN.newest]
     assert _decode(msgspec.msgpack.encode(hello), _Hello).levels == SupportedLevels(1, 1)
 
 
