@@ -22,8 +22,8 @@ from ottla.raft.metadata.state_machine import MetadataStateMachine
 from tests.raft.mixed_releases import random_command
 
 from .decisions import VALUES, digest_of
+from .releases import LEVELS
 
-LEVELS = {"aedb104": 2, "6f1a666": 3, "ec5eefca": 4, "c749584b": 5}
 SEEDS, COMMANDS = 30, 300
 LATER_NAMES = ("remote.copy.lag.ms", "log.preallocate", "share.assignment.interval.ms")
 REPLAY = """

@@ -8,7 +8,8 @@ import pytest
 from tests.raft.metadata.transcript_files import TRANSCRIPTS
 
 from .decisions import FILE, describe_tables, transcript_digest
-from .histories import LEVELS, SEEDS, digest_of_history, recorded_by
+from .histories import SEEDS, digest_of_history, recorded_by
+from .releases import LEVELS
 
 RELEASES = {path.parent.name: json.loads(path.read_text()) for path in sorted(Path(__file__).parent.glob(f"*/{FILE}"))}
 
@@ -27,7 +28,7 @@ def test_the_transcripts_of_a_release_are_unchanged(release: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", LEVELS)
+@pytest.mark.parametrize("release", [release for release, level in LEVELS.items() if level > 1])
 def test_random_commands_are_decided_as_a_release_decided_them(release: str) -> None:
     digests = [digest_of_history(seed, LEVELS[release]) for seed in range(SEEDS)]
     assert digests == recorded_by(release).read_text().split()

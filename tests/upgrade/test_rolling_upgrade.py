@@ -16,7 +16,7 @@ from tests.conftest import NIGHTLY
 from tests.helpers.ports import free_ports
 from tests.processes.failover import make_topic, resumed, until_in_sync
 from tests.processes.harness import Cluster, NodeProcess, ottla
-from tests.released.releases import COMMITS
+from tests.released.releases import COMMITS, LEVELS
 
 from .clients import Clients, KafkaClients
 from .releases import Release, exchange
@@ -27,8 +27,6 @@ pytestmark = [pytest.mark.real_system, pytest.mark.processes]
 COMMANDS = 2_500 if NIGHTLY else 1_100
 """Changes of the metadata at each stage. Nodes compare digests of the metadata after every 1,000."""
 TOPICS = ("new-sdk", "old-sdk", "kafka")
-LEVELS = {"6aea680": 1, "aedb104": 2, "6f1a666": 3, "ec5eefca": 4, "c749584b": 5}
-"""The level at which each release founds a cluster."""
 FORWARD = ("new",)
 BACK_AND_FORWARD = ("new", "old", "new, killed")
 

@@ -1,0 +1,47 @@
+"""This version continues the tables and joins of a release. stores.py has the application and its earlier records."""
+
+import shutil
+
+import pytest
+
+from .releases import WITH_RECORDINGS
+from .stores import OUTPUTS, process
+from .workspace import opened
+
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
+
+NEW_INPUTS = {
+    "prices": [("jar", "7", 10)],
+    "stock": [("cup", "some", 11)],
+    "sales": [("cup", "s2", 12), ("pot", "s3", 13)],
+    "homes": [("ann", "rome", 10), ("eve", "bern", 11)],
+    "transfers": [("eur", "t2", 10), ("eur", "t3", 30)],
+    "offers": [("eve", "last", 110)],
+    "visits": [("ann", "v2", 120), ("bob", "v3", 121)],
+    "orders": [("prepaid", "o4", 10), ("last", "o5", 200)],
+    "payments": [("open", "p3", 11), ("last", "p4", 200), ("unpaid", "p5", 201)],
+}
+NEW_OUTPUTS = {
+    "table-join": [("cup", "s2+5"), ("pot", "s3+None")],  # the pot stays deleted
+    "table-table-join": [("jar", "7+few"), ("cup", "5+some")],
+    "foreign-key-join": [("ann", "rome+IT"), ("eve", "bern+CH")],
+    "grouped-table": [("oslo", None), ("rome", "2"), ("bern", "1")],
+    "versioned-join": [("eur", "t2+old"), ("eur", "t3+new")],
+    "ttl-join": [("ann", "v2+None"), ("bob", "v3+late")],
+    # The order o1 has had its match, so only o3 is reported as unmatched.
+    "interval-join": [("prepaid", "o4+p2"), ("open", "o2+p3"), ("unpaid", "o3+None"), ("last", "o5+p4")],
+    "window-join": [("prepaid", "o4+p2"), ("open", "o2+p3"), ("last", "o5+p4")],
+    "unbounded-join": [("prepaid", "o4+p2"), ("open", "o2+p3"), ("unpaid", "o3+p5"), ("last", "o5+p4")],
+}
+
+
+@pytest.mark.parametrize("level", ["recorded", "newest"])
+@pytest.mark.parametrize("state", ["files", "changelogs"])
+@pytest.mark.parametrize("commit", WITH_RECORDINGS)
+def test_new_records_are_joined_with_the_recorded_ones(commit, state, level):
+    with opened(commit, "streams") as workspace, workspace.node() as node:
+        if state == "changelogs":
+            shutil.rmtree(workspace.directory / "stores")
+        if level == "newest":
+            workspace.finalize(node)
+        process(workspace, node, NEW_INPUTS, {topic: OUTPUTS[topic] + NEW_OUTPUTS[topic] for topic in OUTPUTS})
