@@ -328,6 +328,7 @@ def test_a_forced_promotion_goes_back_to_whole_transactions(dies_in, monkeypatch
     two_sites(story)
 
 
+@pytest.mark.smoke
 def test_a_failback_copies_only_what_came_after_the_fork(monkeypatch) -> None:
     async def story(s: Sites) -> None:
         await s.a.admin.create_topic("t", 1)
@@ -372,6 +373,7 @@ def test_an_old_primary_that_has_lost_its_end_saves_what_it_got_instead() -> Non
     two_sites(story)
 
 
+@pytest.mark.smoke
 def test_a_drill_ends_with_a_standby_again(monkeypatch) -> None:
     warnings = []
     monkeypatch.setattr(groups.log, "warning", lambda text, *values: warnings.append(text % values))
