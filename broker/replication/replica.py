@@ -469,6 +469,10 @@ class Replica:
         start, self.pointer = self.log.log_start_offset, pointer
         self.log.set_remote(pointer, remote)
         self._high_watermark = max(self._high_watermark, self.log.log_start_offset)
+        # A new leader may expire its predecessor's parts before it has learned that their records are committed.
+        if self.leader is not None and self.leader.high_watermark < self.log.log_start_offset:
+            self.leader.high_watermark = self.log.log_start_offset
+            self._committed()
         if start != self.log.log_start_offset:
             self._wake(self._log_readers)
             self.wake_readers()

@@ -131,9 +131,8 @@ class Invariants:
             partition = (replica.topic_id, replica.partition)
             log = replica.log
             where = f"{process} {replica.name}"
-            self._hold(
-                log.log_start_offset <= replica.high_watermark <= log.log_end_offset, f"{where}: offsets disorderly"
-            )
+            start, watermark, end = log.log_start_offset, replica.high_watermark, log.log_end_offset
+            self._hold(start <= watermark <= end, f"{where}: offsets disorderly: {start=}, {watermark=}, {end=}")
             if replica.known_leader is not None:
                 self._check_truncated(where, replica)
             if leader is None:

@@ -9,6 +9,7 @@ from ottla.broker.errors import ApiError
 from ottla.broker.replication import replica_manager
 from ottla.log.errors import StorageFull
 from ottla.log.model import TopicId, TopicIdPartition
+from ottla.log.remote_pointer import RemotePointer
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.commands import (
     AlterConfigs,
@@ -60,6 +61,21 @@ async def test_a_former_leader_confirms_only_what_it_had_committed(quorum):
     replica.when_committed(1, committed)
     replica.when_committed(2, beyond)
     committed.committed.assert_called_once_with(replica)
+    beyond.committed.assert_not_called()
+
+
+async def test_the_high_watermark_of_a_leader_is_never_below_the_start_of_its_remote_pointer(quorum):
+    quorum.create("t", TOPIC, A, B)
+    broker = OneBroker(quorum)
+    await broker.start()
+    replica, expired, beyond = broker.replica(), Mock(), Mock()
+    for end, waiter in enumerate((expired, beyond), 1):
+        replica.append(memoryview(a_batch()), need_all=False)
+        replica.when_committed(end, waiter)
+    assert replica.high_watermark == 0
+    replica.set_pointer(RemotePointer(start_offset=1), None)
+    assert (replica.log.log_start_offset, replica.high_watermark) == (1, 1)
+    expired.committed.assert_called_once_with(replica)
     beyond.committed.assert_not_called()
 
 
