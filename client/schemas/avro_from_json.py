@@ -71,7 +71,7 @@ def scalar(schema: dict[str, Any]) -> Convert:
     if logical not in _TEXTS and kind not in _TEXTS:
         return _SIMPLE[kind]
     type_, expected = _TEXTS.get(logical) or _TEXTS[kind]
-    size = schema.get("size")
+    size, is_in_ms = schema.get("size"), logical in _TEXTS and logical.endswith("-millis")
 
     def convert(given: Any, exact: bool) -> Any:
         try:
@@ -80,7 +80,7 @@ def scalar(schema: dict[str, Any]) -> Convert:
             raise wrong(given, expected) from None
         if type_ is bytes and size not in (None, len(converted)):
             raise SchemaMismatch(f"has {len(converted)} bytes and must have {size}")
-        if exact and msgspec.to_builtins(converted) != given:
+        if exact and (msgspec.to_builtins(converted) != given or (is_in_ms and converted.microsecond % 1000)):
             raise wrong(given, expected)
         return converted
 

@@ -127,6 +127,18 @@ def test_a_union_shows_the_same_again(kinds: list[Kind], data: st.DataObject) ->
     assert through(writer_of(schema), text) == text
 
 
+@pytest.mark.parametrize(
+    ("kind", "logical", "text"),
+    [
+        ("int", "time-millis", b'"18:00:00.000001"'),
+        ("long", "timestamp-millis", b'"2026-12-24T18:00:00.000001Z"'),
+        ("long", "local-timestamp-millis", b'"2026-12-24T18:00:00.000001"'),
+    ],
+)
+def test_a_union_prefers_a_branch_that_keeps_the_microseconds(kind: str, logical: str, text: bytes) -> None:
+    assert through(writer_of([{"type": kind, "logicalType": logical}, "string"]), text) == text
+
+
 NON_FINITE = [(math.nan, "NaN"), (math.inf, "Infinity"), (-math.inf, "-Infinity")]
 
 
