@@ -13,7 +13,7 @@ from ottla.cli.cluster.dev import prepare
 from ottla.client.testing import cluster
 from ottla.common import ports
 from ottla.common.ports import PORTS, PortReservation
-from tests import ports as shared
+from tests.helpers import ports as shared
 from tests.helpers.ports import free_ports
 
 
