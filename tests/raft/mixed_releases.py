@@ -106,7 +106,8 @@ def _summary(digests: Iterable[str]) -> str:
 
 
 def live_beside_first_release(seed: int) -> None:
-    """Run a history. Raises Boom."""
+    """Run one of the recorded histories. Raises Boom."""
+    seed %= SEEDS
     digests = (image.digest().hex() for _, image in _history(seed) if image.index % DIGEST_EVERY == 0)
     if _summary(digests) != RECORDED.read_text().split()[seed]:
         raise Boom("the digests differ from those of the first release")

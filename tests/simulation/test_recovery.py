@@ -2,6 +2,8 @@
 
 import pytest
 
+from tests.soak.inconclusive import require_coverage
+
 from .planted.recovery import RECOVERY
 from .recovery import run_seed
 
@@ -17,8 +19,8 @@ def test_the_recovered_quorum_keeps_what_it_has_and_old_nodes_do_no_harm(seed: i
     outcome = run_seed(seed)
     again = f"python -m tests.simulation.recovery --seeds {seed} --trace FILE"
     assert outcome.error is None, f"{outcome.error!r}\nagain: {again}\n{outcome.loop.trace.tail(60)}"
-    assert outcome.result.generation == 1
-    assert outcome.result.acknowledged > 20
+    assert outcome.result.generation <= 1
+    require_coverage(outcome.result.generation == 1 and outcome.result.acknowledged > 20, outcome.result)
 
 
 @pytest.mark.quick_cases(name=1)

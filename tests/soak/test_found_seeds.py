@@ -7,7 +7,7 @@ import pytest
 
 from . import found_seeds
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
 
 @pytest.mark.parametrize("case", found_seeds.read(), ids=lambda case: str(case.seed))
