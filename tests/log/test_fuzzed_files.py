@@ -7,10 +7,12 @@ import pytest
 from hypothesis import given, settings, strategies as st
 
 from ottla.log.batch.records import RecordBatch, batches_in
+from ottla.log.cleaning.scrub import check_read
 from ottla.log.config import LogConfig
 from ottla.log.directory.manager import LogManager
 from ottla.log.errors import CorruptBatch, CorruptCheckpoint, CorruptLog
 from ottla.log.model import BrokerEpoch, LeaderEpoch
+from ottla.log.partition.checkpoint import read_epochs
 from ottla.log.partition.partition_log import PartitionLog
 from tests.log.builders import DATA, DIRECTORY, NOW_MS, PARTITION, TOPIC_ID, HandClock, batch, open_log, whole
 from tests.log.crash_points import check_consistent
@@ -75,20 +77,35 @@ def spoil(storage: CrashingStorage, name: str, random: Random) -> None:
     file.append(data)
 
 
+def check_wrong_epochs_are_found_later(log: PartitionLog) -> None:
+    """The epoch file has no checksum, and recovery compares only the last batch of a synced segment with it.
+
+    A first epoch that begins too late leaves epochs unknown but not wrong, as a crash during a trim does.
+    """
+    assert all(log.epochs.epoch_of(s.last_batch.base_offset) == s.last_batch.leader_epoch for s in log.segments)
+    if any(log.epochs.epoch_of(one.base_offset) not in (None, one.leader_epoch) for one in batches_in(whole(log))):
+        with pytest.raises(CorruptBatch, match="has epoch"):
+            check_read(whole(log), 0, log.epochs)
+
+
 @pytest.mark.parametrize("how", ["clean", "kill"])
 @pytest.mark.parametrize("seed", [0])
 def test_damage_beside_the_records_costs_no_record(how: str, seed: int) -> None:
     for each_seed in range(seed, seed + 50):
         storage, content, recovery_point = stopped(how)
-        random = Random(each_seed)
+        random, written = Random(each_seed), read_epochs(storage, DIRECTORY)
         names = [name for name in storage.listdir(DIRECTORY) if name.endswith(BESIDE)]
         for name in random.sample(names, random.randrange(1, 4)):
             if random.random() < 0.15:
                 storage.remove(DIRECTORY / name)
             else:
                 spoil(storage, name, random)
+        has_other_valid_epochs = read_epochs(storage, DIRECTORY) not in (None, written)
         log = opened(storage, recovery_point, clean=how == "clean")
         assert whole(log) == content, each_seed
+        if has_other_valid_epochs and log.epochs.entries != written:
+            check_wrong_epochs_are_found_later(log)
+            continue
         check_consistent(log)
         log.prepare_clean_stop()
         log.close()

@@ -104,7 +104,8 @@ def test_any_changed_byte_is_refused_or_means_the_same(position: int, value: int
     changed[position] = value
     code = code_of(bytes(changed))
     same = bytes(changed) == GOOD or position < 8 or 12 <= position < 16
-    assert (code is None) == same
+    is_offset_possible = changed[0] != 0x80  # the lowest 2**32 base offsets are refused
+    assert (code is None) == (same and is_offset_possible)
 
 
 @pytest.mark.parametrize("codec", [Compression.NONE, Compression.ZSTD])
