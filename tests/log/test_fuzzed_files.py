@@ -82,8 +82,10 @@ def check_wrong_epochs_are_found_later(log: PartitionLog) -> None:
 
     A first epoch that begins too late leaves epochs unknown but not wrong, as a crash during a trim does.
     """
-    assert all(log.epochs.epoch_of(s.last_batch.base_offset) == s.last_batch.leader_epoch for s in log.segments)
-    if any(log.epochs.epoch_of(one.base_offset) not in (None, one.leader_epoch) for one in batches_in(whole(log))):
+    ends = {segment.next_offset for segment in log.segments}
+    differing = [one for one in batches_in(whole(log)) if log.epochs.epoch_of(one.base_offset) != one.leader_epoch]
+    assert ends.isdisjoint(one.next_offset for one in differing)
+    if any(log.epochs.epoch_of(one.base_offset) is not None for one in differing):
         with pytest.raises(CorruptBatch, match="has epoch"):
             check_read(whole(log), 0, log.epochs)
 
