@@ -22,6 +22,7 @@ import struct
 import uuid
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from types import UnionType
 from typing import Any, Generic, Protocol, TypeVar, cast
 
 import msgspec
@@ -238,7 +239,7 @@ def _checked(what: Any, write: Write, read: Read) -> "JsonCodec[Any]":
     It decodes what it has written. That is faster than checking the fields first, and is what consumers will do.
     """
     kind = getattr(what, "__origin__", what)
-    if not isinstance(kind, type):
+    if not isinstance(kind, type) or kind is UnionType:  # from Python 3.14 on, the origin of a union is a class
         kind = object  # for example a union
     is_any = what in (dict, list)
     report = NonFiniteReporter().check
