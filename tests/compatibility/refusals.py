@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import fields, is_dataclass
 from datetime import timedelta
 from pathlib import Path
+from types import UnionType
 from typing import Any
 from uuid import UUID
 
@@ -73,7 +74,7 @@ def request_about(schema: Any, wanted: Wanted) -> Any:
 
 
 def _value(field: Any, annotation: Any, wanted: Wanted) -> Any:
-    if type(annotation).__name__ == "UnionType":
+    if isinstance(annotation, UnionType):
         [annotation] = [each for each in annotation.__args__ if each is not type(None)]
     if field.name == "acknowledgement_batches":
         return ()  # a new session has nothing to acknowledge

@@ -4,6 +4,7 @@ import time
 from collections.abc import Callable
 from dataclasses import fields, is_dataclass
 from datetime import timedelta
+from types import UnionType
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -39,7 +40,7 @@ def entity(schema: Any, given: dict[str, Any]) -> Any:
 
 def _value(field: Any, value: Any) -> Any:
     inner = field.type
-    if type(inner).__name__ == "UnionType":
+    if isinstance(inner, UnionType):
         inner = next(each for each in inner.__args__ if each is not type(None))
     if isinstance(value, tuple):
         return tuple(entity(inner.__args__[0], each) if isinstance(each, dict) else each for each in value)
@@ -47,7 +48,7 @@ def _value(field: Any, value: Any) -> Any:
 
 
 def _nothing(field: Any) -> Any:
-    if type(field.type).__name__ == "UnionType":
+    if isinstance(field.type, UnionType):
         return None
     if getattr(field.type, "__origin__", None) is tuple:
         return ()

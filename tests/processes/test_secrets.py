@@ -34,7 +34,8 @@ def http(address: str, path: str, authorization: str = "", body: Any = None) -> 
         with urllib.request.urlopen(request, timeout=30) as response:
             return bytes(response.read())
     except urllib.error.HTTPError as refused:
-        return bytes(refused.read())
+        with refused:
+            return bytes(refused.read())
 
 
 def basic(password: str) -> str:

@@ -126,7 +126,8 @@ def _handle(url: str, body: bytes | None = None) -> Entry:
         with urllib.request.urlopen(request, timeout=20) as response:
             return {"is": "answer", "status": response.status, "shows": _names(json.load(response))}
     except urllib.error.HTTPError as refusal:
-        return {"is": "answer", "status": refusal.code, "shows": _names(json.load(refusal))}
+        with refusal:
+            return {"is": "answer", "status": refusal.code, "shows": _names(json.load(refusal))}
 
 
 def _shown_by(command: str, address: str) -> Entry:

@@ -17,7 +17,8 @@ def ask(servers: Iterable[str], method: str, path: str, body: object = None, nod
         with urllib.request.urlopen(request) as response:
             return json.load(response)
     except HTTPError as error:
-        return json.load(error).get("error_code", error.code)
+        with error:
+            return json.load(error).get("error_code", error.code)
 
 
 def schema(*more: object, **changes: object) -> dict[str, str]:

@@ -80,7 +80,8 @@ def _ask(method: str, address: str, body: bytes | None) -> tuple[int, Any]:
         with urllib.request.urlopen(request, timeout=TIMEOUT_S) as response:
             return response.status, json.load(response)
     except HTTPError as error:
-        return error.code, json.loads(error.read() or b"null")
+        with error:
+            return error.code, json.loads(error.read() or b"null")
 
 
 def main() -> int:

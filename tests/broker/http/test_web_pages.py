@@ -29,7 +29,8 @@ def ask(servers: LocalCluster, path: str, body: object = None, **headers: str) -
         with urllib.request.urlopen(request) as response:
             return response.status, dict(response.headers), response.read()
     except HTTPError as error:
-        return error.code, dict(error.headers), error.read()
+        with error:
+            return error.code, dict(error.headers), error.read()
 
 
 @pytest.mark.parametrize(

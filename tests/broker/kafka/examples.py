@@ -3,6 +3,7 @@
 import random
 from dataclasses import fields
 from datetime import UTC, datetime, timedelta
+from types import UnionType
 from typing import Any
 from uuid import UUID
 
@@ -18,7 +19,7 @@ def example(schema: Any, rng: random.Random, name_for: Any = None, topic_id: UUI
 
 def _value(field: Any, annotation: Any, rng: random.Random, name_for: Any, topic_id: UUID | None) -> Any:
     options = getattr(annotation, "__args__", ())
-    if type(annotation).__name__ == "UnionType":
+    if isinstance(annotation, UnionType):
         if rng.random() < 0.2:
             return None
         [annotation] = [each for each in options if each is not type(None)]

@@ -6,6 +6,7 @@ from collections import Counter
 from dataclasses import fields, is_dataclass
 from datetime import UTC, datetime, timedelta
 from functools import cache
+from types import UnionType
 from typing import Any
 from uuid import UUID
 
@@ -376,7 +377,7 @@ def values_for(schema: Any, depth: int = 0) -> st.SearchStrategy[Any]:
         annotation = field.type
         options = [each for each in getattr(annotation, "__args__", ()) if each is not type(None)]
         optional = is_optional(field) and getattr(annotation, "__origin__", None) is not tuple
-        if type(annotation).__name__ == "UnionType":
+        if isinstance(annotation, UnionType):
             [annotation] = options
         is_array = getattr(annotation, "__origin__", None) is tuple
         inside = annotation.__args__[0] if is_array else annotation

@@ -36,7 +36,8 @@ class Company(NamedTuple):
             with urllib.request.urlopen(asked, timeout=30) as response:
                 return response.status, response.read()
         except urllib.error.HTTPError as refused:
-            return refused.code, refused.read()
+            with refused:
+                return refused.code, refused.read()
 
 
 @pytest.fixture(scope="module")

@@ -58,7 +58,8 @@ class Secured(NamedTuple):
             with urllib.request.urlopen(request, timeout=30) as response:
                 return response.status, response.read()
         except urllib.error.HTTPError as refused:
-            return refused.code, refused.read()
+            with refused:
+                return refused.code, refused.read()
 
 
 @pytest.fixture(scope="module")

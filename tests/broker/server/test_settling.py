@@ -75,7 +75,8 @@ def get(server: str, path: str) -> tuple[int, dict[str, object]]:
         with urllib.request.urlopen(f"http://{server}{path}", timeout=10) as response:
             return response.status, json.loads(response.read())
     except urllib.error.HTTPError as refusal:
-        return refusal.code, json.loads(refusal.read())
+        with refusal:
+            return refusal.code, json.loads(refusal.read())
 
 
 def test_a_node_that_misses_records_is_ready_but_not_settled() -> None:

@@ -85,7 +85,7 @@ def test_a_new_file_follows_one_that_is_gone(tmp_path, monkeypatch):
 
 def test_a_deeply_nested_value_of_several_lines_is_a_bad_record() -> None:
     with pytest.raises(Bad, match="nested too deeply"):
-        line_of(Record("t", b"[\n" * 100_000 + b"]" * 100_000))
+        line_of(Record("t", b"[\n" * 1_000_000 + b"]" * 1_000_000))
 
 
 def test_lines_are_durable_before_the_position_that_covers_them(tmp_path, monkeypatch):

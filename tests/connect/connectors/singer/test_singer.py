@@ -225,5 +225,5 @@ def test_a_deeply_nested_value_is_written_or_a_bad_record() -> None:
         return [Record("t", b'{"a":' * depth + b"1" + b"}" * depth)]
 
     assert len(list(messages(nested(600), []))) == 2
-    with pytest.raises(Bad, match="recursion"):
+    with pytest.raises(Bad, match=r"recursion|Stack overflow"):
         list(messages(nested(100_000), []))
