@@ -1,0 +1,1 @@
+"""Clusters and programs after days and years, and with wrong clocks."""
