@@ -41,6 +41,8 @@ def config_of(arguments: argparse.Namespace) -> Config:
         raise SystemExit(f"there is no nemesis {', '.join(unknown)}; there are {', '.join(ALL_KINDS)}")
     if arguments.remote and arguments.backend != "sim":
         raise SystemExit("--remote needs the simulated store of --backend sim")
+    if arguments.age and arguments.backend != "sim":
+        raise SystemExit("--age needs the simulated clocks of --backend sim")
     return Config(
         workload=arguments.workload,
         nemeses=kinds,
@@ -50,6 +52,7 @@ def config_of(arguments: argparse.Namespace) -> Config:
         nodes=arguments.nodes,
         observers=arguments.observers,
         remote=arguments.remote,
+        age=arguments.age,
         bug=arguments.bug,
         settings={name: int(value) for name, _, value in (word.partition("=") for word in arguments.set)},
     )
@@ -113,6 +116,8 @@ def replay_command(seed: int, config: Config) -> str:
     words.append(f"--rate {config.rate:g} --clients {config.clients} --nodes {config.nodes}")
     if config.observers:
         words.append(f"--observers {config.observers}")
+    if config.age:
+        words.append(f"--age {config.age}")
     if config.remote:
         words.append("--remote")
     if config.nemeses != default_kinds(config.workload):

@@ -47,7 +47,8 @@ class SimulatedStage:
         self.seed = cluster.seed
         self.rate = rate
         self.clients = clients
-        self.history = History(lambda: int(cluster.loop.now * 1e9))
+        self.counts_days = False
+        self.history = History(self.history_ns)
         self.members: dict[str, asyncio.Event] = {}  # an event for each hired member, by host, which is set at its end
         self._loop = cluster.loop
 
@@ -56,6 +57,10 @@ class SimulatedStage:
 
     def now_s(self) -> float:
         return self._loop.now
+
+    def history_ns(self) -> int:
+        """Return the time of the history. It includes the days of an aged run for checkers that measure a retention."""
+        return int((self._loop.now + self.counts_days * self._loop.passed_s) * 1e9)
 
     members_max = 20
 

@@ -9,6 +9,7 @@ from unittest import mock
 import msgspec
 
 from ottla.log.cleaning import digests, key_map
+from tests.simulation.age import aging, pass_time
 from tests.simulation.invariants import (
     Invariants,
     check_equal_logs,
@@ -56,6 +57,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     nodes: int = 3
     observers: int = 0
     remote: bool = False  # topics are tiered, and the store has faults (tiering.py)
+    age: str | None = None  # one of AGES
     bug: str | None = None
     punctual: bool = True  # see Player.play
     settings: dict[str, int] = {}  # of the nodes, beside the defaults
@@ -89,6 +91,7 @@ def run_seed(seed: int, config: Config, acts: Sequence[Act] | None = None) -> Li
     try:
         with (
             armed(story.hit),
+            aging(config.age),
             small_key_indexes(),
             # A workload's buffer for ten keys of compaction would hold one key of a scrub. Scrubs would then last
             # longer than SCRUB_MS, and hold compaction all the time.
@@ -140,6 +143,7 @@ class _Story:
         stage = self._stage = SimulatedStage(cluster, rate=config.rate, clients=config.clients)
         arena = self._arena = SimulatedArena(cluster, stage)
         workload = WORKLOADS[config.workload](stage)
+        stage.counts_days = getattr(workload, "counts_days", False)
         durable = getattr(workload, "durable", False)
         player = Player(Nemesis(arena, names(), durable=durable), stage.history.faults.append)
         tiered = self._tiering = tiering.Tiering(cluster) if config.remote else None
@@ -153,11 +157,11 @@ class _Story:
         await workload.start()
         await asyncio.sleep(1)
         self._played = player.played
-        await player.play(self._acts, config.seconds, punctual=self._punctual)
+        await self._play(player, cluster)
         if tiered is not None:
             tiered.heal()
         if self._acts:
-            stage.history.faults.append(Fault(int(cluster.loop.now * 1e9), HEAL, "end"))
+            stage.history.faults.append(Fault(stage.history_ns(), HEAL, "end"))
         await asyncio.sleep(max(CALM_S, config.seconds + 1 - stage.now_s() if not self._acts else 0))
         await workload.stop()
         await cluster.until(cluster.in_sync, "whole again")
@@ -171,6 +175,14 @@ class _Story:
             check_no_strays(cluster)
         if tiered is not None:
             await tiered.invariants.check_at_rest()
+
+    async def _play(self, player: Player, cluster: SimulatedCluster) -> None:
+        acts, seconds, from_s = self._acts, self._config.seconds, 0.0
+        if self._config.age is not None:
+            from_s = seconds / 2
+            await player.play([act for act in acts if act.at_s < from_s], from_s, punctual=self._punctual)
+            await pass_time(cluster)
+        await player.play([act for act in acts if act.at_s >= from_s], seconds, punctual=self._punctual, from_s=from_s)
 
     def judged(self, outcome: Outcome) -> Lived:
         assert self._stage is not None

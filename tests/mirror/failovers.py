@@ -17,6 +17,7 @@ from random import Random
 from ottla.cli.mirror import changes
 from ottla.client import Client, OttlaError
 from ottla.mirror.groups import _committed
+from tests.simulation.age import pass_time
 from tests.simulation.world import Violation, ignore_logs, seeded
 
 from .sites import Process, Site, Sites, two_sites
@@ -133,6 +134,7 @@ class Failover:
         mirror, (forgotten, *workers) = self._mirror(a), self._clients(a)
         await b.next_cut()
         mirror = await self._faults(mirror, a, rng.uniform(3, 15))
+        await pass_time(a.cluster, b.cluster)
         await asyncio.sleep(rng.uniform(0, 5))
         is_lost = rng.random() < 0.7
         if is_lost:

@@ -29,6 +29,7 @@ from ottla.raft.controller import balance_manager
 from ottla.raft.peers.feature_levels import SupportedLevels
 from tests.processes.load import Load, check_stored, read_stored
 
+from .age import pass_time
 from .balance_rules import REPAIRS, BalanceRules, partitions_of
 from .crashing_storage import CrashingStorage
 from .invariants import Invariants, check_equal_logs
@@ -99,6 +100,7 @@ class Balancing:
             cluster.start_all()
             await cluster.until_ready()
             load = await self._as_client(self._begin())
+            await pass_time(cluster)
             for scene in self.scenes:
                 await asyncio.sleep(self.rng.uniform(0.5, 2))
                 cluster.loop.trace.record("scene", scene, shown=True)

@@ -14,6 +14,7 @@ from ottla.log.model import BrokerId, Offset, TopicIdPartition
 from ottla.log.partition.producer_state import EXPIRATION_MS, ProducerStateManager
 from ottla.raft.metadata.image import MetadataImage
 
+from .patches import EPOCH_S
 from .world import SimulatedCluster, Violation
 
 
@@ -292,8 +293,20 @@ def check_producers(cluster: SimulatedCluster) -> None:
             if replica.log._producers.expiration_ms < EXPIRATION_MS:  # silent ones are forgotten, and begin anew
                 known = {n: (epoch, batches[-1:]) for n, (epoch, batches) in known.items() if n in remembered}
                 remembered = {n: (epoch, batches[-1:]) for n, (epoch, batches) in remembered.items()}
-            if known != remembered:
+            if unexpired(cluster, known) != unexpired(cluster, remembered):
                 raise Violation(f"{member.host} {replica.name}: producers are not those of the log")
+
+
+def unexpired(cluster: SimulatedCluster, producers: dict[Any, Any]) -> dict[Any, Any]:
+    """Return what a replica must know of ``last_batches``: after days have passed, only the later batches."""
+    if not cluster.loop.passed_s:
+        return producers
+    since_ms = (EPOCH_S + cluster.loop.passed_s) * 1000
+    return {
+        number: (epoch, later)
+        for number, (epoch, batches) in producers.items()
+        if (later := [each for each in batches if each.timestamp >= since_ms])
+    }
 
 
 def last_batches(producers: ProducerStateManager) -> dict[Any, Any]:

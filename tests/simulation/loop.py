@@ -43,6 +43,8 @@ class SimulatedLoop(asyncio.BaseEventLoop):
     def __init__(self, seed: int) -> None:
         super().__init__()
         self.now = 0.0
+        self.passed_s = 0.0  # on all wall clocks, beside ``now``
+        self.skews_s: dict[str, float] = {}  # of the wall clocks of some hosts, beside ``Member.skew_s``
         self.steps = 0
         self.trace = Trace(lambda: self.now)
         self.network = Network(self, random.Random(f"network {seed}"))
@@ -84,6 +86,9 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         self._dead.add(process)
         self._graveyard.extend(self._stopped.pop(process, ()))
         self._graveyard.extend(asyncio.all_tasks(self))
+
+    def running(self) -> list[str]:
+        return [each for each in self._contexts if each and each not in self._dead and each not in self._stopped]
 
     def is_dead(self, process: str) -> bool:
         return process in self._dead

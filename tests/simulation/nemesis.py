@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Collection
 
 from ottla.raft.metadata.image import Partition
 
+from . import age
 from .network import Pair
 from .world import SimulatedCluster, seeded
 
@@ -59,6 +60,15 @@ class Nemesis:
             self._weights["kill"] = 1
         self._wounded: str | None = None  # the host whose disk lost data, until it surely has it back
         self._pause_s = self._rng.choice((0.5, 2.0, 5.0))
+
+    async def run_for(self, seconds: float) -> None:
+        """Cause faults for so long, with the run's age in their middle."""
+        if age.is_due():
+            seconds /= 2
+            await self.run(self._cluster.loop.now + seconds)
+            self._cluster.mend()
+            await age.pass_time(self._cluster)
+        await self.run(self._cluster.loop.now + seconds)
 
     async def run(self, stop_at: float) -> None:
         """Cause one fault after another, and mostly mend it before the next."""

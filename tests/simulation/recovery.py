@@ -33,6 +33,7 @@ from ottla.raft.membership.unsafe_recovery import (
 )
 from tests.processes.load import Load, check_stored, read_stored
 
+from .age import pass_time
 from .crashing_storage import SeededRandomSource
 from .invariants import Invariants, check_equal_logs
 from .planted.recovery import RECOVERY
@@ -173,6 +174,7 @@ class Recovery:
         await cluster.until_ready()
         load = await self._as_client(self._load())
         await asyncio.sleep(rng.uniform(0.5, 5))
+        await pass_time(cluster)
         kept = self._kept_partitions() if cluster.in_sync() else set()
         safe = {number: values[:] for number, values in load.report.acknowledged.items()}
         # Only one replica may lose its power, because two could lose acknowledged records.

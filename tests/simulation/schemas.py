@@ -184,7 +184,7 @@ async def _story(cluster: SimulatedCluster, virtual_s: float, only: Collection[s
     parts = [(number, watches) for number in range(3) for watches in (False, True)]
     programs = [cluster.loop.spawn(CLIENT, live(number, watches=watches)) for number, watches in parts]
     await asyncio.sleep(1)
-    await Nemesis(cluster, only).run(cluster.loop.now + virtual_s)
+    await Nemesis(cluster, only).run_for(virtual_s)
     cluster.mend()
     await cluster.until(cluster.in_sync, "whole again")
     stopping.set()

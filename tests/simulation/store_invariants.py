@@ -11,7 +11,7 @@ from ottla.log.remote.part import Footer, PartName, decode_footer, matching_part
 from ottla.log.remote_pointer import NO_POINTER, RemotePart, RemotePointer
 from ottla.raft.metadata.image import MetadataImage
 
-from .invariants import bytes_between, last_batches
+from .invariants import bytes_between, last_batches, unexpired
 from .world import SimulatedCluster, Violation
 
 RISING = ("start_offset", "end_offset", "next_number", "kept_number", "deleted_number")
@@ -78,9 +78,8 @@ class StoreInvariants:
             is_known = offset < log.log_start_offset or log.epoch_of(offset) == batch.leader_epoch
             self._hold(is_known, f"{where} has the wrong epoch for offset {offset}")
         if not log.log_start_offset:
-            self._hold(
-                last_batches(producers) == last_batches(log._producers), f"{where}: producers are not the store's"
-            )
+            stored, known = (unexpired(self._cluster, last_batches(each)) for each in (producers, log._producers))
+            self._hold(stored == known, f"{where}: producers are not the store's")
 
     def _follow(self, image: MetadataImage) -> None:
         self._image, before = image, self._pointers

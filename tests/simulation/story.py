@@ -63,7 +63,7 @@ async def _story(cluster: SimulatedCluster, virtual_s: float, only: Collection[s
     await workload.start()
     await kafka.start()
     await asyncio.sleep(1)
-    await nemesis.run(cluster.loop.now + virtual_s)
+    await nemesis.run_for(virtual_s)
     cluster.mend()
     mended_at, before = cluster.loop.now, {n: len(acked) for n, acked in workload.report.acknowledged.items()}
     await cluster.until(lambda: workload.progressed(before), "acknowledging again", 10)

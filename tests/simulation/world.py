@@ -43,6 +43,8 @@ PORT = 7080
 KAFKA_PORT = 9092
 CLIENT = "client"
 READY_S_MAX = 60.0
+DEFAULTS = {"disk_ballast_bytes": 0, "offsets_topic_num_partitions": 6}
+"""A simulated disk is in memory, and each further log slows all runs."""
 SECRET_FILE = Path("/secret/cluster.key")
 SECRET = b"the same secret for every simulated node"
 
@@ -156,7 +158,10 @@ class SimulatedCluster:
 
     def skew_of(self, process: str) -> float:
         member = self.members.get(host_of(process))
-        return 0.0 if member is None else member.skew_s
+        return self._aged_s(host_of(process)) + (0.0 if member is None else member.skew_s)
+
+    def _aged_s(self, host: str) -> float:
+        return self.loop.passed_s + self.loop.skews_s.get(host, 0.0)
 
     # --- life --------------------------------------------------------------------------------------------------------
 
@@ -184,8 +189,7 @@ class SimulatedCluster:
 
     async def _live_once(self, member: Member, process: str, seed: str) -> bool:
         """Run a node, and return whether the process starts another one, because the quorum was recovered."""
-        # A simulated disk is in memory, and each further log slows all runs.
-        defaults = {"join": ",".join(self._voters), "disk_ballast_bytes": 0, "offsets_topic_num_partitions": 6}
+        defaults = {"join": ",".join(self._voters), **DEFAULTS}
         settings = Settings(
             data=f"/{member.host}",
             http=member.address,
@@ -194,7 +198,7 @@ class SimulatedCluster:
             kafka=f"{member.address.partition(':')[0]}:{KAFKA_PORT}" if self._kafka else "off",
             **{**defaults, **self._settings, **member.settings},
         )
-        clock = SimulatedClock(self.loop, lambda: member.skew_s)
+        clock = SimulatedClock(self.loop, lambda: member.skew_s + self._aged_s(member.host))
         if self.store is not None:  # local retention counts from the times of files
             member.storage.now_ms = clock.now_ms
         member.node = node = Node(

@@ -6,12 +6,16 @@ A new workload of tests/chaos runs here by itself, with all its faults. Another 
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from tests.chaos import story as chaos
 from tests.chaos.commands import default_kinds, replay_command
 from tests.chaos.workloads import WORKLOADS
-from tests.simulation import run as cluster
+from tests.mirror import failovers
+from tests.simulation import balancing, recovery, run as cluster, schemas, story
+from tests.simulation.age import AGES, DAYS, NODE_CLOCKS, aging, is_due
 from tests.simulation.damage.cells import all_runs, run_cells
+from tests.simulation.operator.run import Plan, run_plan
 from tests.simulation.quorum import story as quorum
 
 from .inconclusive import require_coverage
@@ -41,12 +45,52 @@ SETUPS = {
 }
 
 
-@pytest.mark.parametrize("workload", SETUPS)
-def test_faults(workload, seed):
-    verdict = chaos.run_seed(seed, SETUPS[workload]).verdict
-    history = replay_command(seed, SETUPS[workload])
+def judge(seed, setup):
+    verdict, history = chaos.run_seed(seed, setup).verdict, replay_command(seed, setup)
     assert verdict.valid is not False, f"{verdict.bad_error_types}: {str(verdict.errors)[:2000]}\nhistory: {history}"
     require_coverage(verdict.valid is True, verdict.invalid_because)
+
+
+@pytest.mark.parametrize("workload", SETUPS)
+def test_faults(workload, seed):
+    judge(seed, SETUPS[workload])
+
+
+def age_of(workload, seed):
+    """Choose an age. A plain producer stamps records by its own clock, as in Kafka, so only workers get a wrong one."""
+    return Random(f"{workload} {seed}").choice(
+        [*(AGES if workload in ("streams", "group", "mirror") else DAYS | NODE_CLOCKS)]
+    )
+
+
+@pytest.mark.parametrize("workload", SETUPS)
+def test_aged_faults(workload, seed):
+    setup = SETUPS[workload]
+    kinds = tuple(kind for kind in setup.nemeses if kind != "clock")  # or no majority might agree, and nothing expire
+    judge(seed, replace(setup, age=age_of(workload, seed), nemeses=kinds, seconds=setup.seconds * 2 / 3))
+
+
+SIMULATORS = {
+    "cluster": lambda seed: cluster.run_seed(seed, 20),
+    "schemas": schemas.run_seed,
+    "recovery": recovery.run_seed,
+    "balancing": balancing.run_seed,
+    "operator": lambda seed: run_plan(seed, Plan.of(seed)),
+}
+
+
+@pytest.mark.parametrize("workload", SIMULATORS)
+def test_aged_simulators(workload, seed):
+    with aging(age := age_of(workload, seed)):
+        outcome = SIMULATORS[workload](seed)
+        require_coverage(not isinstance(outcome.error, story.InvalidRun), outcome.error)
+        assert outcome.error is None, f"{age}: {outcome.error!r}\n{outcome.loop.trace.tail()}"
+        assert not is_due()
+
+
+def test_aged_mirror(seed):
+    with aging(age_of("mirror", seed)):
+        assert failovers.run(seed)
 
 
 def test_cluster(seed):

@@ -23,13 +23,13 @@ class Player:
         self._report = report
         self.played: list[Act] = []
 
-    async def play(self, acts: Collection[Act], seconds: float, *, punctual: bool) -> None:
-        """Play the acts that begin within ``seconds``, and then mend everything.
+    async def play(self, acts: Collection[Act], seconds: float, *, punctual: bool, from_s: float = 0.0) -> None:
+        """Play the acts that begin within ``seconds``, and then mend everything. ``from_s`` have passed already.
 
         With ``punctual``, an act is left out if its time is past. Acts take longer than the schedule allows for, so a
         run would otherwise only have the kinds of its first few seconds.
         """
-        began_s = self._arena.now_s()
+        began_s = self._arena.now_s() - from_s
         for act in acts:
             elapsed_s = self._arena.now_s() - began_s
             if elapsed_s > seconds:

@@ -38,6 +38,7 @@ class CompactWorkload:
     name = "compact"
     expected_f = ("put", "scan", "view")
     facts: ClassVar[dict[str, object]] = {}
+    counts_days = True
     settings: ClassVar[dict[str, int]] = {
         "log_cleaner_backoff_ms": 300,
         "log_retention_check_interval_ms": 500,

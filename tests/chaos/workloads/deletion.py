@@ -31,6 +31,7 @@ class DeletionWorkload:
     expected_f = ("add", "trim", "survey")
     facts: ClassVar[dict[str, object]] = {}
     settings: ClassVar[dict[str, int]] = {"log_cleaner_backoff_ms": 500, "log_retention_check_interval_ms": 1000}
+    counts_days = True
     leaves_no_files = True  # of deleted topics
     not_kinds = ("clock",)  # retention follows the clocks
 

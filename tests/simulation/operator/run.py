@@ -21,6 +21,7 @@ from ottla.client.client import Client, connect
 from ottla.raft.controller import balance_manager, log_elections
 
 from .. import balancing
+from ..age import pass_time
 from ..invariants import Invariants, check_equal_logs, transactions_ended
 from ..world import CLIENT, Member, Outcome, SimulatedCluster, Violation, seeded, simulate
 from . import mistakes, procedures
@@ -115,6 +116,7 @@ class Run:
                     self.workload = workload = Workload(client, seeded(cluster.seed, "workload"))
                     await self._load()
                     await asyncio.sleep(self.rng.uniform(0, 2))
+                    await pass_time(cluster)
                     for scene in plan.scenes:
                         terminal.say("scene", scene)
                         await self._play(scene)

@@ -1,0 +1,105 @@
+"""Age as a dimension of any simulation: days pass in its middle, or one clock is wrong for a while.
+
+A story calls ``pass_time`` in its middle, which does nothing outside a block of ``aging``.
+
+Days pass on the wall clocks only, so a story keeps its deadlines. All expiries have their defaults, but are checked
+more often. There is one exception. The checkers read back every acknowledged record, so while days pass, a topic with
+the default ``retention.ms`` keeps its records; tests/age covers their deletion. A wrong clock gets no such exception.
+"""
+
+import asyncio
+from contextlib import ExitStack, contextmanager
+from typing import NamedTuple
+from unittest import mock
+
+from msgspec.structs import replace
+
+from ottla.broker.remote import manager
+from ottla.broker.replication import log_cleaner
+from ottla.broker.server import coordinators
+from tests.helpers.fake_clock import DAY_S, HOUR_S
+
+from . import world
+from .network import host_of
+
+CHECK_S = 2
+SESSIONS_S = 15
+"""After this time, the groups of stopped programs are empty."""
+WORKER_PREFIX = "m"
+"""Members of groups and mirrors have hosts of their own, whose names begin with this."""
+
+
+class Age(NamedTuple):
+    what: str  # "running" or "stopped" programs while the time passes, or the "node" or "worker" with a wrong clock
+    seconds: float
+
+
+DAYS = {f"{days}d-{what}": Age(what, days * DAY_S) for days in (8, 400) for what in ("running", "stopped")}
+_SKEWS = {"+3h": 3 * HOUR_S, "-3h": -3 * HOUR_S, "+1y": 365 * DAY_S, "-1y": -365 * DAY_S}
+NODE_CLOCKS = {f"node{name}": Age("node", seconds) for name, seconds in _SKEWS.items()}
+WORKER_CLOCKS = {f"worker{name}": Age("worker", seconds) for name, seconds in _SKEWS.items()}
+AGES = DAYS | NODE_CLOCKS | WORKER_CLOCKS
+
+_due: list[Age] = []
+
+
+@contextmanager
+def aging(name):
+    """Give the simulation in the block one of AGES, or none for None."""
+    with ExitStack() as stack:
+        if name is not None:
+            _due.append(AGES[name])
+            stack.callback(_due.clear)
+            intervals = ("offsets_retention_check_interval_ms", "log_retention_check_interval_ms")
+            stack.enter_context(mock.patch.dict(world.DEFAULTS, dict.fromkeys(intervals, CHECK_S * 1000)))
+            stack.enter_context(mock.patch.multiple(coordinators, TRANSACTION_SWEEP_S=CHECK_S, SHARE_SWEEP_S=CHECK_S))
+        if name in DAYS:
+            stack.enter_context(mock.patch.object(log_cleaner, "expired_count", _keeping(log_cleaner.expired_count)))
+            stack.enter_context(mock.patch.object(manager, "Retention", _keeping(manager.Retention)))
+        yield
+
+
+def _keeping(retention):
+    def without_default(first, config, *arguments, **options):
+        if config.retention_ms == 7 * DAY_S * 1000:
+            config = replace(config, retention_ms=None)
+        return retention(first, config, *arguments, **options)
+
+    return without_default
+
+
+def is_due():
+    return bool(_due)
+
+
+async def pass_time(*clusters):
+    """Let the days pass. Or set a clock wrong, and correct it some time after this has returned."""
+    if not _due:
+        return
+    age, loop, rng = _due.pop(), clusters[0].loop, world.seeded(clusters[0].seed, "age")
+    loop.trace.record("age", *age, shown=True)
+    nodes = [host for cluster in clusters for host in cluster.hosts]
+    if age.what in ("running", "stopped"):
+        await loop.spawn("", _pass_days(clusters, nodes, age))  # the caller may be among the programs that stop
+        return
+    workers = [host_of(each) for each in loop.running() if each.startswith(WORKER_PREFIX)]
+    host = rng.choice(workers if age.what == "worker" and workers else nodes)
+    loop.skews_s[host] = age.seconds
+    loop.call_later(2 * CHECK_S + rng.uniform(0, 12), loop.skews_s.pop, host, context=loop.context_of(""))
+    await asyncio.sleep(2 * CHECK_S)
+
+
+async def _pass_days(clusters, nodes, age):
+    loop = clusters[0].loop
+    for cluster in clusters:  # no request is retried for days
+        await cluster.until(cluster.in_sync, "whole before the days pass")
+    await asyncio.sleep(loop.backlog_s() + CHECK_S)
+    stopped = [each for each in loop.running() if host_of(each) not in nodes and age.what == "stopped"]
+    for process in stopped:
+        loop.stop_process(process)
+    await asyncio.sleep(SESSIONS_S if stopped else 0)
+    loop.passed_s += age.seconds
+    await asyncio.sleep(2 * CHECK_S)
+    for process in stopped:
+        loop.continue_process(process)
+    await asyncio.sleep(CHECK_S)
