@@ -244,7 +244,7 @@ async def make_backup(
     client: "Client", location: BackupLocation, wanted: BackupSelection, *, is_last_attempt: bool = True
 ) -> tuple[str, Backup, int]:
     """Create a backup. Returns its name, its manifest, and the number of newly stored bytes. Raises OttlaError."""
-    nodes, clock = Nodes(client), client.cluster.clock
+    nodes, clock = Nodes(client), client.cluster.time  # the newest backup is the one with the latest time
     await nodes.refresh()
     damaged, before = await marked_files(location), await names_of(location)
     sizes = {file: size for file, size in (await location.sizes(DATA)).items() if file not in damaged}

@@ -13,6 +13,7 @@ import aiohttp
 import structlog
 
 from ottla.common.clock import Clock, SystemClock
+from ottla.common.cluster_clock import ClusterClock
 from ottla.common.errors import OttlaError
 from ottla.common.randomness import RandomSource, SystemRandomSource, new_id
 from ottla.common.tasks import cancel_and_wait, wait_at_most
@@ -109,7 +110,7 @@ class Node:
         remote_store: "RemoteStore | None" = None,
     ) -> None:
         self.settings = settings
-        self.clock = clock or SystemClock()
+        self.clock = ClusterClock(clock or SystemClock(), settings.clock_jump_grace_ms / 1000)
         self.budgets = Budgets(MemoryBudget(settings.inflight_bytes_max), FileBudget(self.clock, files_max))
         self.storage = storage or self.budgets.files.storage
         self.rng = rng or SystemRandomSource()
@@ -230,6 +231,8 @@ class Node:
         self._spawn(components.watch_membership(), "quorum-seat")  # the quorum may have removed this node meanwhile
         self._watch_for_original(handler, components, self._session, is_new)
         await catch_up(components, self._report)
+        components.clock_watch.begin()
+        self._spawn(components.clock_watch.run(), "clock")
         await secured.add_admin(components, self.rng, self._workers.run_for_logs)
         run = self._run = RunRegistration(components, local, self.settings, self.storage, self._workers.run_for_logs)
         unclean = await run.recover()
@@ -471,6 +474,7 @@ class Node:
             unprotected=self._unprotected,
         )
         self.metrics.add_gauges(report)
+        self.metrics.add_gauges(components.clock_watch)
         self.metrics.registry.register(ClusterCollector(report.view, self.version))
         self.metrics.registry.register(
             ExpiryCollector(

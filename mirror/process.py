@@ -50,6 +50,7 @@ RETRY_S = 1.0
 
 async def run(client: Client, settings: MirrorSettings) -> None:
     """Run a mirror until it is cancelled. Raises OttlaError if it cannot start, or is replaced by another process."""
+    client.cluster.use_cluster_time()
     destination, source = Destination(client), SourceCluster(settings, client.cluster.rng)
     async with AsyncExitStack() as opened:
         opened.callback(source.close)

@@ -213,7 +213,7 @@ async def begin(
 
     Raises NotReady if one of the topics is being rewound.
     """
-    promotion = Promotion(topics, is_forced, stamp_of(destination.clock.now_ms()), pattern=pattern)
+    promotion = Promotion(topics, is_forced, stamp_of(destination.client.cluster.time.now_ms()), pattern=pattern)
 
     def change(state: MirrorState) -> MirrorState:
         if state.promotion is not None or not state.promoted.isdisjoint(topics):
@@ -251,7 +251,7 @@ async def finish(destination: Destination, store: StateStore) -> Promoted | None
     await _open(destination, state, writer, cuts, ends)
     await removal.delete_kept(promotion.topics)
     saved = removal.saved_topics(promotion.topics)
-    await store.update(partial(_after, promotion, saved, destination.clock.now_ms() if is_last else 0))
+    await store.update(partial(_after, promotion, saved, destination.client.cluster.time.now_ms() if is_last else 0))
     return Promoted(promotion.topics, state, saved, _uncut(cuts, ends) if promotion.is_forced else [], groups)
 
 

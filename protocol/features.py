@@ -107,3 +107,8 @@ ACL_NETWORKS_LEVEL = 5
 """Every node compares the hosts of ACL entries by value, and knows networks. Older ones would ignore such a denial."""
 PATTERN_IDENTITIES_LEVEL = 5
 """Every coordinator resolves a pattern with the permissions of its member, whose identity it stores."""
+
+# --- level 6 ---------------------------------------------------------------------------------------------------------
+
+LAST_TIME_LEVEL = 6
+"""A node without another machine to compare its clock with stores its time for its next start."""

@@ -90,3 +90,4 @@ class MetadataResponse(Message, tag="metadata"):
     quorum_term: int
     brokers: tuple[BrokerEndpoint, ...]
     topics: tuple[TopicMetadata, ...]
+    time_ms: tuple[int, int] | None = None  # the earliest and the latest that the cluster time may be, if it is known

@@ -1,6 +1,7 @@
 """Requests with which a node describes itself: its state, its metrics, its certificate and its clients."""
 
 from collections.abc import Iterable
+from datetime import UTC, datetime
 from typing import Annotated
 
 import msgspec
@@ -82,6 +83,44 @@ class Unsettled(msgspec.Struct, array_like=True, frozen=True):
         return f"n{node} is not settled: {self.reason}."
 
 
+class ClockProblem(msgspec.Struct, array_like=True, frozen=True):
+    """Why a node postpones deletions by time.
+
+    ``kind`` is "skewed" if its clock is ``ahead_ms`` ahead of the majority's; "unconfirmed" if no majority agrees, and
+    its clock shows ``time_ms``; or "jumped" if its time has jumped by ``ahead_ms``, which it trusts after ``left_s``.
+    """
+
+    kind: str
+    ahead_ms: int = 0
+    left_s: float = 0.0
+    time_ms: int = 0
+
+    def describe(self, node: str) -> str:
+        if self.kind == "jumped":
+            return (
+                f"The clock of {node} has jumped ahead by {_span(self.ahead_ms / 1000)}, so it postpones deletions by "
+                f"time for another {_span(self.left_s)}."
+            )
+        if self.kind == "skewed":
+            state = f"is {_span(self.ahead_ms / 1000)} {'ahead of' if self.ahead_ms > 0 else 'behind'} the majority's"
+        else:
+            shown = datetime.fromtimestamp(self.time_ms // 1000, UTC)
+            state = f"shows {shown:%Y-%m-%d %H:%M:%S} UTC, and no majority of the machines agrees on the time"
+        return f"The clock of {node} {state}, so it deletes nothing by time."
+
+    @property
+    def remedy(self) -> str:
+        if self.kind == "jumped":
+            return "If the clock is wrong, correct it before then. After a sleep or a long stop, this is expected."
+        return "Synchronize the machine's clock, for example with NTP. The node needs no restart."
+
+
+def _span(seconds: float) -> str:
+    units = (86_400, "days"), (3_600, "hours"), (60, "minutes")
+    size, name = next((unit for unit in units if abs(seconds) >= 1.9 * unit[0]), (1, "s"))
+    return f"{round(abs(seconds) / size):,} {name}"
+
+
 class DescribeNodeResponse(Message, tag="describe_node"):
     """The state of a node: its role, its view of the quorum, its partitions and its disk.
 
@@ -129,6 +168,7 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     installation_replaced: bool = False  # Ottla's files have changed since the node started
     misplaced_keys: tuple[str, ...] = ()  # some indexed topics whose replicas have keys of other partitions
     unprotected: tuple[str, ...] = ()  # its listeners beyond loopback, unless the mode is on or it is ``insecure``
+    clock: ClockProblem | None = None
 
 
 SECURE_REMEDY = "Secure it: ottla secure. If this is intended, start the nodes with --insecure, or set insecure = true."

@@ -237,6 +237,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "The node is starting or stopping, or has no contact with a controller.",
         "Try again, or ask another node.",
     ),
+    "CLOCK": (
+        "A node postpones deletions by time, because its clock has jumped or disagrees with the majority's.",
+        "Synchronize the machine's clock.",
+    ),
     "NOT-SETTLED": (
         "This node still lacks replicas or a vote that it should have.",
         "Stop no other node yet. The message says whether waiting is enough.",

@@ -98,10 +98,12 @@ class MetadataApi:
         wait_applied: Callable[[int, float], Awaitable[None]],
         barrier: Callable[[float], Awaitable[int]],
         auto_create: bool,
+        time_bounds: Callable[[], tuple[int, int] | None] = lambda: None,
     ) -> None:
         self._manager = manager
         self._topics = topics
         self._quorum = quorum
+        self._time_bounds = time_bounds
         self._wait_applied = wait_applied
         self._barrier = barrier
         self._auto_create = auto_create
@@ -175,6 +177,7 @@ class MetadataApi:
             quorum_term=term,
             brokers=tuple(_endpoint(broker) for _, broker in sorted(image.brokers.items())),
             topics=tuple(topics),
+            time_ms=self._time_bounds(),
         )
 
 

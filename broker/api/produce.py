@@ -25,6 +25,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from ottla.common.cluster_clock import ClusterClock
 from ottla.log.batch.batch_format import TRANSACTIONAL_BIT
 from ottla.log.batch.records import RecordBatch
 from ottla.log.model import Buffer, Offset, TopicId
@@ -212,6 +213,10 @@ class DelayedProduce:
             replica.when_durable(Offset(stored.last_offset + 1), self)
 
     def _refuse_batch(self, index: int, replica: Replica, refused: ApiError, batch: RecordBatch | None = None) -> None:
+        clock = self.context.manager.clock
+        if refused.error is ErrorCode.INVALID_TIMESTAMP and isinstance(clock, ClusterClock) and clock.awaits_vote:
+            # All nodes and the producer may run on a laptop that has just woken up.
+            refused = ApiError(ErrorCode.NOT_ENOUGH_REPLICAS, "the nodes are comparing their clocks after a jump")
         if batch is not None and refused.error.retriable:
             replica.log.note_refused(batch)
         replica.traffic.batches += 1

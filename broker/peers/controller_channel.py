@@ -7,6 +7,7 @@ next one: the state machine executes it once.
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from typing import Protocol
 
 import msgspec
@@ -21,7 +22,14 @@ from ottla.protocol.features import READ_INDEX_LEVEL
 from ottla.raft.controller.controller import Controller, SubmitOutcome
 from ottla.raft.controller.interfaces import Submitted
 from ottla.raft.controller.log_elections import ENDS_MAX, LogEnd, LogReport
-from ottla.raft.controller.sessions import DirectoryStatus, DiskUsage, Heartbeat, HeartbeatResult, ReplicaSizes
+from ottla.raft.controller.sessions import (
+    ClockVerdict,
+    DirectoryStatus,
+    DiskUsage,
+    Heartbeat,
+    HeartbeatResult,
+    ReplicaSizes,
+)
 from ottla.raft.metadata.commands import (
     AllocateProducerIds,
     AlterConfigs,
@@ -167,6 +175,8 @@ class ControllerChannel:
         on_response: Callable[[HeartbeatResult], None] = lambda response: None,
         disks: Callable[[], tuple[DiskUsage | None, ReplicaSizes | None]] = lambda: (None, None),
         directories: Callable[[], DirectoryStatus | None] = lambda: None,
+        local_ms: Callable[[], int | None] = lambda: None,
+        on_clock: Callable[[ClockVerdict | None, float], None] = lambda verdict, round_trip_s: None,
     ) -> None:
         self._local = local
         self._leader = leader
@@ -179,6 +189,8 @@ class ControllerChannel:
         self._on_response = on_response
         self._disks = disks
         self._directories = directories
+        self._local_ms = local_ms  # the wall clock of the machine
+        self._on_clock = on_clock
         self._link: ControllerLink | None = None
         self.refusal = ""  # why the controller refuses this node, if it does
         self._linked_to: int | None = None
@@ -214,7 +226,7 @@ class ControllerChannel:
             link = await self._connected()
             if link is not None:
                 try:
-                    response = await link.heartbeat(Heartbeat(self._local, NOT_REGISTERED, 0))
+                    response = await self._heartbeat(link, Heartbeat(self._local, NOT_REGISTERED, 0))
                 except LinkLost:
                     self._drop(link)
                 else:
@@ -377,7 +389,7 @@ class ControllerChannel:
             return
         try:
             async with asyncio.timeout(BEATS_MISSED * self._heartbeat_s):
-                response = await link.heartbeat(self._make_beat(self._broker_epoch, applied_index))
+                response = await self._heartbeat(link, self._make_beat(self._broker_epoch, applied_index))
         except (LinkLost, TimeoutError):
             self._drop(link)
             return
@@ -388,6 +400,14 @@ class ControllerChannel:
             self._on_response(response)
         else:
             self._drop(link)
+
+    async def _heartbeat(self, link: ControllerLink, beat: Heartbeat) -> HeartbeatResult:
+        """Send a heartbeat, and compare the clocks. Raises LinkLost."""
+        sent_s = self._clock.monotonic()
+        response = await link.heartbeat(replace(beat, time_ms=self._local_ms()))
+        if response.active:
+            self._on_clock(response.clock, self._clock.monotonic() - sent_s)
+        return response
 
     def _make_beat(self, epoch: BrokerEpoch, applied_index: int) -> Heartbeat:
         storage = (*self._disks(), self._directories())

@@ -15,15 +15,18 @@ A note that is due is held, and reported, while anything suggests that its objec
 """
 
 import asyncio
+import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
 
 import structlog
 from msgspec.structs import replace
 
 from ottla.common.backoff import Backoff
+from ottla.common.cluster_clock import expiry_ms
 from ottla.log.errors import LogError
 from ottla.log.model import TopicId
 from ottla.log.remote.deletion_notes import (
@@ -98,7 +101,9 @@ class DelayedDeletions:
         self._catch_up = catch_up
         self._leads_quorum = leads_quorum
         self._now_ms = manager.clock.now_ms
+        self._expiry_ms = partial(expiry_ms, manager.clock)
         self._next_read_ms = 0
+        self._next_due_ms = math.inf  # of the earliest known note
         self._late_ms = 0  # until then, a note whose write has failed may still appear
         self._noting = asyncio.Lock()
 
@@ -145,7 +150,7 @@ class DelayedDeletions:
             self._late_ms = max(self._late_ms, self._now_ms() + LATE_MS)
             raise
         finally:  # a failed write may have taken effect
-            self._next_read_ms = min(self._next_read_ms, due_ms)
+            self._next_due_ms = min(self._next_due_ms, due_ms)
         log.info("remote.deletion_noted", topic=note.topic, folder=folder, reason=reason, due_ms=due_ms)
 
     async def note_take_over(self, topic_id: TopicId) -> None:
@@ -162,7 +167,7 @@ class DelayedDeletions:
         own = self._folder(topic_id)
         notes = [each.note for each in await read_notes(self._store, own)]
         noted = {name for note in notes for name in note.objects}
-        is_taken = any(note.reason == "taken over" and self._now_ms() < self._due_ms(note) for note in notes)
+        is_taken = any(note.reason == "taken over" and self._expiry_ms() < self._due_ms(note) for note in notes)
         return lambda name: name in noted or (spares_taken and is_taken and not name.startswith(own))
 
     def first_restored(self, folder: str, *, besides: TopicId) -> int | None:
@@ -197,7 +202,7 @@ class DelayedDeletions:
         async with self._noting:
             remote = self._manager.image.remote
             for topic_id, looked_ms in remote.deleted_topics.items():
-                if looked_ms and self._now_ms() < looked_ms + self._delayed_sweep_ms:
+                if looked_ms and self._expiry_ms() < looked_ms + self._delayed_sweep_ms:
                     continue
                 own = self._folder(topic_id)
                 is_noted = looked_ms and any(n.note.reason == "deleted" for n in await read_notes(self._store, own))
@@ -215,22 +220,27 @@ class DelayedDeletions:
     async def run(self) -> None:
         """Write deletion notes for deleted topics, and carry out the notes that are due, until cancelled."""
         backoff = Backoff(FIRST_RETRY_S, HELD_S)
-        retry_ms = 0
+        retry_s, now_s = 0.0, self._manager.clock.monotonic
         while True:
             if self._store.is_healthy and self._manager.image.remote.store_id:
                 try:
                     if self._leads_quorum():
                         await self._note_deleted_topics()
-                    if self._now_ms() >= max(self._next_read_ms, retry_ms):
+                    if now_s() >= retry_s and self._is_review_due():
                         await self._review_all()
                         backoff.reset()
                 except (StoreError, LogError) as error:
                     log.warning("remote.job_failed", job="delayed deletions", problem=str(error))
-                    self._next_read_ms, retry_ms = 0, self._now_ms() + int(backoff.next_s() * 1000)
+                    self._next_read_ms, retry_s = 0, now_s() + backoff.next_s()
             await asyncio.sleep(CHECK_S)
 
+    def _is_review_due(self) -> bool:
+        # A wait of over a day means that the clock was set back.
+        return not 0 < self._next_read_ms - self._now_ms() <= DAY_MS or self._expiry_ms() >= self._next_due_ms
+
     async def _review_all(self) -> None:
-        self._next_read_ms = self._late_ms if self._now_ms() < self._late_ms else self._now_ms() + DAY_MS
+        now_ms, self._next_due_ms = self._now_ms(), math.inf
+        self._next_read_ms = self._late_ms if 0 < self._late_ms - now_ms <= LATE_MS else now_ms + DAY_MS
         notes, held, failure = await read_notes(self._store, removes_orphans=True), dict[str, str](), None
         if notes:
             await self._catch_up()
@@ -264,8 +274,8 @@ class DelayedDeletions:
         # A cluster and a copy of it may delete the same topic at different times. The later note decides.
         same = (each.note for each in notes if (each.note.folder, each.note.reason) == (note.folder, "deleted"))
         due_ms = max(map(self._due_ms, same if note.reason == "deleted" else [note]))
-        if self._now_ms() < due_ms:
-            self._next_read_ms = min(self._next_read_ms, due_ms)
+        if self._expiry_ms() < due_ms:
+            self._next_due_ms = min(self._next_due_ms, due_ms)
         elif note.reason == "taken over":
             await self._end_take_over(stored, verdict)
         elif verdict.doubt and verdict.objects:
@@ -322,7 +332,7 @@ class DelayedDeletions:
             objects = {name: size for name, size in (await self._parts_in(listed)).items() if name in noted}
         if stored.is_diverged:
             doubt = "the topic has diverged from the store"
-        if any(self._now_ms() < used_ms + OBJECTION_MS for used_ms in stored.used_ms):
+        if any(self._expiry_ms() < used_ms + OBJECTION_MS for used_ms in stored.used_ms):
             doubt = "a topic of this or another cluster has used these parts in the last three days"
         return _Verdict(objects, folders, await self._user(objects, folders), doubt)
 
@@ -408,6 +418,7 @@ class DelayedDeletions:
                 await self._carry_out(stored, verdict)
         await self._store.verify()
         self._next_read_ms = 0
+        self._next_due_ms = math.inf  # of the earliest known note
         return ""
 
     async def resume(self, topic_id: TopicId) -> None:
@@ -419,6 +430,7 @@ class DelayedDeletions:
                 await remove_note(self._store, stored)
         await set_diverged(self._store, own, is_diverged=False)
         self._next_read_ms = 0
+        self._next_due_ms = math.inf  # of the earliest known note
         with suppress(KeyError):
             del self.held[self._manager.image.topic_names[topic_id]]
 

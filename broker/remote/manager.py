@@ -37,6 +37,7 @@ import structlog
 from msgspec.structs import replace
 
 from ottla.common.backoff import Backoff
+from ottla.common.cluster_clock import expiry_ms
 from ottla.common.scheduling import in_turns
 from ottla.common.tasks import wait_at_most
 from ottla.log.environment.page_cache import ReadPending
@@ -378,7 +379,7 @@ class RemoteLogManager:
             segments = replica.loader.attempt(local.facts)
         except (ReadPending, LogError, OSError):  # readers and the scrubber report errors
             return
-        retention = Retention(pointer, local.config, tail_bytes, self._manager.clock.now_ms())
+        retention = Retention(pointer, local.config, tail_bytes, expiry_ms(self._manager.clock))
         start = retention.start_in_tail(segments, replica.high_watermark)
         if start is not None:
             self.trim(replica, start)

@@ -15,6 +15,7 @@ from typing import Any
 import structlog
 
 from ottla.common.clock import Clock
+from ottla.common.cluster_clock import ClusterClock, expiry_ms
 from ottla.common.randomness import RandomSource
 from ottla.common.scheduling import RunBlocking, in_turns
 from ottla.log.cleaning.cleaner import CleanableSegment, SegmentRewriter, note_dirty
@@ -188,7 +189,7 @@ class LogCleaner:
 
         Unless the disk is full, a segment stays until the producer snapshot at its end has been written.
         """
-        remote, now_ms, segments = partition_log.remote, self._clock.now_ms(), partition_log.segments
+        remote, now_ms, segments = partition_log.remote, expiry_ms(self._clock), partition_log.segments
         end = Offset(0)
         if remote is not None and not remote.pointer.is_unverified:
             end = min(remote.pointer.end_offset, partition_log.recovery_point)
@@ -222,7 +223,7 @@ class LogCleaner:
                 count = expired_count(
                     partition_log.facts(),
                     partition_log.config,
-                    now_ms=self._clock.now_ms(),
+                    now_ms=expiry_ms(self._clock),
                     log_start_offset=partition_log.log_start_offset,
                     high_watermark=high_watermark,
                 )
@@ -304,7 +305,7 @@ class LogCleaner:
             if partition_log.segment_count > 1:
                 with suppress(OSError):  # a cleaning tries again, and reports the error
                     await self._store_removals(partition_log)
-        while not self._must_rest() and (found := self._dirtiest(tried)) is not None:
+        while self._may_compact() and (found := self._dirtiest(tried)) is not None:
             partition_log, plan = found
             self._cleaning = partition_log
             try:
@@ -313,6 +314,10 @@ class LogCleaner:
             finally:
                 self._cleaning = None
             await self.checkpoint()
+
+    def _may_compact(self) -> bool:
+        """A compaction stamps delete horizons, which an unconfirmed clock could put into the past."""
+        return not self._must_rest() and (not isinstance(self._clock, ClusterClock) or self._clock.is_confirmed)
 
     def _dirtiest(self, tried: set[TopicPartition]) -> tuple[PartitionLog, CleaningPlan] | None:
         due: list[tuple[PartitionLog, CleaningPlan]] = []
@@ -347,7 +352,7 @@ class LogCleaner:
             # Records that a power cut may take do not count either: the newest record of a key could be lost after
             # compaction has removed an older one. Records of an open transaction may still be aborted.
             high_watermark=min(partition_log.last_stable_offset(high_watermark), partition_log.recovery_point, fork),
-            now_ms=self._clock.now_ms(),
+            now_ms=expiry_ms(self._clock),
         )
 
     async def _try_to_clean(self, partition_log: PartitionLog, plan: CleaningPlan) -> bool:
@@ -387,6 +392,7 @@ class LogCleaner:
             last_batches=last_batches,
             transactions=transactions,
             keeps_expired=bool(self._awaited(partition_log)),
+            expiry_ms=expiry_ms(self._clock),
         )
         reached = [segment for segment in segments if segment.base_offset < keys.end]
         stats = CleaningStats()

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
 
-from ottla.common.clock import Clock
+from ottla.common.cluster_clock import ClusterClock
 from ottla.common.randomness import RandomSource
 from ottla.common.scheduling import RunBlocking
 from ottla.common.system import lower_priority, schedule_as_batch
@@ -25,7 +25,7 @@ class Environment:
     """One node's disk, clock, random source, HTTP session and thread pools."""
 
     storage: Storage
-    clock: Clock
+    clock: ClusterClock
     rng: RandomSource
     session: PeerSession
     run_for_raft: RunBlocking  # one call at a time: only for the Raft log

@@ -474,6 +474,7 @@ class Components(QuorumComponents):
             wait_applied=quorum.wait_applied,
             barrier=self.channel.read_index,
             auto_create=settings.auto_create_topics_enable,
+            time_bounds=self._environment.clock.bounds,
         )
         producer_ids = ProducerIdManager(self.channel, settings.request_timeout_ms / 1000)
         self._make_coordinators(controller, topics, producer_ids, metrics)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from ottla.common.clock import Clock
+from ottla.common.cluster_clock import ClusterClock
 from ottla.protocol.nodes import PlainClient, TlsDescription
 from ottla.raft.membership.identity import DirectoryIdentity
 from ottla.raft.metadata.image import Security
@@ -29,7 +29,9 @@ class NodeCertificate:
     the security mode is not ``open``.
     """
 
-    def __init__(self, certificates: Certificates, settings: Settings, secret: bytes | None, clock: Clock) -> None:
+    def __init__(
+        self, certificates: Certificates, settings: Settings, secret: bytes | None, clock: ClusterClock
+    ) -> None:
         self._certificates = certificates
         self._settings = settings
         self._secret = secret
@@ -81,6 +83,7 @@ class NodeCertificate:
                 self._names(),
                 self._clock.now_ms,
                 self._clients,
+                lambda: self._clock.disagrees,
             )
 
     def follow(self, security: Security) -> None:

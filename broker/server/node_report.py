@@ -125,6 +125,7 @@ class NodeReporter:
             installation_replaced=self._installation is not None and self._installation.is_replaced(),
             misplaced_keys=tuple(components.key_indexes.misplaced_topics()[:100]),
             unprotected=self._unprotected(),
+            clock=components.clock_watch.problem(),
         )
 
     def _existing(self, paths: Iterable[Path]) -> tuple[str, ...]:

@@ -52,6 +52,7 @@ from ..replication.directory_balance import DirectoryBalancer
 from ..replication.disk_monitor import DiskMonitor
 from ..resources.environment import Environment
 from ..settings import Settings
+from .clock_watch import ClockWatch
 from .startup import is_old_copy, note_old_copy
 
 if TYPE_CHECKING:
@@ -148,6 +149,13 @@ class QuorumComponents(ABC):
         # The setting limits requests. A leader's response has the batches of many of them.
         frame_max = max(settings.frame_bytes_max, MAX_FRAME_BYTES) + FRAME_SLACK_BYTES
         self._dialer = Dialer(environment.session, local, secret, environment.rng, frame_max, self.cluster_level)
+        self.clock_watch = ClockWatch(
+            environment.clock,
+            environment.storage,
+            Path(settings.data),
+            environment.run_for_logs,
+            lambda: level_to_use(self.machine.image),
+        )
         self.channel = self._make_channel()
 
     def _note_events(self, image: MetadataImage, events: Sequence[Event]) -> None:
@@ -309,6 +317,8 @@ class QuorumComponents(ABC):
             on_response=self._on_heartbeat_response,
             disks=lambda: self.disk_monitor.report(),
             directories=lambda: self.directory_balancer.report(),
+            local_ms=self._environment.clock.local_ms,
+            on_clock=self.clock_watch.note,
         )
 
     def _on_heartbeat_response(self, response: HeartbeatResult) -> None:

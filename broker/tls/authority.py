@@ -25,8 +25,9 @@ from .contexts import CA_SECRET_BYTES_MIN
 
 LIFE = timedelta(days=90)
 WORKER_LIFE = timedelta(days=1)
-EARLIER = timedelta(hours=1)
-"""Certificates are valid from this time before they were issued, for machines whose clocks are behind."""
+EARLIER = timedelta(days=400)
+"""Certificates are valid from this time before they were issued, because the issuer's clock may be ahead, or the
+peer's behind. Apple's systems refuse a server certificate that is valid for more than 825 days."""
 _BEGINS, _ENDS = datetime(2024, 1, 1, tzinfo=UTC), datetime(2049, 12, 31, tzinfo=UTC)
 _HOST = re.compile(r"[a-zA-Z0-9._*-]{1,253}", re.ASCII)
 _ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551

@@ -3,6 +3,7 @@
 import asyncio
 import hmac
 import socket
+import ssl
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Protocol
@@ -29,6 +30,8 @@ log = structlog.get_logger(__name__)
 
 RENEWED_MS = 30 * 86_400_000
 """A certificate of the cluster's own CA is valid for 90 days. It is renewed RENEWED_MS before it expires."""
+BY_TIME = (9, 10)
+"""OpenSSL's codes for a certificate that is not yet valid, and for one that has expired."""
 PAUSE_MS = 600_000
 """If a certificate cannot be renewed, the node tries again after this time."""
 
@@ -55,10 +58,15 @@ class ConfiguredFiles:
 
     def load(self) -> LoadedCertificate:
         self._seen = self._file_states()
-        return load(self._files, self._clients)
+        try:
+            return load(self._files, self._clients)
+        except BadCertificate as error:
+            if isinstance(error.__cause__, ssl.SSLCertVerificationError) and error.__cause__.verify_code in BY_TIME:
+                self._seen = None
+            raise
 
     def has_update(self, now: LoadedCertificate | None) -> bool:
-        """Return whether the files have changed. A file that was refused is read again when it changes."""
+        """Return whether the files have changed, or were refused because of the time."""
         return self._file_states() != self._seen
 
     def _file_states(self) -> object:
@@ -88,13 +96,15 @@ class OwnCertificate:
         names: Iterable[str],
         now_ms: Callable[[], int],
         clients: ClientCertificates = NO_CLIENT_AUTH,
+        is_clock_wrong: Callable[[], bool] = lambda: False,
     ) -> None:
         self._clients = clients
         other = next((each for each in accepted(secret) if each != secret), None)
         self._order = CertificateRequest(bytes(secret), other, str(directory), node, sorted(set(names)), uri)
         self._files = CertificateFiles(directory / NODE_FILE, None, directory / CA_FILE)
         self._now_ms = now_ms
-        self._again_ms = 0
+        self._is_clock_wrong = is_clock_wrong
+        self._tried_ms = 0
         known = "\0".join([uri, *self._order.names]).encode() + b"\0" + (other or b"")
         self._mark = hmac.digest(secret, known, "sha256").hex()
 
@@ -107,7 +117,7 @@ class OwnCertificate:
                     return found
         except BadCertificate:
             pass  # it has expired, or was damaged
-        self._again_ms = self._now_ms() + PAUSE_MS
+        self._tried_ms = self._now_ms()
         try:
             issue(self._order, self._mark)
         except NotIssued as error:
@@ -115,7 +125,9 @@ class OwnCertificate:
         return load(self._files, self._clients)
 
     def has_update(self, now: LoadedCertificate | None) -> bool:
-        return (now is None or self._is_due(now)) and self._now_ms() >= self._again_ms
+        # A certificate is issued and tested by the machine's clock.
+        is_due = now is None or (self._is_due(now) and not self._is_clock_wrong())
+        return is_due and not 0 <= self._now_ms() - self._tried_ms < PAUSE_MS
 
     def certify_worker(self, public_key: str, names: list[str], uri: str) -> str:
         """Issue a PEM certificate for a worker's port, signed by the cluster's CA. Raises NotIssued."""
@@ -124,7 +136,7 @@ class OwnCertificate:
         )
 
     def _is_due(self, found: LoadedCertificate) -> bool:
-        return self._now_ms() >= found.expires_ms - RENEWED_MS
+        return not found.begins_ms <= self._now_ms() < found.expires_ms - RENEWED_MS
 
     def _is_ours(self) -> bool:
         try:
@@ -216,9 +228,12 @@ class Certificates:
         async with self._turn:
             if not await self._run_blocking(lambda: source.has_update(self.now)):
                 return
+            known = self.problem if self.now else ""
             try:
                 await self._load()
             except BadCertificate as error:
+                if self.problem == known:
+                    return
                 kept = "The node goes on with the certificate that it has." if self.now else "The node answers no TLS."
                 log.error("tls.refused", problem=self.problem, hint=error.hint, then=kept)
 

@@ -51,6 +51,7 @@ class LoadedCertificate(NamedTuple):
     expires_ms: int
     uri: str = ""
     other_ca_users: Collection[str] = ()  # who has logged in with a certificate of the cluster's second secret
+    begins_ms: int = 0
 
 
 class BadCertificate(ConfigError):
@@ -84,8 +85,10 @@ def load(files: CertificateFiles, clients: ClientCertificates = NO_CLIENT_AUTH) 
             context.verify_mode = ssl.CERT_REQUIRED if auth == REQUIRED else ssl.CERT_OPTIONAL
             context.user_of = user_of
     ca = None if files.ca is None else files.ca.read_bytes()
-    expires_ms = int(ssl.cert_time_to_seconds(str(peer_certificate["notAfter"]))) * 1000
-    return LoadedCertificate(server, kafka, ca, names, expires_ms, uri, other_ca_users)
+    begins_ms, expires_ms = (
+        int(ssl.cert_time_to_seconds(str(peer_certificate[field]))) * 1000 for field in ("notBefore", "notAfter")
+    )
+    return LoadedCertificate(server, kafka, ca, names, expires_ms, uri, other_ca_users, begins_ms)
 
 
 def _noting_other_ca(

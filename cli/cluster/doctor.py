@@ -130,7 +130,7 @@ async def queue_problems(client: "Client", mirrored: Collection[str] = ()) -> li
         return [_not_examined("Queues were", error)]
     except OttlaError:
         return []  # the findings about nodes have the reason
-    now_ms = client.cluster.clock.now_ms()
+    now_ms = client.cluster.time.now_ms()
     problems: list[QueueProblem] = []
     pauses_s = list(DYING_PAUSES_S)
     if len(groups) > GROUPS_MAX:
@@ -255,7 +255,7 @@ async def _examine_reachable(client: "Client", cluster: "ClusterDescription") ->
     known_id = None if mode in (None, "on") else cluster.cluster_id
     problems = await asyncio.gather(*(probe_kafka(endpoint, known_id, client.cluster.tls) for endpoint in tried))
     advertised = {int(endpoint.broker_id): problem for endpoint, problem in zip(tried, problems, strict=True)}
-    now_ms = client.cluster.clock.now_ms()
+    now_ms = client.cluster.time.now_ms()
     findings = [
         *examine(cluster, topics, advertised),
         *certificate_problems(cluster, now_ms),
@@ -375,6 +375,7 @@ def examine(
         *_kafka(cluster, kafka),
         *_installations(cluster),
         *_unprotected(cluster),
+        *_clocks(cluster),
         *_second_secret(cluster),
     ]
 
@@ -400,6 +401,12 @@ async def _old_passwords(client: "Client") -> list[DoctorFinding]:
 def _unprotected(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
     if what := describe_unprotected(node.details for node in cluster.nodes):
         yield DoctorFinding(WARNING, what, SECURE_REMEDY)
+
+
+def _clocks(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
+    for number, details in responses_of(cluster):
+        if details.clock is not None:
+            yield DoctorFinding(WARNING, details.clock.describe(f"n{number}"), details.clock.remedy)
 
 
 def _installations(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:

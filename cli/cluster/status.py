@@ -144,6 +144,9 @@ def _problems(cluster: "ClusterDescription") -> Iterator[str]:
     stores = {node.details.node_id: node.details.remote for node in cluster.nodes if node.details}
     yield from (f"{each.text} {each.remedy}" for each in remote_problems(stores))
     yield from (describe_stranger(node) for node in cluster.nodes if node.other_cluster is not None)
+    for number, details in responses_of(cluster):
+        if details.clock is not None:
+            yield f"{details.clock.describe(f'n{number}')} {details.clock.remedy}"
     if unprotected := describe_unprotected(node.details for node in cluster.nodes):
         yield f"{unprotected} {SECURE_REMEDY}"
 

@@ -92,6 +92,8 @@ groups:
         expr: ottla_log_differing > 0
       - alert: OttlaCommittedRecordsDropped
         expr: ottla_log_committed_dropped > 0
+      - alert: OttlaClockUntrusted
+        expr: ottla_clock_untrusted > 0
       - alert: OttlaDiskLow
         expr: ottla_disk_free_ratio < 0.15
         for: 10m

@@ -29,6 +29,7 @@ from ..errors import (
     error_for,
 )
 from .backoff import backoff_s
+from .cluster_time import ClusterTime
 from .connection import (
     AddressUnreachable,
     Connection,
@@ -231,6 +232,7 @@ class Cluster:
     ) -> None:
         self.tls = tls
         self.clock: Clock = clock or SystemClock()
+        self.time = ClusterTime(self.clock, self.refresh_brokers)
         self.rng: RandomSource = rng or SystemRandomSource()
         self.metadata_index = 0
         self.changes = 0  # rises with each change of brokers, topics or leaders; invalidates derived caches
@@ -248,12 +250,19 @@ class Cluster:
         self._is_of_node = dial is not None
         self._streams = ConnectionPool(self.clock, self.rng, self._connected, login, dial, tls)
         self._refreshing: _Refresh | None = None
+        self._following_time: asyncio.Task[None] | None = None
         self._moving: asyncio.Task[None] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None  # the first to use the client; it owns all streams
         self._closing: set[asyncio.Future[None]] = set()
         # The offsets after the records of the transactions that this client has committed, until they are stable.
         self.unstable_commits: dict[TopicIdPartition, int] = {}
         self.reads_own_commits = True
+
+    def use_cluster_time(self) -> None:
+        """Make ``clock`` show the cluster time until ``close``, also in the timestamps of later producers."""
+        if self._following_time is None:
+            self.clock = self.time
+            self._following_time = asyncio.create_task(self.time.follow(), name="cluster-time")
 
     def check_loop(self) -> asyncio.AbstractEventLoop:
         """Return the running event loop. Raises OTTLA-OTHER-LOOP if the client was first used in another one."""
@@ -519,6 +528,7 @@ class Cluster:
             raise
         except ConnectionLost as lost:
             raise _NotConnected(str(lost)) from lost
+        sent_s = self.clock.monotonic()
         try:
             response = (await connection.request(request, timeout_s=timeout_s)).message
         except ConnectionLost:
@@ -526,6 +536,7 @@ class Cluster:
             raise
         if isinstance(response, MetadataResponse):
             self._check_cluster_id(address, connection, response.cluster_id)
+            self.time.note(response.time_ms, sent_s)
         self._reachability.cluster_answered()
         return response
 
@@ -629,7 +640,8 @@ class Cluster:
 
     async def _disconnect(self) -> None:
         try:
-            await cancel_and_wait(self._moving, None if self._refreshing is None else self._refreshing.task)
+            refreshing = None if self._refreshing is None else self._refreshing.task
+            await cancel_and_wait(self._moving, self._following_time, refreshing)
         finally:
             await self._streams.close()
 

@@ -109,6 +109,10 @@ class CompactionRules:
     last_batches: Mapping[ProducerId, Offset] = field(default_factory=dict)
     transactions: CleanedTransactions = field(default_factory=CleanedTransactions)
     keeps_expired: bool = False
+    expiry_ms: int | None = None  # replaces ``now_ms`` in comparisons with delete horizons
+
+    def has_passed(self, horizon_ms: int) -> bool:
+        return (self.now_ms if self.expiry_ms is None else self.expiry_ms) >= horizon_ms
 
 
 def note_keys(batch: RecordBatch, keys: KeyMap, transactions: CleanedTransactions) -> bool:
@@ -157,7 +161,7 @@ def _cleaned_control(batch: RecordBatch, rules: CompactionRules, stats: Cleaning
     if horizon_ms is None:
         data, spans = spans_of(batch)
         return rebuilt(batch, data, spans, rules.now_ms + min(rules.delete_retention_ms, MARKER_RETENTION_MS_MAX))
-    if rules.now_ms < horizon_ms or not _is_removed(batch, rules, stats):
+    if not rules.has_passed(horizon_ms) or not _is_removed(batch, rules, stats):
         return batch.buffer
     return rebuilt(batch, b"", (), None) if keep_empty else b""
 
@@ -167,7 +171,7 @@ def _cleaned_data(batch: RecordBatch, rules: CompactionRules, stats: CleaningSta
     if rules.transactions.is_aborted(batch):
         spans = []
     horizon_ms = batch.delete_horizon_ms
-    has_expired = horizon_ms is not None and rules.now_ms >= horizon_ms and any(span.is_tombstone for span in spans)
+    has_expired = horizon_ms is not None and rules.has_passed(horizon_ms) and any(span.is_tombstone for span in spans)
     tombstones_go = has_expired and _is_removed(batch, rules, stats)
     base, keys = batch.base_offset, rules.keys
     end, is_newest = keys.end, keys.is_newest

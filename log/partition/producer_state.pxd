@@ -25,6 +25,7 @@ cdef class _Producer:
 @cython.final
 cdef class ProducerStateManager:
     cdef public i64 expiration_ms, expiration_min_ms, _producers_max, _idle_max, _end, _oldest_seen_ms
+    cdef public object expiry_ms
     cdef public object _producers
     cdef dict _refused
     cdef public OpenTransactions transactions

@@ -30,7 +30,7 @@ Invariants:
 
 import struct
 from collections import OrderedDict, deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import NamedTuple
 
@@ -215,6 +215,7 @@ class ProducerStateManager:
     def __init__(self, expiration_ms: int = EXPIRATION_MS, producers_max: int = PRODUCERS_MAX) -> None:
         self.expiration_ms = expiration_ms
         self.expiration_min_ms = EXPIRATION_MIN_MS
+        self.expiry_ms: Callable[[], int] | None = None  # see ClusterClock.expiry_ms
         self._producers_max = producers_max
         self._idle_max = min(IDLE_PRODUCERS_MAX, producers_max)
         # Longest silent first. A dict would search its first entry among all that were deleted before it.
@@ -388,12 +389,13 @@ class ProducerStateManager:
         """Remove idle producers, and the oldest ones above the limit. Producers with an open transaction stay."""
         producers = self._producers
         self._oldest_seen_ms = _LONG_AGO_MS
+        expiry_ms = now_ms if self.expiry_ms is None else min(now_ms, self.expiry_ms())
         for _ in range(min(len(producers), STEP_PRODUCERS)):  # the next append continues
             oldest, producer = next(iter(producers.items()))
             limit_ms = self.expiration_ms
             if len(producers) > self._idle_max:
                 limit_ms = min(limit_ms, self.expiration_min_ms)
-            if now_ms - producer.seen_ms <= limit_ms and len(producers) <= self._producers_max:
+            if expiry_ms - producer.seen_ms <= limit_ms and len(producers) <= self._producers_max:
                 self._oldest_seen_ms = producer.seen_ms
                 return
             if oldest in self.transactions:

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from ottla.common.clock import Clock
+from ottla.common.cluster_clock import expiry_ms
 from ottla.common.randomness import RandomSource
 from ottla.common.scheduling import RunBlocking
 
@@ -76,7 +77,7 @@ class DirectoryStore:
 
     async def _clean_up(self) -> None:
         if self._clock.monotonic() >= self._clean_up_s:
-            self._clean_up_s, old_ms = self._clock.monotonic() + CLEAN_UP_S, self._clock.now_ms() - ABANDONED_MS
+            self._clean_up_s, old_ms = self._clock.monotonic() + CLEAN_UP_S, expiry_ms(self._clock) - ABANDONED_MS
             with suppress(OSError):  # a reader may lack the permission, and the next writer tries again
                 await self._run_blocking(lambda: self._remove_abandoned(old_ms))
 

@@ -31,6 +31,7 @@ import structlog
 from msgspec.structs import replace
 
 from ottla.common.clock import Clock
+from ottla.common.cluster_clock import expiry_ms
 from ottla.common.scheduling import RunBlocking
 from ottla.common.tasks import cancel_and_wait
 from ottla.log.model import BrokerEpoch, BrokerId
@@ -55,6 +56,7 @@ from ..metadata.large_placements import with_placement
 from ..metadata.results import CommandResult, Refused, decode_result, encode_result
 from ..metadata.state_machine import MetadataStateMachine
 from .balance_manager import BalanceManager
+from .clock_votes import ClockVotes
 from .interfaces import ControllerSettings, Probe, QuorumPort, SubmitOutcome, Submitted
 from .log_elections import LogElections, LogReport
 from .maintenance import Balancer, next_replicas
@@ -109,6 +111,8 @@ class Controller:
         self._run_blocking = run_blocking
         self._sessions = BrokerSessions(settings.session_s)
         self._voter_manager = voter_manager
+        self._voters = voters
+        self._clocks = ClockVotes(settings.session_s)
         self._digests = DigestVotes(voters)
         self._levels = MemberLevels(voters, settings.session_s)
         self._balancer = None if settings.balance_s is None else Balancer(settings.balance_s)
@@ -138,6 +142,7 @@ class Controller:
         broker = self._machine.image.brokers.get(beat.broker_id)
         known = broker is not None and broker.broker_epoch == beat.broker_epoch
         now, wants_sizes = self._clock.monotonic(), False
+        self._clocks.note(beat.broker_id, beat.time_ms, now)
         if self._active_term is not None and broker is not None and known:
             wants_sizes = self._moves is not None and self._moves.note(beat)
             self._sessions.renew(beat, now)
@@ -157,6 +162,7 @@ class Controller:
             wants_logs=known and self._log_elections.wants(beat.broker_id, beat.broker_epoch),
             wants_sizes=wants_sizes,
             balance=None if self._moves is None else self._moves.status,
+            clock=self._clocks.verdict(self._machine.image.brokers, self._voters(), now),
         )
 
     def note_logs(self, report: LogReport) -> None:
@@ -185,7 +191,7 @@ class Controller:
         self._wake.set()
 
     async def submit(self, command: Command) -> Submitted:
-        """Propose a broker's command, stamped with this node's time. It may be applied even if this is cancelled."""
+        """Propose a broker's command, stamped with the expiry time. It may be applied even if this is cancelled."""
         if not self._quorum.is_active:
             return Submitted(SubmitOutcome.NOT_CONTROLLER, self._leader_id())
         if (
@@ -198,7 +204,7 @@ class Controller:
             body = replace(body, full=self._moves.avoided(self._machine.image, body))
         if self._run_blocking is not None:
             body = await with_placement(body, self._machine, self._run_blocking)
-        data = encode_command(replace(command, proposed_at_ms=self._clock.now_ms(), body=body))
+        data = encode_command(replace(command, proposed_at_ms=expiry_ms(self._clock), body=body))
         if len(data) > MAX_COMMAND_BYTES:
             return Submitted(SubmitOutcome.FAILED, self._leader_id(), reason="COMMAND_TOO_LARGE")
         proposal = await self._quorum.propose(data, self._settings.propose_timeout_s)
@@ -328,6 +334,7 @@ class Controller:
                 self._moves.clear()
             self._sessions.clear()
             self._levels.clear()
+            self._clocks = ClockVotes(self._settings.session_s)
             self._log_elections = LogElections()
             self._probed_at.clear()
             if self._balancer is not None:

@@ -44,6 +44,13 @@ class DirectoryStatus(NamedTuple):
     is_blocked: bool = False  # a directory is above the limit, and none of its replicas can move
 
 
+class ClockVerdict(NamedTuple):
+    """The cluster time, or None if no majority agrees. ``is_alone`` means that only one machine has a vote."""
+
+    time_ms: int | None
+    is_alone: bool
+
+
 PauseReason = Literal["", "quorum", "upgrade", "nodes_away"]
 """Why no automatic move starts."""
 
@@ -74,6 +81,7 @@ class Heartbeat:
     disks: DiskUsage | None = None  # from level 3, as the next fields
     sizes: ReplicaSizes | None = None  # only if the controller wants them
     directories: DirectoryStatus | None = None  # only if there is something to report
+    time_ms: int | None = None  # its machine's wall clock, from 0.5.0 on
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +99,7 @@ class HeartbeatResult:
     wants_logs: bool = False  # the broker should report the ends of its logs
     wants_sizes: bool = False  # the broker should report the sizes of its replicas
     balance: BalanceStatus | None = None  # None: the cluster is below level 3, or the controller has just begun
+    clock: ClockVerdict | None = None  # from 0.5.0 on
 
 
 @dataclass(slots=True)

@@ -24,12 +24,14 @@ further than the others.
 Invariants:
 
 * The watermark of a ``PartitionWatermark`` never decreases. It is NEVER before the first record or idle period.
+* On a cluster, the wall clock is the cluster time, and idleness needs the worker's own clock to agree.
 * A record more than AHEAD_MS ahead of the wall clock does not advance it.
 * The largest event time, the liveness and the last arrival are kept in the task's times, which a stateful task commits
   to a changelog. The next owner of the task derives the watermark from them.
 """
 
 import logging
+import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import accumulate, islice
 from typing import NamedTuple
@@ -114,6 +116,7 @@ class InputProgress:
         self.newest: dict[str, MaxEventTime] = {}  # by input topic
         self.feeds: dict[str, int] = {}  # the event times that topics have reached as lagging feeds
         self.paces: dict[str, FeedPace] = {}  # of the records that this worker reads, by topic
+        self.reached_ms: Callable[[], int] = lambda: sys.maxsize  # by both the cluster's clock and the worker's
         self.listeners: list[Callable[[], None]] = []
         self.warned: set[str] = set()  # the topics for which a warning about open windows was logged
         self.warned_of_silence: set[str] = set()  # likewise, about a silent partition of a lagging feed
@@ -231,6 +234,7 @@ class PartitionWatermark:
     def seen_at_end(self, now_ms: int, *, is_empty: bool = False) -> None:
         """Record that the partition is processed to its end. If it has become idle, the watermark may advance."""
         policy = self._context.policy
+        self._idle_from_ms = min(self._idle_from_ms, now_ms + policy.idle_ms)  # the clock may have been set back
         # After a stall of this worker, the silence proves nothing: records may exist that it has not fetched yet.
         if self._context.is_watched and not self._is_new and now_ms - self._at_end_ms > STALL_MS:
             self._idle_from_ms = max(self._idle_from_ms, now_ms + min(policy.idle_ms, MARGIN_MS))
@@ -245,7 +249,7 @@ class PartitionWatermark:
             return progress.newest_ms(self._partners) if policy.is_explicit else NEVER
         is_topic_live = bool(self._partners) and progress.is_live(self._topic, self._partners)
         if policy.is_explicit or self._newest.is_live or is_topic_live:
-            return now_ms - policy.idle_ms
+            return min(now_ms, progress.reached_ms()) - policy.idle_ms
         feed_ms = progress.feed_ms(self._topic, self._partners)
         if is_empty and feed_ms != NEVER:
             return feed_ms - MARGIN_MS

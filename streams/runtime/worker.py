@@ -152,6 +152,8 @@ class ApplicationWorker:
         async with AsyncExitStack() as opened:
             await open_resources(app.resources, opened)
             client = await opened.enter_async_context(connect(self._servers))
+            client.cluster.use_cluster_time()
+            self._registry.progress.reached_ms = client.cluster.time.reached_ms
             while True:
                 try:
                     await self._run(client)
@@ -193,7 +195,7 @@ class ApplicationWorker:
                 on_lost=self._lose,
             )
             self._first_limits = await read_limits(client, app.written_topics)
-            app.limits = TopicLimits(self._first_limits, wall_clock_ms, recorder.formats)
+            app.limits = TopicLimits(self._first_limits, client.cluster.time.now_ms, recorder.formats)
             run_beside(follow_limits(client, app.limits), opened)
             if app.graph.stores:
                 run_beside(self._registry.follow(client, app.name), opened)
@@ -280,7 +282,9 @@ class ApplicationWorker:
         run_beside(trim_forever(client, app.graph, consumer.committed), opened)
         storages: Storages = in_memory
         if self._stores is not None:
-            files = opened.enter_context(store_files(self._stores, StoreCache(app.memory_bytes), wall_clock_ms))
+            files = opened.enter_context(
+                store_files(self._stores, StoreCache(app.memory_bytes), client.cluster.time.now_ms)
+            )
             assert self._others is not None
             self._standbys = standbys = Standbys(
                 client,
@@ -291,7 +295,7 @@ class ApplicationWorker:
                 files,
                 self._own_tasks,
                 self._others.copy_file,
-                wall_clock_ms,
+                client.cluster.time.now_ms,
             )
             run_beside(standbys.run(), opened)
             storages = standbys.storage
@@ -302,7 +306,7 @@ class ApplicationWorker:
         if app.graph.has_watermarks and app.graph.partners:
             run_beside(transactional_io.follow_starts(), opened)
         return TransactionalEngine(
-            app, transactional_io, partitions, wall_clock_ms, storages, progress=self._registry.progress
+            app, transactional_io, partitions, client.cluster.time.now_ms, storages, progress=self._registry.progress
         )
 
     def _make_query_service(
@@ -311,7 +315,7 @@ class ApplicationWorker:
         app, standbys = self._app, self._standbys
         assert self._others is not None
         read = standbys.read if standbys is not None else lambda *_: None
-        service = QueryService(app.graph, engine, partitions, self._others, wall_clock_ms, read)
+        service = QueryService(app.graph, engine, partitions, self._others, app.limits.now_ms, read)
         app.query_services.append(service)
         opened.callback(app.query_services.remove, service)
         return service

@@ -14,6 +14,7 @@ import structlog
 from msgspec.structs import replace
 
 from ottla.common.clock import Clock
+from ottla.common.cluster_clock import expiry_ms
 from ottla.common.randomness import RandomSource, new_id
 from ottla.common.scheduling import RunBlocking, TurnLimit, in_turns
 from ottla.common.tasks import cancel_and_wait
@@ -193,7 +194,7 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
             held = list(self.state.offsets.partitions_of(group_id))
             for first in range(0, max(1, len(held)), SWEEP_RECORDS):
                 among = held[first : first + SWEEP_RECORDS] if len(held) > SWEEP_RECORDS else None
-                if records := self.state.sweep(group_id, self._clock.now_ms(), among):
+                if records := self.state.sweep(group_id, expiry_ms(self._clock), among):
                     self.apply_result(GroupResult(records))
                 work += GROUP_WORK + len(among or held)
                 if work >= SWEEP_RECORDS:

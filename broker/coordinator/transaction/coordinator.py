@@ -9,6 +9,7 @@ from typing import Any
 import structlog
 
 from ottla.common.clock import Clock
+from ottla.common.cluster_clock import expiry_ms
 from ottla.common.failpoints import failpoint
 from ottla.common.scheduling import RunBlocking
 from ottla.log.model import Offset, ProducerId, TopicPartition
@@ -168,7 +169,7 @@ class TransactionCoordinatorContext(
         """Expire transactional ids that have long been unused, yielding after each chunk. Raises ApiError."""
         names = list(self.state.transactions)
         for first in range(0, len(names), SWEEP_RECORDS):
-            expired = self.state.expired_ids(self._clock.now_ms(), names[first : first + SWEEP_RECORDS])
+            expired = self.state.expired_ids(expiry_ms(self._clock), names[first : first + SWEEP_RECORDS])
             for record in expired:  # separate decisions, so that no batch is too large for the topic
                 self.apply_result(TransactionResult([record]))
             yield

@@ -178,6 +178,8 @@ def _node_problems(cluster: ClusterDescription) -> Iterator[Finding]:
         yield Finding("OTTLA-NOT-SETTLED", unsettled.describe(number), unsettled.remedy, f"n{number}")
     for details in (node.details for node in cluster.nodes if node.details is not None):
         name = f"n{details.node_id}"
+        if details.clock is not None:
+            yield Finding("OTTLA-CLOCK", details.clock.describe(name), details.clock.remedy, name)
         if details.files_problem:
             hint = "Raise its limit of open files, and restart it."
             yield Finding("OTTLA-FILE-LIMIT", f"{name}: {details.files_problem}.", hint, name)

@@ -104,6 +104,28 @@ def test_a_node_makes_a_certificate_once_and_renews_it_after_60_days(tmp_path: P
     assert (directory / "ca.pem").read_bytes() == authority_of(SECRET * 2).pem
 
 
+def test_a_node_replaces_a_certificate_from_the_future_unless_its_own_clock_is_wrong(tmp_path: Path) -> None:
+    clock, is_wrong = [int(datetime.now(UTC).timestamp() * 1000)], [False]
+    source = OwnCertificate(
+        tmp_path, SECRET, "node 1", URI, ["h"], lambda: clock[0], is_clock_wrong=lambda: is_wrong[0]
+    )
+    loaded = source.load()
+    clock[0] -= 365 * 86_400_000
+    assert not source.has_update(loaded), "it is still valid"
+    clock[0] = loaded.begins_ms - 1
+    assert source.has_update(loaded)
+    is_wrong[0] = True
+    assert not source.has_update(loaded)
+
+
+def test_given_files_that_are_not_yet_valid_are_read_again(tmp_path: Path) -> None:
+    later = datetime.now(UTC) + timedelta(days=1000)
+    given = ConfiguredFiles(files(tmp_path, node_certificate(authority_of(SECRET), "n", ["h"], URI, later)))
+    with pytest.raises(BadCertificate, match="not yet valid"):
+        given.load()
+    assert given.has_update(None)
+
+
 def test_the_process_that_creates_certificates_reports_why_it_cannot(tmp_path: Path) -> None:
     with pytest.raises(NotIssued, match="a CA needs 32"):
         issue(CertificateRequest(b"short", None, str(tmp_path), "node", [], URI), "")

@@ -1,0 +1,239 @@
+"""One clock decides nothing permanent: whole nodes and workers in the simulator."""
+
+import asyncio
+from unittest import mock
+
+import pytest
+
+from ottla.broker.server import coordinators
+from ottla.streams import App, tumbling
+from ottla.streams.runtime.worker import ApplicationWorker
+from tests.chaos import story as chaos
+from tests.helpers.fake_clock import DAY_S, HOUR_S
+from tests.simulation.signals import as_client, check
+from tests.simulation.tiered import run_tiered
+
+pytestmark = pytest.mark.slow
+
+YEAR_S = 365 * DAY_S
+GRACE_S = 30
+SETTINGS = {
+    "log_retention_check_interval_ms": 500,
+    "offsets_retention_check_interval_ms": 500,
+    "offsets_retention_minutes": 60,
+    "clock_jump_grace_ms": GRACE_S * 1000,
+}
+
+
+async def send(client):
+    async with client.producer() as producer:
+        for partition in range(3):
+            await producer.send("orders", b"x", partition=partition)
+
+
+async def begin(cluster):
+    cluster.start_all()
+    await cluster.until_ready()
+    await as_client(cluster, lambda client: client.admin.create_topic("orders", 3))
+    await as_client(cluster, send)
+
+
+def log_starts(cluster):
+    logs = [each for member in cluster.running() for each in member.node.components.logs.logs()]
+    return {each.log_start_offset for each in logs if each.topic_partition.topic == "orders"}
+
+
+async def problems(cluster):
+    described = await as_client(cluster, lambda client: client.admin.describe_cluster())
+    return {f"b{n.details.node_id}": n.details.clock.kind for n in described.nodes if n.details and n.details.clock}
+
+
+def host_that(cluster, leads):
+    return next(each.host for each in cluster.running() if each.node.components.quorum.is_leader == leads)
+
+
+@pytest.mark.parametrize("skew_s", [YEAR_S, -YEAR_S])
+@pytest.mark.parametrize("who", ["controller", "follower", "starting", "isolated"])
+def test_a_node_with_a_wrong_clock_is_named_and_nothing_is_lost(who, skew_s):
+    groups = [f"g{number}" for number in range(6)]
+
+    async def commit(client):
+        async with client.transaction("t") as transaction:
+            for group in groups:
+                await transaction.commit_offsets({("orders", 0): 1}, group)
+
+    async def story(cluster):
+        await begin(cluster)
+        await as_client(cluster, commit)
+        host = host_that(cluster, leads=who == "controller")
+        if who == "starting":
+            cluster.kill(host)
+        if who == "isolated":
+            cluster.isolate(host)
+        cluster.skew(host, skew_s)
+        cluster.start_all()
+        await asyncio.sleep(6)
+        cluster.heal()
+        await cluster.until(cluster.in_sync, "in sync")
+        assert await problems(cluster) == {host: "skewed"}
+        await as_client(cluster, send)  # its timestamps are judged by the cluster time
+        await as_client(cluster, commit)
+        cluster.skew(host, 0)
+        await asyncio.sleep(3)
+        assert await problems(cluster) == {}
+        assert log_starts(cluster) == {0}
+        listed = await as_client(cluster, lambda client: client.admin.list_groups())
+        assert sorted(group.group_id for group in listed.groups) == groups
+
+    check(story, settings=SETTINGS)
+
+
+def test_two_nodes_that_disagree_delete_nothing_until_the_third_decides():
+    async def story(cluster):
+        await begin(cluster)
+        for host in cluster.hosts:
+            cluster.kill(host)
+        cluster.skew("b1", YEAR_S)
+        cluster.start("b1")
+        cluster.start("b2")
+        await asyncio.sleep(20)
+        assert await problems(cluster) == {"b1": "unconfirmed", "b2": "unconfirmed"}
+        cluster.start_all()
+        await asyncio.sleep(8)
+        assert await problems(cluster) == {"b1": "skewed"}
+        assert log_starts(cluster) == {0}
+
+    check(story, settings=SETTINGS)
+
+
+@pytest.mark.parametrize("brokers", [1, 3])
+def test_a_laptop_works_at_once_after_its_sleep_and_deletes_in_the_end(brokers):
+    async def story(cluster):
+        await begin(cluster)
+        cluster.loop.passed_s += 8 * DAY_S
+        await as_client(cluster, send)
+        await cluster.until(lambda: log_starts(cluster) == {1}, "deleted", 5 if brokers > 1 else GRACE_S + 5)
+        assert await problems(cluster) == {}
+
+    check(story, brokers=brokers, settings=SETTINGS)
+
+
+@pytest.mark.parametrize(
+    ("brokers", "restarts"),
+    [pytest.param(1, 0, marks=pytest.mark.smoke), (1, 2), (3, 0)],
+    ids=["one", "restarted", "processes"],
+)
+def test_one_machine_postpones_deletions_after_a_jump(brokers, restarts):
+    async def story(cluster):
+        await begin(cluster)
+        await asyncio.sleep(3)
+        cluster.loop.passed_s = YEAR_S
+        for _ in range(restarts):
+            cluster.kill("b1")
+            cluster.start_all()
+            await asyncio.sleep(3)
+        await asyncio.sleep(5)
+        assert await problems(cluster) == dict.fromkeys(cluster.hosts, "jumped")
+        cluster.loop.passed_s = 0
+        await asyncio.sleep(GRACE_S if restarts else 2)
+        assert await problems(cluster) == {}
+        assert log_starts(cluster) == {0}
+
+    check(story, brokers=brokers, settings=SETTINGS | {"machine": "one"})
+
+
+@pytest.mark.parametrize(
+    ("host", "skew_s"), [("worker", 2 * HOUR_S), ("worker", 40), ("worker", -YEAR_S), ("b1", 2 * HOUR_S)]
+)
+def test_no_clock_makes_the_records_of_a_streams_application_late(host, skew_s):
+    app = App("sales")
+    app.stream("sales", key=int, value=int).window(tumbling("2s")).count("counts").final().to("totals")
+
+    async def sell(client):
+        async with client.producer(key=int, value=int) as producer:
+            await producer.send("sales", 1, key=1)
+
+    async def total(client):
+        async with client.consumer("totals", value=int) as consumer:
+            return sum([record.value async for record in consumer.read_to_end()])
+
+    async def story(cluster):
+        await begin(cluster)
+        for topic in "sales", "totals":
+            await as_client(cluster, lambda client, topic=topic: client.admin.create_topic(topic, 1))
+        worker = cluster.loop.spawn("worker", ApplicationWorker(app, cluster.servers[0], None, identity="w").run())
+        await asyncio.sleep(5)
+        for wrong_s in (skew_s, skew_s, 0):
+            await as_client(cluster, sell)
+            cluster.loop.skews_s[host] = wrong_s
+            await asyncio.sleep(25)
+        assert not worker.done(), worker.result()
+        assert await as_client(cluster, total) == 3
+
+    check(story, brokers=1)
+
+
+def test_a_jump_of_one_machine_expires_no_token_transactional_id_producer_or_tombstone():
+    compacted = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": 0, "segment.ms": 1000}
+
+    async def story(cluster):
+        await begin(cluster)
+        node = cluster.members["b1"].node.components
+
+        async def write(client, name):
+            await client.admin.add_token("ann", expires_s=DAY_S)
+            async with client.transaction(name) as transaction:
+                await transaction.send("table", None, key=name.encode())
+                await transaction.commit_offsets({("orders", 0): 1}, name)
+            await asyncio.sleep(5)
+
+        async def counts(client):
+            async with client.consumer("table") as consumer:
+                tombstones = [record async for record in consumer.read_to_end()]
+            (table,) = (each for each in node.logs.logs() if each.topic_partition.topic == "table")
+            ids = [name for shard in node.transactions.coordinator.shards() for name in shard.state.transactions]
+            groups = (await client.admin.list_groups()).groups
+            return [*map(len, (tombstones, table._producers, ids, groups, node.machine.image.security.tokens))]
+
+        async def work(client):
+            await client.admin.add_user("ann", "a long password")
+            await client.admin.create_topic("table", 1, config=compacted)
+            await write(client, "before")
+            cluster.loop.passed_s = YEAR_S
+            await write(client, "during")
+            assert await counts(client) == [2] * 5
+            await asyncio.sleep(GRACE_S)
+            await write(client, "after")
+            assert await counts(client) == [2] * 5
+
+        await as_client(cluster, work)
+
+    with mock.patch.object(coordinators, "TRANSACTION_SWEEP_S", 1):
+        check(story, brokers=1, secured=True, settings=SETTINGS | {"log_cleaner_backoff_ms": 500})
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_jump_of_one_machine_deletes_nothing_in_the_remote_store(is_deleted):
+    async def story(tiered):
+        await tiered.write(30)
+        await tiered.until_offloaded()
+        if is_deleted:
+            await tiered.client.admin.delete_topic("t")
+            await asyncio.sleep(5)
+        parts = set(tiered.numbers())
+        tiered.cluster.loop.passed_s = YEAR_S
+        await asyncio.sleep(GRACE_S - 5)
+        assert parts <= set(tiered.numbers())
+        assert is_deleted or await tiered.read() == tiered.written
+        await tiered.cluster.until(
+            lambda: not tiered.numbers() if is_deleted else tiered.pointer.kept_number, "deleted"
+        )
+
+    settings = SETTINGS | {"machine": "one", "remote_delete_grace_ms": DAY_S * 1000}
+    run_tiered(story, replication=1, config={"retention.ms": 7 * DAY_S * 1000}, settings=settings)
+
+
+@pytest.mark.parametrize(("workload", "age"), [("queue", "node+1y"), ("streams", "8d-stopped")])
+def test_a_fault_test_runs_with_an_age(workload, age):
+    verdict = chaos.run_seed(1, chaos.Config(workload=workload, nemeses=("kill",), seconds=8, rate=5, age=age)).verdict
+    assert verdict.valid is True, (verdict.bad_error_types, verdict.invalid_because)
