@@ -20,10 +20,11 @@ from ottla.broker.server import coordinators
 from tests.helpers.fake_clock import DAY_S, HOUR_S
 
 from . import world
+from .invariants import transactions_ended
 from .network import host_of
 
 CHECK_S = 2
-SESSIONS_S = 15
+SESSIONS_S = 25
 """After this time, the groups of stopped programs are empty."""
 WORKER_PREFIX = "m"
 """Members of groups and mirrors have hosts of their own, whose names begin with this."""
@@ -97,7 +98,9 @@ async def _pass_days(clusters, nodes, age):
     stopped = [each for each in loop.running() if host_of(each) not in nodes and age.what == "stopped"]
     for process in stopped:
         loop.stop_process(process)
-    await asyncio.sleep(SESSIONS_S if stopped else 0)
+    if stopped:
+        await asyncio.sleep(SESSIONS_S)
+        await clusters[0].until(lambda: all(map(transactions_ended, clusters)), "without open transactions", 120)
     loop.passed_s += age.seconds
     await asyncio.sleep(2 * CHECK_S)
     for process in stopped:
