@@ -87,6 +87,7 @@ class Queue(Generic[K, V]):
         self._start = None if start is None else share_group_start(start)
         self._decoding = decoding
         self._learning = TaskSet()
+        self._undecoded: dict[int, Sequence[AcquiredJob]] = {}  # the jobs of those tasks, by the ``id`` of their list
         self._coordinator = GroupCoordinatorClient(cluster, group)
         self._level = 0  # the cluster's feature level when the queue was last opened
         self._fetcher: SharedFetcher | None = None  # None until the queue is open
@@ -194,6 +195,8 @@ class Queue(Generic[K, V]):
             if task is not None:
                 task.cancel()
         self._learning.cancel()
+        while self._undecoded:
+            self._give_back_undecoded(self._undecoded.popitem()[1])
         with self._cluster.closing():
             await despite_cancellation(self._leave(self._fetcher))
 
@@ -242,7 +245,10 @@ class Queue(Generic[K, V]):
         return len(self._waiting) + min(ahead, AHEAD_MAX) - len(self._ready)
 
     def _arrived(self, found: Sequence[AcquiredJob]) -> None:
-        if self._decoding.learns:
+        if self._closed:  # it leaves its fetcher only in a later turn of the event loop
+            self._give_back_undecoded(found)
+        elif self._decoding.learns:
+            self._undecoded[id(found)] = found
             self._learning.begin(self._learn_and_accept(found), "ottla-learn-schemas")
         else:
             self._accept(found)
@@ -255,10 +261,15 @@ class Queue(Generic[K, V]):
                 await self._decoding.learn([each.key for each in records], [each.value for each in records], topic)
         except OttlaError as error:
             log.warning("Jobs are given back, because their schemas are not known: %s", error)
-            for rank, lock, record, attempt, is_last, until_s, _ in found:
-                self._acknowledge(Job(self, record, lock, attempt, is_last, until_s, rank), GIVE_BACK)
+            self._give_back_undecoded(found)
         else:
             self._accept(found)
+        finally:
+            self._undecoded.pop(id(found), None)
+
+    def _give_back_undecoded(self, found: Sequence[AcquiredJob]) -> None:
+        for rank, lock, record, attempt, is_last, until_s, _ in found:
+            self._acknowledge(Job(self, record, lock, attempt, is_last, until_s, rank), GIVE_BACK)
 
     def _accept(self, found: Sequence[AcquiredJob]) -> None:
         for rank, lock, record, attempt, is_last, until_s, together in found:

@@ -152,6 +152,28 @@ async def test_jobs_in_hand_come_back_uncounted_when_their_worker_is_cancelled(c
     assert sorted(seen) == [(b"%d" % number, 1) for number in range(6)]
 
 
+@pytest.mark.parametrize("moment", ["closing", "closing-with-schemas", "fetching-schemas"])
+async def test_a_job_that_arrives_as_its_queue_closes_comes_back_uncounted(client, monkeypatch, moment):
+    await put(client, moment, b"job", partitions=1)
+    loop = asyncio.get_running_loop()
+    with monkeypatch.context() as patch:
+        async with client.queue(moment, group=moment) as queue:
+            patch.setattr(type(queue._decoding), "learns", "schemas" in moment)
+            patch.setattr(type(queue._decoding), "learn", lambda *_: loop.create_future())
+            fetcher, response = queue._fetcher.job_fetcher, loop.create_future()
+            deliver, fetcher._arrived = fetcher._arrived, response.set_result
+            taking = asyncio.create_task(queue.take())
+            jobs = await response
+            fetcher._arrived = deliver
+            if moment == "fetching-schemas":
+                deliver(jobs)
+            else:
+                loop.call_soon(deliver, jobs)  # the queue is closed by then, but has not left its fetcher
+        await asyncio.wait([taking])
+    async with client.queue(moment, group=moment) as queue:
+        assert (await queue.take()).attempt == 1
+
+
 async def test_a_long_job_keeps_its_lock_and_a_dead_worker_loses_it(client, monkeypatch):
     await put(client, "locks", b"long", **{"share.record.lock.duration.ms": 1000})
     async with client.queue("locks", group="locks") as busy, client.queue("locks", group="locks") as idle:
