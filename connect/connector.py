@@ -65,7 +65,10 @@ class Source(Connector):
     """Lines that `ottla connect try` shows above the records, such as what ``sample`` has guessed."""
 
     async def units(self) -> Iterable[Any]:
-        """Return the source partitions, such as files or tables, which are read concurrently. Called periodically."""
+        """Return the source partitions, such as files or tables, which are read concurrently. Called periodically.
+
+        A unit that is no longer returned is read until ``read`` yields no record. Its position is kept.
+        """
         return [""]
 
     def read(self, unit: Any, position: Any) -> AsyncIterator[Items]:
@@ -104,6 +107,29 @@ class Source(Connector):
     async def held_back(self) -> int | None:
         """Return the bytes, such as WAL, that the other system keeps for this source, or None. ``open`` has not run."""
         return None
+
+
+class TransientSource(Source):
+    """An internal base class for sources whose units come and go without limit, and whose ``read`` always returns.
+
+    Such a source keeps the last position that it has yielded for each unit, and decides when that expires. The task
+    holds only those of the units that it reads. These methods run in a thread, never at the same time as ``units``.
+    """
+
+    def adopt(self, position: Any) -> bool:
+        """Take a stored position, after ``open``. Return False to leave it with the task, in ``stored_positions``."""
+        raise NotImplementedError
+
+    def positions_of(self, units: Iterable[Any]) -> list[Any]:
+        """Return the position of each unit, or None."""
+        raise NotImplementedError
+
+    def release(self, unit: Any) -> None:
+        """Called when a unit is no longer read, and its position is committed."""
+
+    def changed_positions(self) -> list[tuple[Any, Any]]:
+        """Return units that are not being read, each with a position to store, or with None to delete its position."""
+        raise NotImplementedError
 
 
 class Sink(Connector):

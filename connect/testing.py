@@ -55,6 +55,8 @@ class MemoryOffsetStore:
         await asyncio.sleep(0)
         if not self.is_cut:
             self.records += outputs.records
+            for key in outputs.deleted:
+                self.stored.pop(key, None)
             self.stored |= outputs.positions
 
     @property
@@ -69,6 +71,7 @@ class MemorySourceOutputs:
     def __init__(self) -> None:
         self.records: list[Record] = []
         self.positions: dict[bytes, bytes] = {}
+        self.deleted: set[bytes] = set()
 
     def send(self, record: Record) -> None:
         encoded(record.key), encoded(record.value)
@@ -80,6 +83,9 @@ class MemorySourceOutputs:
 
     def store(self, unit: Any, position: Any) -> None:
         self.positions[unit_key("", unit)] = position_value(position)
+
+    def delete(self, unit: Any) -> None:
+        self.deleted.add(unit_key("", unit))
 
     def savepoint(self) -> Callable[[], None]:
         length = len(self.records)

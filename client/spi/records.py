@@ -4,7 +4,7 @@ from ..consume.times import parse_time
 from ..produce.accumulator import smallest_batch_bytes
 from ..produce.appender import content_size, header_list, header_size
 from ..produce.encoding import OutgoingColumns, encode_columns
-from ..produce.partitioner import Partitioner
+from ..produce.partitioner import Partitioner, partition_for_key
 from ..produce.record_placement import MAX_MESSAGE_BYTES
 from ..records import TEN_DIGITS, TopicPartitionKey, filter_records, timestamp_error
 from ..serializers import ClusterCodec, FunctionCodec, JsonCodec, NeedsCluster, Unframed, codec_for, encoder_for
@@ -31,6 +31,7 @@ __all__ = [
     "header_list",
     "header_size",
     "parse_time",
+    "partition_for_key",
     "require_arrow",
     "smallest_batch_bytes",
     "timestamp_error",

@@ -44,18 +44,17 @@ from ottla.client import (
     Transaction,
 )
 from ottla.client.spi.dead_letters import raise_dead_letter_limit
-from ottla.client.spi.records import header_list, header_size, smallest_batch_bytes, timestamp_error
+from ottla.client.spi.records import header_list, header_size, partition_for_key, smallest_batch_bytes, timestamp_error
 from ottla.common.connect_topics import OFFSETS_TOPIC
 from ottla.common.dead_letters import connector_topic
 
 from ..model import Bad, Headers, Record, Records
-from .encoding import encoded, headers_error, position_value, unit_key
+from .encoding import encoded, headers_error, position_of, position_value, unit_key
 from .offsets_topic import (
     MOVED,
     Copies,
     move_positions,
     newest,
-    positions_in,
     read_copies,
     read_positions as read_positions,
     topic_to_write,
@@ -83,6 +82,9 @@ class SourceOutputs(Protocol):
 
     def store(self, unit: Any, position: Any) -> None:
         """Store how far the source has read ``unit``, which Kafka Connect calls a source partition."""
+
+    def delete(self, unit: Any) -> None:
+        """Delete the position of ``unit``."""
 
     def savepoint(self) -> Callable[[], None]:
         """Return a function that discards the records that are sent from now on. It is valid until ``drain``."""
@@ -146,8 +148,14 @@ class _Outputs:
         return True
 
     def store(self, unit: Any, position: Any) -> None:
-        key, value = unit_key(self._name, unit), position_value(position)
-        for partition in self._offset_store.partitions.get(key) or (None,):
+        self._put_position(unit, position_value(position))
+
+    def delete(self, unit: Any) -> None:
+        self._put_position(unit, None)
+
+    def _put_position(self, unit: Any, value: bytes | None) -> None:
+        key = unit_key(self._name, unit)
+        for partition in self._offset_store.partitions_of(key):
             self._put(self._offset_store.offsets, value, key, partition=partition)
 
     def savepoint(self) -> Callable[[], None]:
@@ -214,6 +222,26 @@ def _size(value: bytes | None, key: bytes | None, headers: Headers) -> int:
     return len(value or b"") + len(key or b"") + sum(header_size(*each) for each in header_list(headers))
 
 
+class _EncodedPositions(Mapping[bytes, Any]):
+    """Positions that are decoded one at a time, since all together would take several times as much memory."""
+
+    def __init__(self, copies: Copies) -> None:
+        self._values = {
+            unit_key("", msgspec.json.decode(key)[1]): value
+            for key, value in newest(copies).items()
+            if position_of(value) is not None
+        }
+
+    def __getitem__(self, key: bytes) -> Any:
+        return position_of(self._values[key])
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self._values)
+
+    def __len__(self) -> int:
+        return len(self._values)
+
+
 class ClusterOffsetStore:
     """A connector's offset store in a topic of the cluster. Reuse the instance when the connector restarts.
 
@@ -229,7 +257,8 @@ class ClusterOffsetStore:
         self.group = group
         self.group_offsets = offsets
         self.offsets = offsets  # the topic in use; ``positions`` may change it to the connector's own
-        self.partitions: Mapping[bytes, Collection[int]] = {}  # those of ``offsets`` that have each key
+        self._partition_count = 0  # of ``offsets``, when the positions were read
+        self._misplaced: dict[bytes, tuple[int, ...]] = {}  # the partitions of keys that were written before it grew
         self.limits: dict[str, int] = {}
         self.topics: set[str] = set()
         self.outputs: Collection[str] = ("*",)  # patterns of the topics to which it may write
@@ -244,12 +273,25 @@ class ClusterOffsetStore:
             dead_letters = connector_topic(self._name)
             if (limit := await raise_dead_letter_limit(self._client, dead_letters)) is not None:
                 self.limits[dead_letters] = limit
-        self.partitions = copies = await read_copies(client, name, self.offsets) if copies is None else copies
+        copies = await read_copies(client, name, self.offsets) if copies is None else copies
         if has_left(name, copies):
             raise await moved_away(client, name, self.group, self.group_offsets)
         if not copies:  # not even a tombstone, which a reset leaves
             await check_first_start(client, name, self.group, self.group_offsets, self.outputs)
-        return {unit_key("", unit): position for unit, position in positions_in(newest(copies))}
+        self._partition_count = len((await client.cluster.topic(self.offsets)).partitions)
+        return await asyncio.to_thread(self._load, copies)
+
+    def _load(self, copies: Copies) -> Mapping[bytes, Any]:
+        count = self._partition_count
+        self._misplaced = {
+            key: tuple(found) for key, found in copies.items() if found.keys() != {partition_for_key(key, count)}
+        }
+        return _EncodedPositions(copies)
+
+    def partitions_of(self, key: bytes) -> Collection[int | None]:
+        """Return the partitions of the offsets topic for a key. They stay the same if the topic grows meanwhile."""
+        count = self._partition_count
+        return self._misplaced.get(key) or (partition_for_key(key, count) if count else None,)
 
     async def fetch_metadata(self, topics: Collection[str]) -> None:
         """Fetch the metadata of new topics, so that the producer knows their size limits before it sends.

@@ -3,9 +3,11 @@
 A *unit* is a source partition, such as a file or a table, and a *position* is its source offset. ``run`` opens the
 source, loads the positions from the offset store (which fences earlier tasks), and then has three activities:
 
-* Discovery calls ``Source.units`` periodically, and starts a reader for each new unit.
+* Discovery calls ``Source.units`` periodically, and starts a reader for each new unit. It also passes on the
+  positions that a ``TransientSource`` changes or deletes.
 * Each reader calls ``Source.read`` from the unit's last position, and appends the items to one shared buffer. It
-  pauses while the buffer is full. When ``read`` returns, it is called again after a pause.
+  pauses while the buffer is full. When ``read`` returns, it is called again after a pause. The reader ends
+  once its unit is no longer listed and yields no records.
 * The writer moves the buffered items into a transaction. It commits after COMMIT_S, or after QUIET_COMMIT_S if the
   buffer is empty. Then it calls ``Source.confirm`` for each unit whose position the transaction has stored.
 
@@ -27,14 +29,15 @@ The task does not restart itself: see ``supervisor``.
 import asyncio
 import math
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
+from itertools import islice
 from typing import Any
 
 from ottla.common.tasks import cancel_and_wait
 
-from ..connector import Source
+from ..connector import Source, TransientSource
 from ..model import Bad, CaughtUp, Item, Position, Record, Records, SplitPosition, Waiting
 from .calls import call, iterate
 from .encoding import Form, NoSchema, size_of, unit_key
@@ -49,6 +52,10 @@ POLL_INTERVAL_S = 1.0
 BUFFER_ITEMS, BUFFER_BYTES = 20_000, 16 << 20
 """Backpressure: readers pause while this many items, or bytes, are buffered."""
 THREADS = 8
+STARTING_MAX = 2_000
+"""At most this many units of a TransientSource are in their first ``read``. The others wait without a reader."""
+DELETED = object()
+"""The position that stands for a tombstone."""
 SINGLE = (Record, Records, Bad, Position)
 """The item types that are not lists."""
 SILENT = "the source to yield a record or CaughtUp"
@@ -90,6 +97,10 @@ class SourceTask(BaseTask):
         self._wakeup = asyncio.Event()
         self._has_capacity = asyncio.Event()
         self._readers: dict[bytes, asyncio.Task[None]] = {}
+        self._listed: dict[bytes, Any] = {}  # the last result of ``units``
+        self._starting: set[bytes] = set()  # units whose first ``read`` has not returned
+        self._ended: dict[bytes, Any] = {}  # the units of readers that have ended, until discovery removes them
+        self._has_backlog = False  # whether listed units wait for a reader
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="ottla-connect")
         self._quiet: set[bytes] = set()  # units that had nothing new when they were read last
         self.has_begun = False  # whether the source has listed its units
@@ -108,7 +119,7 @@ class SourceTask(BaseTask):
     @property
     def is_idle(self) -> bool:
         """Whether every unit has caught up, and all that was read has been committed."""
-        is_reading = self.has_begun and not self._has_stopped
+        is_reading = self.has_begun and not self._has_stopped and not self._has_backlog
         return is_reading and not self._waiting and not self._is_open and self._quiet >= self._readers.keys()
 
     async def run(self) -> None:
@@ -124,7 +135,7 @@ class SourceTask(BaseTask):
     async def _work(self) -> None:
         with self.progress.calling("the source to open"):
             await call(self._source.open)
-        self._stored = dict(await self._offset_store.positions())
+        self._stored = await self._restore(await self._offset_store.positions())
         self._positions = dict(self._stored)
         self._source.stored_positions = list(self._stored.values())
         discovery = asyncio.create_task(self._discover_units())
@@ -138,6 +149,13 @@ class SourceTask(BaseTask):
                 await self._wait(None)
         finally:
             await self._stop(discovery)
+
+    async def _restore(self, positions: Mapping[bytes, Any]) -> dict[bytes, Any]:
+        """Return the stored positions that the source does not keep itself."""
+        source = self._source
+        if not isinstance(source, TransientSource):
+            return dict(positions)
+        return dict(await call(lambda: [item for item in positions.items() if not source.adopt(item[1])]))
 
     def _sample(self) -> bool:
         """Report the task as waiting if a unit that is behind has yielded nothing for SLOW_S. Returns ``is_idle``."""
@@ -170,14 +188,53 @@ class SourceTask(BaseTask):
     async def _discover_units(self) -> None:
         while True:
             with self.progress.calling("the source to list its units"):
-                units = await call(self._source.units)
-            for unit in units:
-                key = unit_key("", unit)
-                if key not in self._readers:
-                    reader = self._readers[key] = asyncio.create_task(self._read(unit))
-                    reader.add_done_callback(lambda _: self._wakeup.set())
+                units = list(await call(self._source.units))
+                self._listed = await call(_by_key, units) if len(units) > STARTING_MAX else _by_key(units)
+                ended = self._remove_ended_readers()
+                new = {key: unit for key, unit in self._listed.items() if key not in self._readers}
+                if isinstance(self._source, TransientSource):
+                    self._has_backlog = bool(new)
+                    admitted = dict(islice(new.items(), STARTING_MAX - len(self._starting)))
+                    await self._exchange_positions(self._source, admitted, ended)
+                    self._has_backlog, new = len(admitted) < len(new), admitted
+            for key, unit in new.items():
+                self._starting.add(key)
+                self._readers[key] = asyncio.create_task(self._read(unit))
+                self._readers[key].add_done_callback(lambda _: self._wakeup.set())
             self.has_begun = True
             await asyncio.sleep(self._poll_interval_s)
+
+    def _remove_ended_readers(self) -> dict[bytes, Any]:
+        """Drop the state of the readers that have ended, except for their positions. Returns their units by key."""
+        ended, self._ended = self._ended, {}
+        for key in ended:
+            del self._readers[key]
+            self._quiet.discard(key)
+            self._caught_up_s.pop(key, None)
+            self._valid_s.pop(key, None)
+        return ended
+
+    async def _exchange_positions(
+        self, source: TransientSource, new: Mapping[bytes, Any], ended: Mapping[bytes, Any]
+    ) -> None:
+        """Leave the positions of ended readers to the source, get those of new ones, and queue its other changes."""
+        units = {**ended, **new}
+
+        def exchange() -> tuple[list[Any], list[tuple[Any, Any]]]:
+            for unit in ended.values():
+                source.release(unit)
+            return source.positions_of(units.values()), source.changed_positions()
+
+        positions, changes = await call(exchange)
+        for key, position in zip(units, positions, strict=True):
+            if position is not None and key in new:
+                self._positions[key] = self._stored[key] = position
+            elif position is not None:
+                self._positions.pop(key, None)
+                self._stored.pop(key, None)
+        for unit, position in changes:
+            self._waiting.append((unit, Position(DELETED if position is None else position)))
+            self._wakeup.set()
 
     async def _read(self, unit: Any) -> None:
         """Call ``read`` for a unit in a loop, and buffer its items."""
@@ -208,7 +265,12 @@ class SourceTask(BaseTask):
             self.rereads += has_records and self._positions.get(key) == position
             if not (has_waited and progress.is_waiting(key)):
                 self._caught_up(key, is_quiet=key in self._quiet or not has_records)
+            self._starting.discard(key)
             await asyncio.sleep(self._poll_interval_s)
+            if not (has_records or key in self._listed) and self._stored.get(key) == self._positions.get(key):
+                self._caught_up(key, is_quiet=True)
+                self._ended[key] = unit
+                return
 
     def _add(self, key: bytes, unit: Any, item: Any) -> bool:
         """Queue an item for the next transaction. Returns whether it has records."""
@@ -229,6 +291,8 @@ class SourceTask(BaseTask):
 
     def _read_as_of_s(self) -> float:
         """Return the time up to which this task has read all of its source's data."""
+        if self._has_backlog:
+            return -math.inf
         behind = self._readers.keys() - self._quiet
         return min((self._caught_up_s.get(key, -math.inf) for key in behind), default=self.progress.now_s())
 
@@ -244,6 +308,8 @@ class SourceTask(BaseTask):
         self._has_stopped = True
         await cancel_and_wait(discovery, *self._readers.values())
         self._readers.clear()
+        self._starting.clear()
+        self._ended.clear()
         self._waiting.clear()
         self._waiting_bytes = 0
 
@@ -275,6 +341,9 @@ class SourceTask(BaseTask):
                     break
                 await self._wait(until_s - loop.time())
             for key, (unit, position) in reached.items():
+                if position is DELETED:
+                    outputs.delete(unit)
+                    continue
                 outputs.store(unit, position)
                 # A source reuses the objects of unchanged parts, so only the others are stored again.
                 before = getattr(self._stored.get(key), "parts", ())
@@ -287,8 +356,9 @@ class SourceTask(BaseTask):
         for bad in self._uncommitted_dead_letters:
             self.progress.dead_letter(bad)
         for key, (unit, position) in reached.items():
-            self._stored[key] = position
-            await call(self._source.confirm, unit, position)
+            if key in self._positions and position is not DELETED:  # otherwise it is one of ``changed_positions``
+                self._stored[key] = position
+                await call(self._source.confirm, unit, position)
         if self._refused is not None:
             raise not_tolerated(self._refused)
         self.progress.complete(as_of_s)
@@ -379,6 +449,10 @@ class SourceTask(BaseTask):
         logged = Bad(Record(bad.record.topic), str(bad))  # without the value, which may be large
         logged.unit, logged.position = bad.unit, bad.position
         self._uncommitted_dead_letters.append(logged)
+
+
+def _by_key(units: list[Any]) -> dict[bytes, Any]:
+    return {unit_key("", unit): unit for unit in units}
 
 
 def _as_bad(record: Record, error: Exception) -> Bad:

@@ -65,6 +65,10 @@ class CellTypes:
     _known: dict[str, str] = field(default_factory=dict)  # the widest type of each column in any file
     _reported: set[str] = field(default_factory=set)
 
+    @property
+    def known(self) -> dict[str, str]:
+        return self._known.copy()
+
     def remember(self, types: Mapping[str, str]) -> None:
         for column, kind in types.items():
             self._known[column] = _widest(kind, self._known.get(column, kind))

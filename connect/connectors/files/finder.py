@@ -15,17 +15,20 @@ import shutil
 import tempfile
 import threading
 import zlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
-from glob import glob
+from glob import glob, has_magic
 from itertools import chain
 from pathlib import Path
+from stat import S_ISREG
 from typing import Any, BinaryIO, NamedTuple
 
+from ottla.common.clock import Clock
 from ottla.common.system import IS_LINUX
 from ottla.common.text_files import MAGIC_BYTES, binary_format, binary_refusal
 
+from .positions import FilePositions, StoredPosition
 from .text import CHUNK_BYTES, Unreadable
 
 HEAD_BYTES, TAIL_BYTES = 256, 4096
@@ -33,6 +36,8 @@ VERIFIED_BYTES = 8 << 20
 """Up to this position, the checksum of all bytes is compared after each change. Beyond it, only head and tail are."""
 FORMER_MAX = 4
 """When an inode gets new content, this many of its earlier positions are kept, so that rotated copies can resume."""
+REWRITTEN_MAX = 16
+"""This many earlier files of a name are compared with one that may be in mid-rewrite."""
 FS_IOC_GETVERSION = 0x80087601
 COMPRESSIONS: dict[str, Callable[[BinaryIO], Any]] = {"gzip": gzip.open, "bzip2": bz2.open, "xz": lzma.open}
 COMPRESSED = re.compile(r"\.(?:gz|bz2|xz)$")
@@ -41,8 +46,8 @@ ROTATED = re.compile(rf"(.+?)(?:{NUMBER})?(?:\.old)?(?:{COMPRESSED.pattern})?", 
 NUMBERED = re.compile(rf"(.+?){NUMBER}(\.[A-Za-z]\w*)", re.DOTALL)
 
 
-StoredPosition = dict[str, Any]
-"""A position: a FileOffset, the inode (``file``), the name before rotation (``path``), and the state of the format."""
+Version = tuple[int, int, int]
+"""A file's size, and the times of its last modification and change."""
 
 
 class FileOffset(NamedTuple):
@@ -95,6 +100,24 @@ def size_of(file: BinaryIO) -> int:
 def identity_of(stat: os.stat_result) -> str:
     """Return a file's source partition (its *unit*): its device and inode, which a rename does not change."""
     return f"{stat.st_dev}-{stat.st_ino}"
+
+
+def version_of(stat: os.stat_result) -> Version:
+    """Return what changes when a file is written or renamed."""
+    return stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns
+
+
+def directory_identity(directory: str) -> str | None:
+    """Return a directory's device and inode, which change if its mount is lost. None if it cannot be listed."""
+    with suppress(OSError), os.scandir(directory):
+        return identity_of(os.stat(directory))
+    return None
+
+
+def _root_of(pattern: str) -> str:
+    """Return the directory above a pattern's first wildcard, with a final slash."""
+    directory = os.path.dirname(pattern)
+    return _root_of(directory) if has_magic(directory) else os.path.join(os.path.abspath(directory), "")
 
 
 def inode_generation(path: str, unit: str) -> str | None:
@@ -154,12 +177,12 @@ def _has(path: str, file_offset: FileOffset, verified_bytes: int = VERIFIED_BYTE
     return False
 
 
-def _listed(directory: str) -> dict[str, os.stat_result]:
+def _listed(directory: str, skipped: Container[str] = ()) -> dict[str, os.stat_result]:
     found = {}
     with suppress(OSError), os.scandir(directory) as entries:
         for entry in entries:
             with suppress(OSError):
-                if entry.is_file():
+                if entry.path not in skipped and entry.is_file():
                     found[entry.path] = entry.stat()
     return found
 
@@ -208,69 +231,93 @@ class DuplicateFile(Exception):
 class FileFinder:
     """Lists the files of a source, and tracks the read position of each. Its methods run in several threads."""
 
-    def __init__(self, patterns: Iterable[str]) -> None:
-        self._patterns = list(patterns)
+    def __init__(self, patterns: Iterable[str], clock: Clock) -> None:
+        self._roots = {pattern: _root_of(pattern) for pattern in patterns}
+        self._clock = clock
         self._paths: dict[str, str] = {}
+        self._units: dict[str, str] = {}  # the inverse of ``_paths``
         self._matched: set[str] = set()
-        self._positions: dict[str, StoredPosition] = {}
-        self._old: list[StoredPosition] = []  # those of version 0.1, which do not name their file
+        self._matched_s = dict.fromkeys(self._roots.values(), float("-inf"))  # when a file below each last matched
+        self._has_scanned = False
+        self.positions = FilePositions(clock)
+        self.unnamed: list[StoredPosition] = []  # the positions of version 0.1, which do not name their file
         self._reading: set[str] = set()  # the units whose last position the task may not have yet
         self._compared: dict[str, object] = {}  # unrelated files: their size and time, and what they were compared with
         self._generations: dict[str, str] = {}  # the original names of rotations such as app.1.log
         self._checked: dict[str, int] = {}  # by name, the time of the position that ``lost`` has checked
         self._lock = threading.Lock()
 
-    def restore(self, positions: Iterable[Any]) -> None:
-        for position in positions:
-            if isinstance(position, dict) and "file" in position:
-                self._positions[position["file"]] = position
-            elif isinstance(position, dict) and "head" in position:
-                self._old.append(position)
-
-    def note(self, unit: str, position: StoredPosition | None, *, is_reading: bool) -> None:
+    def note(self, unit: str, position: StoredPosition | None = None, *, is_reading: bool) -> None:
         with self._lock:
-            if position is not None and "file" in position:
-                self._positions[unit] = position
+            if position is not None:
+                self.positions.put(position)
             (self._reading.add if is_reading else self._reading.discard)(unit)
 
-    def _known(self) -> list[StoredPosition]:
-        with self._lock:
-            return [each for last in self._positions.values() for each in (last, *last.get("former", ()))]
-
-    def scan(self) -> list[str]:
+    def scan(self) -> dict[str, Version]:
         """Return the ``identity_of`` each file that matches the patterns, or is a rotation of a file that was read."""
-        matched = {}
-        for pattern in self._patterns:
+        matched, now_s = {}, self._clock.monotonic()
+        for pattern, root in self._roots.items():
             for name in sorted(glob(pattern, recursive=True)):
                 with suppress(OSError):
-                    if os.path.isfile(name):
-                        matched[identity_of(os.stat(name))] = os.path.abspath(name)
-        self._matched = set(matched.values())
-        self._paths = {**dict(self._rotations()), **matched}
-        return list(self._paths)
+                    if S_ISREG((stat := os.stat(name)).st_mode):
+                        matched[identity_of(stat)] = os.path.abspath(name), version_of(stat)
+                        self._matched_s[root] = now_s
+        self._matched = {path for path, _ in matched.values()}
+        found = {identity_of(stat): (path, version_of(stat)) for path, stat in self._rotations()} | matched
+        self._paths = {unit: path for unit, (path, _) in found.items()}
+        self._units = {path: unit for unit, path in self._paths.items()}
+        self.positions.mark_present(self._paths.keys(), now_s)
+        for path in self._checked.copy().keys() - self._units.keys():
+            del self._checked[path]
+        self._has_scanned = True
+        return {unit: version for unit, (_, version) in found.items()}
 
-    def _rotations(self) -> Iterator[tuple[str, str]]:
-        by_name: dict[str, list[StoredPosition]] = {}
-        for position in self._known():
-            by_name.setdefault(position["path"], []).append(position)
+    def expire(self) -> list[str]:
+        """Delete the positions of files that have been absent for long, unless their mount seems to be lost."""
+        identity = cache(directory_identity)
+
+        def may_return(position: StoredPosition, absent_s: float) -> bool:
+            path = position["path"]
+            root = max(filter(path.startswith, self._matched_s), key=len, default=None)
+            if root is None or self._matched_s[root] > absent_s:
+                return False
+            directory = identity(os.path.dirname(path))
+            # A file that exists has returned since the last scan, perhaps with its mount.
+            return directory is None or directory != position.get("directory") or os.path.exists(path)
+
+        return self.positions.expire(may_return)
+
+    def _directories(self) -> Iterable[str]:
+        """Return the directories in which files were read. After the first scan, vanished ones cost nothing."""
+        if not self._has_scanned:
+            return self.positions.directories()
+        found = set(map(os.path.dirname, self._units.keys() - self._matched))
+        for pattern in self._roots:
+            parent = pattern if os.path.basename(pattern) == "**" else os.path.dirname(pattern)
+            found.update(map(os.path.abspath, glob(os.path.join(os.curdir, parent, ""), recursive=True)))
+        return filter(self.positions.has_directory, found)
+
+    def _rotations(self) -> Iterator[tuple[str, os.stat_result]]:
+        by_name = cache(self.positions.of_path)
         series: dict[str, str] = {}  # by name pattern, such as app.1.log: the log whose content such a file has had
         generations = {}
-        displaced = cache(lambda name: [position for position in by_name[name] if not _is_in_place(position)])
-        for directory in {os.path.dirname(name) for name in by_name}:
-            for path, stat in sorted(_listed(directory).items(), key=lambda item: item[1].st_mtime_ns):
-                if path in self._matched:
-                    continue
+        unmatched: set[str] = set()
+        displaced = cache(lambda name: [position for position in by_name(name) if not _is_in_place(position)])
+        for directory in self._directories():
+            for path, stat in sorted(_listed(directory, self._matched).items(), key=lambda item: item[1].st_mtime_ns):
+                unmatched.add(path)
                 form = os.path.join(directory, re.sub(r"\d+", "0", COMPRESSED.sub("", os.path.basename(path))))
-                origins = _origins(path) & by_name.keys()
-                related = [position for name in origins for position in by_name[name]]
+                origins = set(filter(by_name, _origins(path)))
+                related = [position for name in origins for position in by_name(name)]
                 if self._is_rotation(path, stat, related, list(chain.from_iterable(map(displaced, origins)))):
                     if len(origins) == 1 and unrotated(path) not in origins:
                         series[form] = generations[path] = origins.pop()
-                    yield identity_of(stat), path
+                    yield path, stat
                 elif series.get(form) in origins:  # a later one, written and rotated while the source was stopped
                     generations[path] = series[form]
-                    yield identity_of(stat), path
+                    yield path, stat
         self._generations = generations
+        self._compared = {path: version for path, version in self._compared.items() if path in unmatched}
 
     def _is_rotation(
         self, path: str, stat: os.stat_result, related: list[StoredPosition], displaced: list[StoredPosition]
@@ -281,7 +328,7 @@ class FileFinder:
         may be a rotation. ``displaced`` are those among them whose content is no longer under its original name.
         """
         unit = identity_of(stat)
-        own = [self._positions[unit]] if unit in self._positions else []
+        own = [last] if (last := self.positions.of_unit(unit)) else []
         if own and self._paths.get(unit) == path:
             return True
         version = stat.st_size, stat.st_mtime_ns, [(position["file"], position["modified"]) for position in displaced]
@@ -303,7 +350,7 @@ class FileFinder:
         if displaced["byte"]:
             return not _is_export(displaced) or _has_copy(displaced)
         # An empty file does not show a truncation. Its copies are older than the content that it got afterwards.
-        current = self._positions[displaced["file"]]
+        current = self.positions.of_unit(displaced["file"]) or displaced
         return not current["byte"] or stat.st_mtime_ns <= current["modified"]
 
     def path(self, unit: str) -> Path | None:
@@ -328,13 +375,15 @@ class FileFinder:
         origins = _origins(path)
         self._check_duplicate(path, file, origins)
         candidates = self._predecessors(path, origins)  # only now, since the original may just have been truncated
+        originals = {other for name in origins if (other := self._units.get(name))}
+        others = originals.union(position["file"] for position in candidates) - {unit}
         with self._lock:
-            reading = {other: self._positions.get(other, {}) for other in self._reading - {unit}}
-        if any(self._paths.get(other) in origins and not position.get("byte") for other, position in reading.items()):
+            reading = {other: self.positions.of_unit(other) or {} for other in others & self._reading}
+        if any(not reading[other].get("byte") for other in originals & reading.keys()):
             raise PendingFile
         for position in candidates:
             if FileOffset.of(position).fits(file, position["byte"]) and not self._is_elsewhere(position, path):
-                if reading.get(position["file"]) is position:
+                if reading.get(position["file"]) == position:
                     raise PendingFile
                 return position
         return self._unnamed_position(file) if is_packed else None
@@ -342,25 +391,29 @@ class FileFinder:
     def _check_duplicate(self, path: str, file: BinaryIO, origins: set[str]) -> None:
         """Raise DuplicateFile if a log in ``origins``, or its uncompressed rotation, begins with all of ``file``."""
         whole = FileOffset.at(file, size_of(file))
-        names = {self._paths.get(position["file"], path) for position in self._known() if position["path"] in origins}
+        names = {self._paths.get(position["file"], path) for position in self._named(origins)}
         for other in sorted((origins & self._matched) | (names - {path})):
             if (other in origins or not COMPRESSED.search(other)) and _has(other, whole):
                 raise DuplicateFile(other)
 
     def _predecessors(self, path: str, origins: set[str]) -> list[StoredPosition]:
         """Return the positions in earlier files from which reading ``path`` might resume, highest offset first."""
-        positions = [position for position in self._known() if position["path"] in origins and position["byte"]]
+        positions = [position for position in self._named(origins) if position["byte"]]
         if last := self._last_position(path):
             positions.append(last)
         return sorted(positions, key=lambda position: -position["byte"])
 
+    def _named(self, paths: Iterable[str]) -> Iterator[StoredPosition]:
+        return chain.from_iterable(map(self.positions.of_path, paths))
+
     def _last_position(self, path: str) -> StoredPosition | None:
-        positions = (position for position in self._known() if position["path"] == path and position["byte"])
-        return max(positions, key=lambda position: position["time"], default=None)
+        return next(iter(self.positions.latest(path, 1)), None)
 
     def _unnamed_position(self, file: BinaryIO) -> StoredPosition | None:
         """Return the furthest position stored by release 0.1 that matches this file's content, or None."""
-        usable = (position for position in self._old if "columns" not in position or position["byte"] == size_of(file))
+        usable = (
+            position for position in self.unnamed if "columns" not in position or position["byte"] == size_of(file)
+        )
         fitting = (position for position in usable if FileOffset.of(position).fits(file))
         return max(fitting, key=lambda position: position["byte"], default=None)
 
@@ -389,4 +442,4 @@ class FileFinder:
     def is_rewritten(self, path: str, file: BinaryIO) -> bool:
         """Return whether a file seems to be in mid-rewrite: it begins as before, but ends before the read position."""
         size, head = size_of(file), FileOffset.at(file, HEAD_BYTES).head
-        return any(each["path"] == path and each["byte"] > size and each["head"] == head for each in self._known())
+        return any(each["byte"] > size and each["head"] == head for each in self.positions.latest(path, REWRITTEN_MAX))

@@ -5,13 +5,15 @@ import logging
 import os
 import re
 import time
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Iterable, Iterator
 from functools import cache
 from typing import Any, BinaryIO, Literal
 
 from ottla.client import ConfigError
+from ottla.common.clock import Clock, SystemClock
 
-from ...connector import Source
+from ...connector import TransientSource
 from ...model import Position, Records, Waiting, up_to
 from . import text
 from .cell_types import CellTypes
@@ -21,15 +23,18 @@ from .finder import (
     FileFinder,
     FileOffset,
     PendingFile,
-    StoredPosition,
+    Version,
     content_of,
+    directory_identity,
     identity_of,
     inode_generation,
     size_of,
     unrotated,
+    version_of,
 )
 from .formats import FileParser, NoColumn, ParsedRecords
 from .layout import Dialect
+from .positions import StoredPosition
 from .text import Unreadable, encoding_of, has_writer
 
 log = logging.getLogger("ottla.connect")
@@ -41,9 +46,11 @@ TIMESTAMP_S = 2.0
 """The coarsest resolution of modification times. For this long after a change, another may leave the time as it is."""
 REFUSED_S = 30.0
 """A file is reported in the task's status once it is unreadable for this long. Before, it may just be incomplete."""
+TYPES_UNIT = "types"
+"""A dummy unit, whose position keeps the column types of expired positions. Its empty digest matches no file."""
 
 
-class FileSource(Source):
+class FileSource(TransientSource):
     """Reads the lines of files, and follows appends and new files.
 
     A file is identified by its content, so it may be rotated or replaced. Each CSV or TSV row becomes a JSON object.
@@ -85,14 +92,19 @@ class FileSource(Source):
     last_line_s: float | None = None
     """How long a file must be unchanged until a line without an end is read. By default 5, or 300 if it has grown."""
 
+    _clock: Clock = SystemClock()
+
     def open(self) -> None:  # type: ignore[override]
         self._check_settings()
-        self._finder = FileFinder(self.files)
+        self._finder = FileFinder(self.files, self._clock)
         self._cell_types = CellTypes(frozenset(self.null_values), frozenset(self.text_columns), self._warn)
-        self._infers_types = False
+        self._infers_types = not self.uses_schema if self.infer_types is None else self.infer_types
+        self._is_new = True  # no position was stored before this start
+        self._stored_types: StoredPosition | None = None
+        self._displaced: deque[StoredPosition] = deque()  # not stored yet; see ``_keep_displaced``
         self._count: int | None = None  # of the units
         self._warned: dict[str, str] = {}
-        self._finished: dict[str, tuple[int, ...]] = {}  # the files that are fully read until they change
+        self._finished: dict[str, Version] = {}  # the files that are fully read until they change
         self._notes: list[str] | None = None  # only for a sample
         self._refused = 0
         self._unread: dict[str, tuple[float, str]] = {}  # the refused files: since when, and why
@@ -119,28 +131,50 @@ class FileSource(Source):
         except re.error as error:
             raise ConfigError(f"record_start is not a regular expression: {error}.") from None
 
-    def _restore(self) -> None:
-        """Load the stored positions, and decide whether types are inferred.
+    def adopt(self, position: Any) -> bool:
+        """Load a stored position.
 
         By default, a connector that has begun without inference keeps it off, so that its records do not change type.
         """
-        self._finder.restore(self.stored_positions)
-        positions = [
-            position for position in self.stored_positions if isinstance(position, dict) and "head" in position
-        ]
-        by_default = not self.uses_schema and all(position.get("infers_types") for position in positions)
-        self._infers_types = by_default if self.infer_types is None else self.infer_types
-        for position in positions:
-            self._cell_types.remember(position.get("types", {}))
+        self._is_new = False
+        if not isinstance(position, dict) or "head" not in position:
+            return False
+        if self.infer_types is None and not position.get("infers_types"):
+            self._infers_types = False
+        self._cell_types.remember(position.get("types", {}))
+        if "file" in position:
+            self._finder.positions.restore(position)
+        else:
+            self._finder.unnamed.append(position)
+        return "file" in position
 
     def units(self) -> list[str]:  # type: ignore[override]
-        if self._count is None:
-            self._restore()
+        """Return the files that have changed since they were read to their end, and the unreadable ones."""
         found = self._finder.scan()
         if not found and self._count is None:
             log.warning("No file matches %s yet.", ", ".join(self.files))
         self._count = len(found)
-        return found
+        # An entry that a reader adds meanwhile may be lost, which costs one more read.
+        self._finished = {unit: version for unit, version in self._finished.copy().items() if unit in found}
+        return [unit for unit, version in found.items() if self._finished.get(unit) != version or unit in self._unread]
+
+    def positions_of(self, units: Iterable[Any]) -> list[Any]:
+        return [self._finder.positions.of_unit(unit) for unit in units]
+
+    def release(self, unit: Any) -> None:
+        self._finder.note(unit, is_reading=False)
+        self._warned.pop(unit, None)
+        self._unread.pop(unit, None)
+
+    def changed_positions(self) -> list[tuple[Any, Any]]:
+        displaced = [self._displaced.popleft() for _ in range(len(self._displaced))]
+        changes: list[tuple[Any, Any]] = [(position["file"], position) for position in displaced]
+        expired = self._finder.expire()
+        types = {"byte": 0, "head": "", "infers_types": self._infers_types, "types": self._cell_types.known}
+        if expired and types != self._stored_types:
+            self._stored_types = types
+            changes.append((TYPES_UNIT, types))
+        return changes + [(unit, None) for unit in expired]
 
     def sample(self, unit: str) -> Iterator[Any]:  # type: ignore[override]
         if self._notes is None:
@@ -154,7 +188,7 @@ class FileSource(Source):
 
     def _read_file(self, unit: str, position: Any) -> Iterator[Any]:
         path = self._finder.path(unit)
-        self._finder.note(unit, position, is_reading=path is not None)
+        self._finder.note(unit, is_reading=path is not None)
         unread = self._unread.pop(unit, None)
         if path is None:
             return
@@ -163,13 +197,14 @@ class FileSource(Source):
             with path.open("rb", buffering=0) as file:
                 stat = os.fstat(file.fileno())
                 if time.time() - stat.st_ctime > TIMESTAMP_S:
-                    version = stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns
+                    version = version_of(stat)
                 if identity_of(stat) != unit or (version and self._finished.get(unit) == version):
                     self._unread |= {unit: unread} if unread else {}
                     return
                 with content_of(file) as content:
                     for item in self._read(unit, str(path), stat, content, position, is_packed=content is not file):
                         if isinstance(item, Position):
+                            self._keep_displaced(position, item.value)
                             has_moved, position = True, item.value
                             self._finder.note(unit, position, is_reading=True)
                         yield item
@@ -192,12 +227,12 @@ class FileSource(Source):
             if version and not isinstance(error, OSError) and self._age_s(stat) > self._wait_s(has_grown=True):
                 self._finished[unit] = version
         finally:
-            self._finder.note(unit, None, is_reading=has_moved)
+            self._finder.note(unit, is_reading=has_moved)
 
     def _refuse(self, unit: str, message: str, error: Exception, *, is_new: bool) -> None:
         """Warn about an unreadable file. Raises ConfigError if the settings seem wrong, or tolerate no errors."""
         self._refused += 1
-        is_setting = isinstance(error, NoColumn) and is_new and self._count == 1 and not self.stored_positions
+        is_setting = isinstance(error, NoColumn) and is_new and self._count == 1 and self._is_new
         if is_setting or self.errors_tolerance == "none" or (self._notes is not None and self._refused == self._count):
             raise ConfigError(" ".join([*(self._notes or ()), message])) from error
         self._warn(unit, message)
@@ -222,6 +257,7 @@ class FileSource(Source):
             "size": size_of(file),
             "modified": stat.st_mtime_ns,
             "file": unit,
+            "directory": directory_identity(os.path.dirname(path)),
             "infers_types": self._infers_types,
         }
 
@@ -258,7 +294,20 @@ class FileSource(Source):
         former = []
         if own is not None and "file" in own:
             former = [{name: value for name, value in own.items() if name != "former"}, *own.get("former", ())]
-        return {**new, **start, "file": unit, "inode_generation": generation, "former": former[:FORMER_MAX]}
+        place = {"file": unit, "directory": new["directory"], "inode_generation": generation}
+        return {**new, **start, **place, "former": former[:FORMER_MAX]}
+
+    def _keep_displaced(self, before: StoredPosition | None, after: StoredPosition) -> None:
+        """Give a unit of its own to a former position that an inode drops, if it is its last one with that name.
+
+        A file that was moved to another file system may return, however often its inode was reused meanwhile.
+        """
+        names = {each["path"] for each in (after, *after.get("former", ()))}
+        for each in (before or {}).get("former", ()):
+            if each["byte"] and each["path"] not in names:
+                position = {**each, "file": f"{each['file']}-{each['time']}"}
+                self._finder.positions.put(position)
+                self._displaced.append(position)
 
     def _read(
         self, unit: str, path: str, stat: os.stat_result, file: BinaryIO, own: StoredPosition | None, *, is_packed: bool
