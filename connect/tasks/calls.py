@@ -51,9 +51,12 @@ async def call(method: Callable[..., Any], *arguments: Any) -> Any:
 
 
 async def iterate(
-    method: Callable[..., Any], threads: ThreadPoolExecutor, *arguments: Any
+    method: Callable[..., Any], threads: ThreadPoolExecutor, *arguments: Any, slots: asyncio.Semaphore | None = None
 ) -> AsyncGenerator[Any, None]:
-    """Yield the items of ``method(*arguments)``. A plain generator runs in ``threads``, an async one in the loop."""
+    """Yield the items of ``method(*arguments)``. A plain generator runs in ``threads``, an async one in the loop.
+
+    A call in ``threads`` takes one of ``slots``. Each is polled for items, which thousands of queued ones must not be.
+    """
     items = method(*arguments)
     if inspect.iscoroutine(items):
         items = await items
@@ -70,9 +73,11 @@ async def iterate(
     plain: Iterator[Any] = iter(items)
     ready: deque[Any] = deque()
     stop = threading.Event()
-    has_more = True
+    has_more, free = True, slots or asyncio.Semaphore()
     while has_more:
+        await free.acquire()
         working = loop.run_in_executor(threads, _advance, plain, ready, stop)
+        working.add_done_callback(lambda _: free.release())
         try:
             while ready or not working.done():
                 if not ready:

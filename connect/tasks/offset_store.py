@@ -49,14 +49,15 @@ from ottla.common.connect_topics import OFFSETS_TOPIC
 from ottla.common.dead_letters import connector_topic
 
 from ..model import Bad, Headers, Record, Records
-from .encoding import encoded, headers_error, position_of, position_value, unit_key
+from .encoding import encoded, headers_error, position_value, unit_key
+from .loaded_positions import LoadedPositions
 from .offsets_topic import (
     MOVED,
     Copies,
     move_positions,
-    newest,
     read_copies,
     read_positions as read_positions,
+    scan_copies,
     topic_to_write,
 )
 from .other_groups import ANEW, LEFT, check_first_start, group_with_positions, has_left, moved_away
@@ -222,26 +223,6 @@ def _size(value: bytes | None, key: bytes | None, headers: Headers) -> int:
     return len(value or b"") + len(key or b"") + sum(header_size(*each) for each in header_list(headers))
 
 
-class _EncodedPositions(Mapping[bytes, Any]):
-    """Positions that are decoded one at a time, since all together would take several times as much memory."""
-
-    def __init__(self, copies: Copies) -> None:
-        self._values = {
-            unit_key("", msgspec.json.decode(key)[1]): value
-            for key, value in newest(copies).items()
-            if position_of(value) is not None
-        }
-
-    def __getitem__(self, key: bytes) -> Any:
-        return position_of(self._values[key])
-
-    def __iter__(self) -> Iterator[bytes]:
-        return iter(self._values)
-
-    def __len__(self) -> int:
-        return len(self._values)
-
-
 class ClusterOffsetStore:
     """A connector's offset store in a topic of the cluster. Reuse the instance when the connector restarts.
 
@@ -264,29 +245,27 @@ class ClusterOffsetStore:
         self.outputs: Collection[str] = ("*",)  # patterns of the topics to which it may write
 
     async def positions(self) -> Mapping[bytes, Any]:
-        client, name = self._client, self._name
+        client, name, loaded = self._client, self._name, LoadedPositions()
         async with client.transaction(self.transactional_id) as transaction:  # aborts and fences an earlier task
             self.offsets = await prepare_offsets(client, name, self.group_offsets)
-            is_own = self.offsets != self.group_offsets
-            copies = await move_positions(client, name, transaction) if is_own else None
+            if is_own := self.offsets != self.group_offsets:
+                await scan_copies(client, name, self.offsets, loaded.add)
+                if not loaded.is_moved:
+                    loaded = LoadedPositions()
+                    loaded.add(await move_positions(client, name, transaction))
         if self.limits:  # a record that is too large for its topic is kept whole as a dead letter
             dead_letters = connector_topic(self._name)
             if (limit := await raise_dead_letter_limit(self._client, dead_letters)) is not None:
                 self.limits[dead_letters] = limit
-        copies = await read_copies(client, name, self.offsets) if copies is None else copies
-        if has_left(name, copies):
+        if not is_own:
+            await scan_copies(client, name, self.offsets, loaded.add)
+        if has_left(name, loaded.copies_of(unit_key(name, LEFT))):
             raise await moved_away(client, name, self.group, self.group_offsets)
-        if not copies:  # not even a tombstone, which a reset leaves
+        if not loaded.has_records:  # not even a tombstone, which a reset leaves
             await check_first_start(client, name, self.group, self.group_offsets, self.outputs)
         self._partition_count = len((await client.cluster.topic(self.offsets)).partitions)
-        return await asyncio.to_thread(self._load, copies)
-
-    def _load(self, copies: Copies) -> Mapping[bytes, Any]:
-        count = self._partition_count
-        self._misplaced = {
-            key: tuple(found) for key, found in copies.items() if found.keys() != {partition_for_key(key, count)}
-        }
-        return _EncodedPositions(copies)
+        self._misplaced = await asyncio.to_thread(loaded.resolve, self._partition_count)
+        return loaded
 
     def partitions_of(self, key: bytes) -> Collection[int | None]:
         """Return the partitions of the offsets topic for a key. They stay the same if the topic grows meanwhile."""

@@ -14,6 +14,7 @@ Invariants:
 """
 
 import asyncio
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -128,6 +129,20 @@ async def read_copies(client: Client, name: str, topic: str, *, waits: bool = Tr
 
     For the connector's own offsets topic, the result also has the key MOVED, which ``move_positions`` writes last.
     """
+    copies: Copies = {}
+
+    def add(some: Copies) -> None:
+        for key, found in some.items():
+            copies.setdefault(key, {}).update(found)
+
+    await scan_copies(client, name, topic, add, waits=waits)
+    return copies
+
+
+async def scan_copies(
+    client: Client, name: str, topic: str, add: Callable[[Copies], None], *, waits: bool = True
+) -> None:
+    """Pass what ``read_copies`` returns to ``add`` in pieces. Later entries replace earlier ones."""
     async with client.consumer(topic, isolation="read_uncommitted") as consumer:
         ends = await consumer.end_offsets()
     starts = b"[" + msgspec.json.encode(name) + b",", *([MOVED] if topic == own_offsets_topic(name) else [])
@@ -142,5 +157,7 @@ async def read_copies(client: Client, name: str, topic: str, *, waits: bool = Tr
             if record.key is not None and record.key.startswith(starts):
                 copies.setdefault(record.key, {})[record.partition] = record.timestamp_ms, record.value
             if (count := count + 1) % RECORDS_PER_STEP == 0:
+                add(copies)
+                copies = {}
                 await asyncio.sleep(0)
-    return copies
+    add(copies)

@@ -52,7 +52,7 @@ POLL_INTERVAL_S = 1.0
 BUFFER_ITEMS, BUFFER_BYTES = 20_000, 16 << 20
 """Backpressure: readers pause while this many items, or bytes, are buffered."""
 THREADS = 8
-STARTING_MAX = 2_000
+STARTING_MAX = 1_000
 """At most this many units of a TransientSource are in their first ``read``. The others wait without a reader."""
 DELETED = object()
 """The position that stands for a tombstone."""
@@ -102,6 +102,7 @@ class SourceTask(BaseTask):
         self._ended: dict[bytes, Any] = {}  # the units of readers that have ended, until discovery removes them
         self._has_backlog = False  # whether listed units wait for a reader
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="ottla-connect")
+        self._slots = asyncio.Semaphore(4 * THREADS)
         self._quiet: set[bytes] = set()  # units that had nothing new when they were read last
         self.has_begun = False  # whether the source has listed its units
         self._is_open = self._has_stopped = False
@@ -244,7 +245,7 @@ class SourceTask(BaseTask):
             has_records = has_waited = False
             position = self._positions.get(key)
             self._requested_s[key] = progress.now_s()
-            async with aclosing(iterate(self._source.read, self._threads, unit, position)) as items:
+            async with aclosing(iterate(self._source.read, self._threads, unit, position, slots=self._slots)) as items:
                 async for item in items:
                     if isinstance(item, CaughtUp):
                         self._valid_s[key] = math.inf if item.valid_s is None else item.valid_s
@@ -267,10 +268,15 @@ class SourceTask(BaseTask):
                 self._caught_up(key, is_quiet=key in self._quiet or not has_records)
             self._starting.discard(key)
             await asyncio.sleep(self._poll_interval_s)
-            if not (has_records or key in self._listed) and self._stored.get(key) == self._positions.get(key):
+            if self._is_finished(key, has_records):
                 self._caught_up(key, is_quiet=True)
                 self._ended[key] = unit
                 return
+
+    def _is_finished(self, key: bytes, has_records: bool) -> bool:
+        """Return whether a reader can end. A TransientSource lists each unit that has more to read."""
+        may_have_more = key in self._listed or (has_records and not isinstance(self._source, TransientSource))
+        return not may_have_more and self._stored.get(key) == self._positions.get(key)
 
     def _add(self, key: bytes, unit: Any, item: Any) -> bool:
         """Queue an item for the next transaction. Returns whether it has records."""
@@ -291,7 +297,7 @@ class SourceTask(BaseTask):
 
     def _read_as_of_s(self) -> float:
         """Return the time up to which this task has read all of its source's data."""
-        if self._has_backlog:
+        if self._has_backlog or not self._starting <= self._caught_up_s.keys():
             return -math.inf
         behind = self._readers.keys() - self._quiet
         return min((self._caught_up_s.get(key, -math.inf) for key in behind), default=self.progress.now_s())

@@ -38,6 +38,9 @@ FORMER_MAX = 4
 """When an inode gets new content, this many of its earlier positions are kept, so that rotated copies can resume."""
 REWRITTEN_MAX = 16
 """This many earlier files of a name are compared with one that may be in mid-rewrite."""
+TIMESTAMP_S = 2.0
+"""The coarsest resolution of modification times. For this long after a change, another may leave the time as it is."""
+LARGE_DIRECTORY_BYTES = 64 << 10
 FS_IOC_GETVERSION = 0x80087601
 COMPRESSIONS: dict[str, Callable[[BinaryIO], Any]] = {"gzip": gzip.open, "bzip2": bz2.open, "xz": lzma.open}
 COMPRESSED = re.compile(r"\.(?:gz|bz2|xz)$")
@@ -228,6 +231,27 @@ class DuplicateFile(Exception):
     """The file's whole content is a prefix of another file, which is read instead."""
 
 
+class EmptiedDirectories:
+    """Remembers which large directories are empty. On ext4, a listing costs as much as when they were fullest."""
+
+    def __init__(self) -> None:
+        self._seen: dict[str, tuple[object, float, bool]] = {}  # a version, since when, and whether it was empty
+
+    def is_empty(self, directory: str, now_s: float) -> bool:
+        with suppress(OSError):
+            if (stat := os.stat(directory)).st_size >= LARGE_DIRECTORY_BYTES:
+                version = identity_of(stat), version_of(stat)
+                known, since_s, is_empty = self._seen.get(directory, (None, now_s, False))
+                if known != version:
+                    since_s, is_empty = now_s, False
+                elif not is_empty and now_s - since_s > TIMESTAMP_S:
+                    with os.scandir(directory) as entries:
+                        is_empty = next(entries, None) is None
+                self._seen[directory] = version, since_s, is_empty
+                return is_empty
+        return False
+
+
 class FileFinder:
     """Lists the files of a source, and tracks the read position of each. Its methods run in several threads."""
 
@@ -239,6 +263,7 @@ class FileFinder:
         self._matched: set[str] = set()
         self._matched_s = dict.fromkeys(self._roots.values(), float("-inf"))  # when a file below each last matched
         self._has_scanned = False
+        self._emptied = EmptiedDirectories()
         self.positions = FilePositions(clock)
         self.unnamed: list[StoredPosition] = []  # the positions of version 0.1, which do not name their file
         self._reading: set[str] = set()  # the units whose last position the task may not have yet
@@ -256,14 +281,15 @@ class FileFinder:
     def scan(self) -> dict[str, Version]:
         """Return the ``identity_of`` each file that matches the patterns, or is a rotation of a file that was read."""
         matched, now_s = {}, self._clock.monotonic()
-        for pattern, root in self._roots.items():
+        roots = {pattern: root for pattern, root in self._roots.items() if not self._emptied.is_empty(root, now_s)}
+        for pattern, root in roots.items():
             for name in sorted(glob(pattern, recursive=True)):
                 with suppress(OSError):
                     if S_ISREG((stat := os.stat(name)).st_mode):
                         matched[identity_of(stat)] = os.path.abspath(name), version_of(stat)
                         self._matched_s[root] = now_s
         self._matched = {path for path, _ in matched.values()}
-        found = {identity_of(stat): (path, version_of(stat)) for path, stat in self._rotations()} | matched
+        found = {identity_of(stat): (path, version_of(stat)) for path, stat in self._rotations(roots)} | matched
         self._paths = {unit: path for unit, (path, _) in found.items()}
         self._units = {path: unit for unit, path in self._paths.items()}
         self.positions.mark_present(self._paths.keys(), now_s)
@@ -287,23 +313,23 @@ class FileFinder:
 
         return self.positions.expire(may_return)
 
-    def _directories(self) -> Iterable[str]:
+    def _directories(self, patterns: Iterable[str]) -> Iterable[str]:
         """Return the directories in which files were read. After the first scan, vanished ones cost nothing."""
         if not self._has_scanned:
             return self.positions.directories()
         found = set(map(os.path.dirname, self._units.keys() - self._matched))
-        for pattern in self._roots:
+        for pattern in patterns:
             parent = pattern if os.path.basename(pattern) == "**" else os.path.dirname(pattern)
             found.update(map(os.path.abspath, glob(os.path.join(os.curdir, parent, ""), recursive=True)))
         return filter(self.positions.has_directory, found)
 
-    def _rotations(self) -> Iterator[tuple[str, os.stat_result]]:
+    def _rotations(self, patterns: Iterable[str]) -> Iterator[tuple[str, os.stat_result]]:
         by_name = cache(self.positions.of_path)
         series: dict[str, str] = {}  # by name pattern, such as app.1.log: the log whose content such a file has had
         generations = {}
         unmatched: set[str] = set()
         displaced = cache(lambda name: [position for position in by_name(name) if not _is_in_place(position)])
-        for directory in self._directories():
+        for directory in self._directories(patterns):
             for path, stat in sorted(_listed(directory, self._matched).items(), key=lambda item: item[1].st_mtime_ns):
                 unmatched.add(path)
                 form = os.path.join(directory, re.sub(r"\d+", "0", COMPRESSED.sub("", os.path.basename(path))))

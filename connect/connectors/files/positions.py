@@ -34,6 +34,7 @@ PRAGMA journal_mode = OFF;
 CREATE TABLE positions (unit, number, directory, name, time, value, absent_s, due_s, PRIMARY KEY (unit, number));
 CREATE INDEX by_name ON positions (directory, name, time);
 CREATE INDEX by_due ON positions (due_s) WHERE due_s IS NOT NULL;
+BEGIN;
 """
 
 

@@ -19,6 +19,7 @@ from . import text
 from .cell_types import CellTypes
 from .finder import (
     FORMER_MAX,
+    TIMESTAMP_S,
     DuplicateFile,
     FileFinder,
     FileOffset,
@@ -42,8 +43,8 @@ log = logging.getLogger("ottla.connect")
 SUFFIXES = {".csv": "csv", ".tsv": "csv", ".jsonl": "json", ".ndjson": "json", ".json": "json"}
 STATE = ("separator", "columns", "is_spaced", "types", "elements")
 """The fields of a position that belong to the format."""
-TIMESTAMP_S = 2.0
-"""The coarsest resolution of modification times. For this long after a change, another may leave the time as it is."""
+BACKLOG_FILES, SCAN_SHARE = 5_000, 0.05
+"""While more files than this wait to be read, scans take at most this share of the time."""
 REFUSED_S = 30.0
 """A file is reported in the task's status once it is unreadable for this long. Before, it may just be incomplete."""
 TYPES_UNIT = "types"
@@ -99,6 +100,8 @@ class FileSource(TransientSource):
         self._finder = FileFinder(self.files, self._clock)
         self._cell_types = CellTypes(frozenset(self.null_values), frozenset(self.text_columns), self._warn)
         self._infers_types = not self.uses_schema if self.infer_types is None else self.infer_types
+        self._changed: dict[str, Version] = {}  # the files of the last scan that are not finished
+        self._scan_due_s = 0.0
         self._is_new = True  # no position was stored before this start
         self._stored_types: StoredPosition | None = None
         self._displaced: deque[StoredPosition] = deque()  # not stored yet; see ``_keep_displaced``
@@ -150,13 +153,25 @@ class FileSource(TransientSource):
 
     def units(self) -> list[str]:  # type: ignore[override]
         """Return the files that have changed since they were read to their end, and the unreadable ones."""
+        found = self._changed
+        if len(found) <= BACKLOG_FILES or self._clock.monotonic() >= self._scan_due_s:
+            found = self._scan()
+        self._changed = {
+            unit: it for unit, it in found.items() if self._finished.get(unit) != it or unit in self._unread
+        }
+        return list(self._changed)
+
+    def _scan(self) -> dict[str, Version]:
+        began_s = self._clock.monotonic()
         found = self._finder.scan()
+        self._scan_due_s = began_s + (self._clock.monotonic() - began_s) / SCAN_SHARE
         if not found and self._count is None:
             log.warning("No file matches %s yet.", ", ".join(self.files))
         self._count = len(found)
         # An entry that a reader adds meanwhile may be lost, which costs one more read.
-        self._finished = {unit: version for unit, version in self._finished.copy().items() if unit in found}
-        return [unit for unit, version in found.items() if self._finished.get(unit) != version or unit in self._unread]
+        # The new keys and values are those of this scan, so that the memory of earlier scans is freed as a whole.
+        self._finished = {unit: version for unit, version in found.items() if self._finished.get(unit) == version}
+        return found
 
     def positions_of(self, units: Iterable[Any]) -> list[Any]:
         return [self._finder.positions.of_unit(unit) for unit in units]

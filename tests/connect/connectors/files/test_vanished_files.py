@@ -10,7 +10,7 @@ import pytest
 from ottla.common.clock import SystemClock
 from ottla.common.tasks import cancel_and_wait
 from ottla.connect import Record, Source
-from ottla.connect.connectors.files import source as source_module
+from ottla.connect.connectors.files import finder, source as source_module
 from ottla.connect.connectors.files.finder import FORMER_MAX
 from ottla.connect.connectors.files.positions import KEEP_S, KEEP_S_MIN, SETTLE_S
 from ottla.connect.tasks import source_task
@@ -152,6 +152,18 @@ async def test_positions_expire_although_the_worker_is_restarted_often(inbox):
     assert inbox.stored == []
 
 
+async def test_an_emptied_directory_is_not_listed_until_it_changes(inbox, monkeypatch):
+    monkeypatch.setattr(finder, "LARGE_DIRECTORY_BYTES", 0)
+    os.utime(inbox.path, (0, 0))
+    async with inbox.running():
+        await inbox.wait(0)
+        with monkeypatch.context() as patch:
+            patch.setattr(finder, "glob", None)
+            await inbox.settle()
+        inbox.put("a")
+    assert inbox.values == ["a"]
+
+
 async def test_a_new_file_with_an_old_name_is_read(inbox):
     async with inbox.running():
         for text in "123":
@@ -191,6 +203,7 @@ async def test_the_types_of_columns_outlast_their_files(inbox, first, settings):
 
 async def test_a_source_is_not_idle_while_files_wait_for_a_reader(inbox, monkeypatch):
     monkeypatch.setattr(source_task, "STARTING_MAX", 2)
+    monkeypatch.setattr(source_module, "BACKLOG_FILES", 2)
     for name in "abcdefg":
         inbox.put(name)
     assert len(await read_source(source(inbox.path))) == 7
