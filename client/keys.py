@@ -177,6 +177,15 @@ class KeyCalls:
         self._checking: dict[TopicId, asyncio.Lock] = {}
         self._sessions: list[_Session] = []  # those without an append in flight
         self._polls = 0
+        cluster.topic_users.add(self)
+
+    def forget_deleted_topics(self) -> None:
+        for topic_id in [each for each in self._checked if not self._cluster.knows_topic_id(each)]:
+            del self._checked[topic_id]
+            self._checking.pop(topic_id, None)
+        # A restore may bring a topic back with its producers, so a sequence is dropped only with its producer id.
+        is_known = self._cluster.knows_topic_id
+        self._sessions = [each for each in self._sessions if all(is_known(key[0]) for key in each.sequences)]
 
     async def close(self) -> None:
         """Fail the calls in flight."""

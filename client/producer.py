@@ -33,7 +33,7 @@ from .produce.encoding import (
 from .produce.failures import FailureReporter
 from .produce.options import ProducerOptions, with_delivery
 from .produce.partitioner import StickyChoice, partition_for_key
-from .produce.record_placement import EncodedRecord, EncodedRecords, Placement, ProducerTopic, Staging
+from .produce.record_placement import EncodedRecord, EncodedRecords, Placement, ProducerTopic, Staging, TopicPruner
 from .produce.sender import Sender
 from .produce.transactional_id import CurrentTransaction
 from .produce.unflushed import warn_at_end, warn_of_unflushed
@@ -211,6 +211,7 @@ class Producer(SendsColumns[K, V]):
         self._appender = Appender(
             cluster.clock, self._tally, partitioner, cluster.known_topics, self._started_loop, self._place
         )
+        self._pruner = TopicPruner(cluster, self._topics, self._placement, self._appender.forget)
         self._held: dict[asyncio.Task[None], HandedOver] = {}  # records of other threads that wait for space
         self._closing = False
 
@@ -226,6 +227,8 @@ class Producer(SendsColumns[K, V]):
             raise OttlaError("the producer is closed.", code="OTTLA-CLOSED")
         if self._sender is None:
             self._cluster.check_loop()
+            if self._transaction is None:  # a transaction's producer ends with it
+                self._cluster.topic_users.add(self._pruner)
             self._sender = Sender(
                 self._cluster,
                 self._accumulator,

@@ -83,7 +83,7 @@ class TopicSelection:
                 is_meant = not is_internal and all(part in text for part in _reserved_parts(topic, topics))
                 (selected if is_meant else excluded).add(topic)
         if new := excluded.difference(selected, self._names, self._logged):
-            self._logged |= new
+            self._logged = self._logged.intersection(topics) | new
             log.info("%s leaves out internal and dead letter topics: %s.", self._sink, ", ".join(sorted(new)))
         return selected
 

@@ -3,9 +3,10 @@
 import asyncio
 import itertools
 import ssl
+import weakref
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple, Protocol, TypeVar
 
 import msgspec
 
@@ -55,6 +56,19 @@ again whose deletion this client has not noticed.
 """
 GONE_MAX = 10_000
 """The number of missing and of deleted topics that are remembered."""
+UNCHECKED_MIN = 8
+"""Other clients may delete topics. So all cached ones are refreshed whenever the cache has grown by a quarter, and by
+at least this many.
+"""
+CHECK_DELAY_S = 1.0
+"""That refresh waits this long, so that a burst of lookups causes only one."""
+
+
+class TopicUser(Protocol):
+    """A long-lived object that has state for each topic that it has used."""
+
+    def forget_deleted_topics(self) -> None:
+        """Drop the state of the topics that the client no longer caches."""
 
 
 class Leader(NamedTuple):
@@ -77,6 +91,8 @@ class TopicCache:
         self._dropped_index = 0
         self.deleted: dict[TopicId, str] = {}
         """The names of the latest topics that were deleted while they were cached."""
+        self.forgotten = 0
+        """The number of topics that have left the cache."""
         self.new_ids = 0
         """The number of topic ids that were learned. It rises when a topic was deleted and created again."""
 
@@ -91,6 +107,9 @@ class TopicCache:
 
     def find(self, name: str) -> TopicMetadata | None:
         return self._topics.get(name)
+
+    def older_than(self, metadata_index: int) -> frozenset[str]:
+        return frozenset(name for name in self._topics if self._indexes.get(name, 0) < metadata_index)
 
     def name_of(self, topic_id: TopicId) -> str | None:
         return self._names.get(topic_id)
@@ -158,6 +177,7 @@ class TopicCache:
     def _forget(self, name: str) -> None:
         gone = self._topics.pop(name, None)
         if gone is not None and gone.topic_id is not None:
+            self.forgotten += 1
             if self._names.get(gone.topic_id) == name:  # a restore may have given its id to another name
                 del self._names[gone.topic_id]
             for state in gone.partitions:
@@ -245,6 +265,9 @@ class Cluster:
         self._topics = TopicCache()
         self.leader_of = self._topics.leader
         """A faster form of ``leader``, which takes a TopicIdPartition."""
+        self.topic_users: weakref.WeakSet[TopicUser] = weakref.WeakSet()
+        self._checked_count = 0  # the fewest cached topics since all were last refreshed
+        self._checking: asyncio.Task[None] | None = None
         self._outage = Outage(self.clock)
         self._reachability = Reachability(self.clock)
         self._is_of_node = dial is not None
@@ -297,6 +320,9 @@ class Cluster:
     def topic_name(self, topic_id: TopicId) -> str:
         """Return the name of a topic for an error message, or its id if it is not cached."""
         return self._topics.name_of(topic_id) or topic_id
+
+    def knows_topic_id(self, topic_id: TopicId) -> bool:
+        return self._topics.name_of(topic_id) is not None
 
     def deleted_topic(self, topic_id: TopicId) -> str | None:
         """Return the name that a topic had, if metadata has shown that it was deleted."""
@@ -469,9 +495,31 @@ class Cluster:
         if self.latest is None or index >= self.latest.metadata_index:
             self.latest = response
             self.brokers = {broker.broker_id: broker for broker in response.brokers}
+        forgotten = self._topics.forgotten
         for topic in response.topics:
             self._topics.learn(topic, index)
         self.changes += 1
+        if forgotten != self._topics.forgotten:
+            for target in [each for each in self.unstable_commits if not self.knows_topic_id(each.topic_id)]:
+                del self.unstable_commits[target]
+            for user in list(self.topic_users):
+                user.forget_deleted_topics()
+        self._look_for_deleted_topics()
+
+    def _look_for_deleted_topics(self) -> None:
+        count = len(self._topics.by_name)
+        self._checked_count = checked = min(self._checked_count, count)
+        is_checking = self._checking is not None and not self._checking.done()
+        if self._loop is None or is_checking or count - checked < max(UNCHECKED_MIN, checked // 4):
+            return
+        self._checking = self._loop.create_task(self._check_topics(), name="check-topics")
+
+    async def _check_topics(self) -> None:
+        await asyncio.sleep(CHECK_DELAY_S)
+        self._checked_count = len(self._topics.by_name)
+        if names := self._topics.older_than(self.metadata_index):
+            with suppress(OttlaError):  # the next check includes them
+                await self._refresh(names, auto_create=False)
 
     # --- requests to any node ----------------------------------------------------------------------------------------
 
@@ -641,7 +689,7 @@ class Cluster:
     async def _disconnect(self) -> None:
         try:
             refreshing = None if self._refreshing is None else self._refreshing.task
-            await cancel_and_wait(self._moving, self._following_time, refreshing)
+            await cancel_and_wait(self._moving, self._following_time, self._checking, refreshing)
         finally:
             await self._streams.close()
 

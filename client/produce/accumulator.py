@@ -523,6 +523,14 @@ class Accumulator:
         self._queues.pop(target, None)
         return batches
 
+    def forget_topics(self, topic_ids: set[str]) -> set[str]:
+        """Drop the queues of deleted topics, except those with unresolved batches. Returns the ids of the dropped."""
+        dropped = topic_ids - {target.topic_id for target in self._unfinished}
+        for target in [each for each in self._queues if each.topic_id in dropped]:
+            # A restore may bring the topic back with its id and its producers, whose sequences must not begin again.
+            self._leave_gap(self._queues.pop(target))
+        return dropped
+
     def give_up_all(self) -> list[PendingBatch]:
         batches = list(self._unresolved.values())
         for batch in batches:

@@ -108,7 +108,10 @@ class FailureReporter:
 
     def _log(self, kind: tuple[str, type]) -> None:
         if (found := self._unlogged.pop(kind, None)) is not None and self.logs:
-            self._logged_s[kind] = self._clock.monotonic()
+            self._logged_s.pop(kind, None)  # the oldest entry comes first
+            self._logged_s[kind] = now_s = self._clock.monotonic()
+            while self._logged_s[oldest := next(iter(self._logged_s))] < now_s - LOG_INTERVAL_S:
+                del self._logged_s[oldest]
             log.error("%s for %s failed: %s", _records(found[0]), kind[0], describe(found[1]))
 
     async def log_all(self) -> None:

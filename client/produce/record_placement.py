@@ -227,13 +227,18 @@ class Placement:
     def _note(self, topic_id: TopicId, name: str, partitions: int) -> None:
         self.names[topic_id], self.counts[topic_id] = name, partitions
 
+    def forget_deleted_topics(self) -> None:
+        if deleted := {each for each in self.names if not self._cluster.knows_topic_id(TopicId(each))}:
+            for topic_id in self._accumulator.forget_topics(deleted):
+                del self.names[topic_id], self.counts[topic_id]
+
     def successor(self, target: TopicIdPartition) -> TopicIdPartition | None:
         """Return the partition that should receive the records of ``target``, whose topic may have been recreated.
 
         That is ``target`` itself, or the partition with the same number in the recreated topic. The result is None if
         the topic is unknown, or was recreated with another number of partitions, which would place keys differently.
         """
-        name = self.names[target.topic_id]
+        name = self.names.get(target.topic_id, "")  # a response may come after its batch has expired
         known = self._cluster.known_topic(name)
         if known is None or known.topic_id is None:
             return None
@@ -243,6 +248,25 @@ class Placement:
             return None
         self._note(known.topic_id, name, len(known.partitions))
         return TopicIdPartition(known.topic_id, target.partition)
+
+
+class TopicPruner:
+    """Drops a producer's state for deleted topics. That of a topic with pending records stays until a later call."""
+
+    def __init__(
+        self, cluster: Cluster, topics: dict[str, ProducerTopic], placement: Placement, forget: Callable[[str], None]
+    ) -> None:
+        self._known_topics = cluster.known_topics
+        self._topics = topics
+        self._placement = placement
+        self._forget = forget
+
+    def forget_deleted_topics(self) -> None:
+        self._placement.forget_deleted_topics()
+        for name in self._topics.keys() - self._known_topics.keys():
+            if not self._topics[name].staged and self._topics[name].opening is None:
+                del self._topics[name]
+                self._forget(name)
 
 
 # --- schema ids -------------------------------------------------------------------------------------------------------

@@ -454,6 +454,7 @@ class Sender:
         if self._successor(target) is None:
             for batch in self._accumulator.give_up_partition(target):
                 self._on_failed(batch, self._gone(target))
+            self._problems.pop(target, None)
 
     def _follow_topics(self) -> None:
         """If a topic was deleted and recreated, move its pending batches to the new topic, ahead of newer ones.

@@ -84,6 +84,9 @@ class LeaseManager:
             raise failures[0]
         return acquired
 
+    def forget_deleted_topics(self) -> None:
+        self._opened = {key: each for key, each in self._opened.items() if self._cluster.knows_topic_id(key[1])}
+
     def _lost(self, topic_id: TopicId, group: str, host: str) -> OttlaError:
         self._opened.pop((group, topic_id, host), None)
         return OttlaError("the group has just been changed.", code="OTTLA-GROUP-ID-NOT-FOUND", retriable=True)
@@ -101,6 +104,7 @@ class LeaseManager:
             member_id = f"http-{host[:45]}-{topic}"
             membership = ShareMembership(self._cluster, group, (topic,), member_id, CLIENT_ID, host)
             self._opened[group, known.topic_id, host] = membership
+            self._cluster.topic_users.add(self)
             if len(self._opened) > OPENED_MAX:
                 del self._opened[next(iter(self._opened))]
         await membership.heartbeat()

@@ -16,7 +16,7 @@ from ottla.log.batch.varints import decode_varint
 from ottla.protocol.schemas import PREFIX_SIZE, context_of, id_in, in_context, prefix_of
 
 from ..administration.schemas import SchemaIncompatible, SchemaNotFound, ask_registry
-from ..cluster.metadata import Cluster
+from ..cluster.metadata import UNCHECKED_MIN, Cluster
 from ..errors import ConfigError
 from ..serializers import ClusterCodec, Codec, NeedsCluster, UnencodableRecord, Unframed
 
@@ -65,6 +65,9 @@ class SchemaCache:
 
     def schema(self, schema_id: int) -> KnownSchema | None:
         return self._known.get(schema_id)
+
+    def knows_topic(self, topic: str) -> bool:
+        return self._cluster.known_topic(topic) is not None
 
     def why_unknown(self, schema_id: int) -> str:
         """Return why an id has no cached schema, as the end of an error message such as "is not in the registry"."""
@@ -270,10 +273,16 @@ class BoundCodec(ClusterCodec[T]):
         self._subject = subject
         self._register = register
         self._topics: dict[str, SchemaTopicCodec[T]] = {}
+        self._prune_at = UNCHECKED_MIN
 
     def for_topic(self, topic: str) -> "SchemaTopicCodec[T]":
         found = self._topics.get(topic)
         if found is None:
+            if len(self._topics) >= self._prune_at:  # any thread may call this, so the dict is replaced
+                self._topics = {
+                    name: it for name, it in self._topics.copy().items() if self._registry.knows_topic(name)
+                }
+                self._prune_at = 2 * len(self._topics) + UNCHECKED_MIN
             found = self._topics[topic] = SchemaTopicCodec(
                 self._registry, self.form, self._subject(topic), self._register
             )

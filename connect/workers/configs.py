@@ -60,7 +60,7 @@ class Configs:
         if key.startswith(CONNECTOR):
             name = key.removeprefix(CONNECTOR)
             if value is None:
-                self.connectors.pop(name, None)
+                self._forget(name)
                 return
             self.removed.pop(name, None)
             if self.connectors.get(name) != value["properties"]:
@@ -77,7 +77,10 @@ class Configs:
             if value is not None:
                 self.removed[key.removeprefix(REMOVED)] = value["properties"]
         elif key.startswith(SLOTS_KEY):
-            self.slots[key.removeprefix(SLOTS_KEY)] = [] if value is None else value["slots"]
+            if value is None:
+                self.slots.pop(key.removeprefix(SLOTS_KEY), None)
+            else:
+                self.slots[key.removeprefix(SLOTS_KEY)] = value["slots"]
         elif key.startswith(RESTART) and value is not None:
             self.restarts[key.removeprefix(RESTART)] = Restart(
                 offset, value["only-failed"] or not value["include-tasks"]
@@ -85,6 +88,12 @@ class Configs:
         elif key.startswith(RESTART_TASK) and value is not None:
             name, _, number = key.removeprefix(RESTART_TASK).rpartition("-")
             self.restarts[name, int(number)] = Restart(offset, only_failed=False)
+
+    def _forget(self, name: str) -> None:
+        self.connectors.pop(name, None)
+        self.changed.pop(name, None)
+        for subject in [each for each in self.restarts if name == (each if isinstance(each, str) else each[0])]:
+            del self.restarts[subject]
 
     def target(self, name: str) -> TargetState:
         return self.targets.get(name, TargetState.STARTED)

@@ -82,6 +82,8 @@ class Statuses:
             topic, _, name = key.removeprefix(TOPIC).partition(":connector-")
             topics = self.topics.setdefault(name, set())
             (topics.discard if value is None else topics.add)(topic)
+            if not topics:
+                del self.topics[name]
         elif key.startswith(WORKER):
             worker = key.removeprefix(WORKER)
             self.claims.pop(worker, None)
