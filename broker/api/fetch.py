@@ -552,8 +552,8 @@ class LongPoll:
             result = partition_read[0]
             sent = None if result.error else (result.high_watermark, result.last_stable_offset, result.log_start_offset)
             if result.size:
-                assert entry.replica is not None
-                entry.replica.traffic.bytes_out += result.size
+                if entry.replica is not None:  # otherwise its topic was deleted after the read
+                    entry.replica.traffic.bytes_out += result.size
                 sent_bytes += result.size
                 session.dirty[entry] = session.dirty.pop(entry, None)  # others come first next time
             elif changed_only and sent == entry.sent and not result.error and not _is_urgent(result):

@@ -207,6 +207,16 @@ class FetchSessionCache:
         if session.on_dirty is None:
             session.close()
 
+    def release_replicas(self, deleted: set[TopicId]) -> None:
+        """Drop the references to the replicas of deleted topics, which an abandoned session would keep in memory."""
+        for session in list(self._sessions):
+            for topic_id, partitions in list(zip(session.topic_ids, session.topics.values(), strict=True)):
+                for entry in list(partitions.values()) if topic_id in deleted else ():
+                    if (replica := entry.replica) is not None:
+                        replica.unwatch(entry)
+                        entry.replica = None
+                        entry.readable(replica)
+
     def _drop(self, session: FetchSession) -> None:
         self.withdraw_id(session)
         self._sessions.pop(session, None)

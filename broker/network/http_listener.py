@@ -74,6 +74,8 @@ class ProtocolDetector(asyncio.BufferedProtocol):
 RESERVED_FOR_NODES = 64
 """Connections that are accepted above ``connections.max``, so that clients cannot block the quorum's streams. Those of
 nodes that have proved the secret do not count."""
+CLOSED_MIN = 4
+"""Closed connections are forgotten once they may outnumber the open ones by this many."""
 EVICTIONS_AT_ONCE = 16
 """Number of pending connections that are evicted at once, because finding them takes a millisecond."""
 EXEMPT_PATHS = ("/internal/", "/health/")
@@ -119,7 +121,7 @@ class ConnectionLimiter:
         self._silent: dict[asyncio.BaseProtocol, asyncio.TimerHandle] = {}
         self._clients: set[asyncio.BaseProtocol] = set()  # may have some that are closed
         self._nodes: set[asyncio.BaseProtocol] = set()  # the same
-        self._known_max = connections_max
+        self._known_max = CLOSED_MIN
 
     def __call__(self) -> asyncio.BaseProtocol:
         """Return the protocol for a new connection. asyncio calls this."""
@@ -157,7 +159,7 @@ class ConnectionLimiter:
         connections = dict.fromkeys(each for each in self._server.connections if _is_open(each))
         self._clients = self._clients & connections.keys()
         self._nodes &= connections.keys()
-        self._known_max = 2 * (len(self._clients) + len(self._nodes)) + 100
+        self._known_max = 2 * (len(self._clients) + len(self._nodes)) + CLOSED_MIN
         return connections
 
     def _limit_known(self) -> None:

@@ -233,7 +233,9 @@ class ShareComponents:
         self._settings = settings
         self._voters = voters
         self._send = send
-        self._known: dict[str, tuple[dict[str, str], ShareLimits]] = {}
+        self._default_limits = share_limits({}, settings)
+        self._configs = manager.image.group_configs
+        self._limits: dict[str, ShareLimits] = {}  # a cache for the groups in ``_configs``
         self.share_coordinator = ShareCoordinator(
             manager=manager,
             create_topic=self._create_topic,
@@ -255,11 +257,16 @@ class ShareComponents:
         self.api = ShareApi(manager, self.queues)
 
     def limits(self, group: str) -> ShareLimits:
-        configs = self._manager.image.group_configs.get(group, {})
-        known = self._known.get(group)
-        if known is None or known[0] is not configs:
-            known = self._known[group] = configs, share_limits(configs, self._settings)
-        return known[1]
+        if (configs := self._manager.image.group_configs) is not self._configs:
+            self._limits = {
+                name: each for name, each in self._limits.items() if configs.get(name) is self._configs[name]
+            }
+            self._configs = configs
+        if group not in configs:
+            return self._default_limits
+        if group not in self._limits:
+            self._limits[group] = share_limits(configs[group], self._settings)
+        return self._limits[group]
 
     async def handle_broker_request(self, request: SharePeerRequest) -> SharePeerResponse:
         """Handle an inter-broker request about share groups. The sender may be this broker itself."""

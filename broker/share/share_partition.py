@@ -98,7 +98,8 @@ class SharePartitionContext(NamedTuple):
 class SharePartition:
     """One partition as one share group consumes it, on the partition's leader in one leader epoch.
 
-    ``in_flight`` is None while the state is being loaded. ``limits`` returns the group's current configs.
+    ``in_flight`` is None while the state is being loaded. ``limits`` returns the group's current configs, and
+    ``counts`` the queue's counters, which only an existing group gets.
     """
 
     def __init__(
@@ -107,7 +108,7 @@ class SharePartition:
         replica: Replica,
         limits: Callable[[], ShareLimits],
         context: SharePartitionContext,
-        counts: Counter[str] | None = None,
+        counts: Callable[[], Counter[str]],
     ) -> None:
         self.key = key
         self.replica = replica
@@ -166,7 +167,9 @@ class SharePartition:
             end = self.replica.log.end_offset_for_epoch(stored.written_epoch)
             cut = None if end is None else end.offset
         start = stored.start if cut is None else min(stored.start, cut)
-        in_flight = InFlightRecords(start, self.limits, lambda: self._context.rng.randbelow(1000) / 1000, self._counts)
+        in_flight = InFlightRecords(
+            start, self.limits, lambda: self._context.rng.randbelow(1000) / 1000, self._counts()
+        )
         in_flight.restore(stored, cut, now_s, now_ms)
         self.state_epoch, self.made_ms = stored.state_epoch, stored.made_ms
         self.in_flight, self.committed_start = in_flight, start

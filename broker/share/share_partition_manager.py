@@ -6,6 +6,8 @@ It runs the fetches and acknowledgements of share consumers, which may span seve
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
@@ -13,6 +15,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from ottla.common.clock import Clock
 from ottla.common.randomness import RandomSource
 from ottla.common.scheduling import TurnLimit
+from ottla.common.tasks import wait_at_most
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import STORED_REASONS_LEVEL
@@ -20,7 +23,13 @@ from ottla.protocol.jobs import JOBS_MAX
 from ottla.raft.metadata.feature_levels import level_to_use
 
 from ..errors import ApiError
-from ..peers.coordinator_messages import SharePartitionKey, StateOperation, StateResult, UnloadPartitionRequest
+from ..peers.coordinator_messages import (
+    ReadStateSummary,
+    SharePartitionKey,
+    StateOperation,
+    StateResult,
+    UnloadPartitionRequest,
+)
 from ..replication.replica_manager import ReplicaManager
 from ..resources.background_tasks import BackgroundTasks
 from .delivery_rate import Permits, RateSchedule, ReserveSlot
@@ -258,7 +267,7 @@ LABELS = ["topic", "group"]
 ACKNOWLEDGE_TYPES = ("ack", "retry", "reject", "give_back", "postpone")
 
 Totals = dict[tuple[str, str], Counter[str]]
-"""By topic and group, what has happened since the node started. See ``InFlightRecords.counts``."""
+"""By topic and group, what has happened on this node, while both exist. See ``InFlightRecords.counts``."""
 
 
 class QueueMetrics:
@@ -331,7 +340,8 @@ class QueueMetrics:
 
 IDLE_S = 600.0
 """A share partition that is unused for this long is unloaded. The share coordinator has its state."""
-SWEEP_S = 30.0
+SWEEP_S, SWEEP_S_MIN = 30.0, 1.0
+"""The time between sweeps, and the time from a deletion to the next sweep."""
 LOAD_S = 5.0
 """How long an acknowledgement waits for its share partition to load."""
 RESERVE_S = 1.0
@@ -377,6 +387,8 @@ class SharePartitionManager:
         self._anonymous = 0
         self._finishing = False
         self._totals: Totals = {}
+        self._counted: dict[tuple[str, str], SharePartitionKey] = {}  # a share partition of each queue in ``_totals``
+        self._needs_sweep = asyncio.Event()
         self.metrics = QueueMetrics(self.all, self._totals, manager.clock)
 
     @property
@@ -397,7 +409,11 @@ class SharePartitionManager:
             found = None
         if found is None:
             found = self._share_partitions[key] = SharePartition(
-                key, replica, lambda: self.limits(key.group), self._context, self._counts(replica.name.topic, key.group)
+                key,
+                replica,
+                lambda: self.limits(key.group),
+                self._context,
+                partial(self._counts, replica.name.topic, key),
             )
         return found
 
@@ -415,16 +431,19 @@ class SharePartitionManager:
             share_partition.close(
                 ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{request.key.group} was reset in {replica.name}")
             )
+            self._needs_sweep.set()
 
     def _permits_of(self, group: str, rate: float) -> Permits:
         if group not in self._permits:
             self._permits[group] = Permits(group, rate, self._reserve, self.clock, self._tasks)
         return self._permits[group]
 
-    def _counts(self, topic: str, group: str) -> Counter[str]:
-        if len(self._totals) >= QUEUES_MAX:
-            return self._totals.get((topic, group), Counter())
-        return self._totals.setdefault((topic, group), Counter())
+    def _counts(self, topic: str, key: SharePartitionKey) -> Counter[str]:
+        name = topic, key.group
+        if name not in self._totals and len(self._totals) >= QUEUES_MAX:
+            return Counter()
+        self._counted[name] = key
+        return self._totals.setdefault(name, Counter())
 
     # --- acknowledgement and acquisition ------------------------------------------------------------------------------
 
@@ -557,17 +576,49 @@ class SharePartitionManager:
     # --- lifecycle ---------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Unload share partitions that are idle, or that other brokers lead, until cancelled."""
+        """Unload share partitions that are idle or led by others, and forget deleted queues, until cancelled."""
+        due_s = self.clock.monotonic() + SWEEP_S
         while True:
-            await asyncio.sleep(SWEEP_S)
-            self.schedule.forget_past(self.clock.monotonic())
-            for key, share_partition in list(self._share_partitions.items()):
-                quiet_s = self.clock.monotonic() - share_partition.used_s
-                if not share_partition.leads or (quiet_s > IDLE_S and share_partition.is_idle):
-                    share_partition.close(
-                        ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "the share partition was idle, and is unloaded")
-                    )
-                    del self._share_partitions[key]
+            await wait_at_most(due_s - self.clock.monotonic(), self._needs_sweep.wait())
+            await asyncio.sleep(SWEEP_S_MIN)
+            self._needs_sweep.clear()
+            suspects = self._unload_unused()
+            if self.clock.monotonic() >= due_s:  # a former leader is not told of a group's deletion
+                due_s, suspects = self.clock.monotonic() + SWEEP_S, set(self._counted)
+            suspects -= {(each.replica.name.topic, each.key.group) for each in self.all()}
+            await asyncio.gather(*map(self._forget_if_deleted, sorted(suspects & self._counted.keys())))
+
+    def _unload_unused(self) -> set[tuple[str, str]]:
+        """Unload share partitions and rate limiters. Returns the topic and group of each unloaded share partition."""
+        self.schedule.forget_past(now_s := self.clock.monotonic())
+        unloaded = set()
+        for key, share_partition in list(self._share_partitions.items()):
+            if not share_partition.leads or (now_s - share_partition.used_s > IDLE_S and share_partition.is_idle):
+                share_partition.close(
+                    ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "the share partition was idle, and is unloaded")
+                )
+                if share_partition.in_flight is None and now_s - share_partition.used_s < SWEEP_S:
+                    continue  # its next request gets the error of its load
+                del self._share_partitions[key]
+                unloaded.add((share_partition.replica.name.topic, key.group))
+        for group in sorted(self._permits.keys() - {key.group for key in self._share_partitions}):
+            self._permits.pop(group).close()
+        return unloaded
+
+    async def _forget_if_deleted(self, name: tuple[str, str]) -> None:
+        """Drop a queue's counters if its topic is gone, or the share coordinator has no state for it."""
+        key, topic = self._counted[name], self._manager.image.topics.get(name[0])
+        is_deleted = topic is None or topic.topic_id != key.topic_id
+        with suppress(ApiError):  # the next sweep asks again
+            if not is_deleted:
+                is_deleted = (await self._context.execute(ReadStateSummary(key))).error is ErrorCode.GROUP_ID_NOT_FOUND
+        if is_deleted and self._counted[name] is key:  # otherwise it was loaded again meanwhile
+            del self._counted[name], self._totals[name]
+
+    def topics_deleted(self) -> None:
+        """Sweep soon, since a share partition keeps the replica of a deleted topic in memory."""
+        if self._share_partitions:
+            self._needs_sweep.set()
 
     def configs_changed(self) -> None:
         """Apply changed group configs: reset the rate limiters whose rate has changed, and retry waiting fetches."""

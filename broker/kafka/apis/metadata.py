@@ -219,6 +219,8 @@ class MetadataHandler:
         if seen[0] is not image.topics or seen[1] is not image.brokers or seen[2] is not image.security:
             self._seen = image.topics, image.brokers, image.security
             self._changes += 1
+            self._cache.clear()  # all its responses are outdated
+            self._bytes = 0
         return _State(self._changes, quorum_leader)
 
     def _store(self, key: _Key, state: _State, body: bytes, decoded: DecodedMetadata) -> None:
