@@ -505,6 +505,7 @@ class Node:
         self._spawn(components.queues.share_coordinator.run(), "queue-progress")
         self._spawn(components.queues.queues.run(), "queues")
         self._spawn(components.queues.trimming.run(), "finished-jobs")
+        self._spawn(components.queue_defaults.run(), "queue-configs")
         self._spawn(run.watch(), "registration")
         self._spawn(components.audit.run(), "audit")
         self._spawn(components.history.run(), "history")

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import nullcontext
 from itertools import islice
 from typing import Any, TypeVar
 
@@ -93,8 +94,8 @@ from ..replication.replica_manager import ReplicaManager
 from ..security.access import acting_identity
 from ..security.audit import acting
 from ..security.visibility import ClientIdentity
+from .queue_defaults import OWN_CLIENT_IDS, QueueDefaults
 from .security.hidden_topics import classic_without_hidden_topics
-from .share import QueueDefaults
 
 # --- committed offsets ------------------------------------------------------------------------------------------------
 # A request for many committed offsets is handled in steps, so that other tasks run in between.
@@ -497,19 +498,25 @@ class GroupsApi:
         return describe_share_group(_group_of_type(shard, group_id, ShareGroupState, "share"))
 
     async def _open_queue(self, request: OpenQueueRequest) -> GroupResponse:
+        defaults = self._queue_defaults
         try:
-            defaults = self._queue_defaults
-            has_dead_letters = defaults is None or await defaults.prepare(request, is_for_kafka=False)
+            async with (
+                defaults.opening(request, is_for_kafka=False)
+                if defaults
+                else nullcontext(enter_result=True) as has_dead_letters
+            ):
+                response = await self.share.handle(request)
         except ApiError as refused:
             return OpenQueueResponse(refused.error, str(refused))
-        response = await self.share.handle(request)
         assert isinstance(response, OpenQueueResponse)
         return msgspec.structs.replace(response, lacks_dead_letters=not has_dead_letters)
 
     async def _share_heartbeat(self, request: ShareGroupHeartbeatRequest) -> GroupResponse:
         if self._queue_defaults is not None and (topics := request.subscribed_topic_names):
+            queue = OpenQueueRequest(request.group_id, topics)
             try:
-                await self._queue_defaults.prepare(OpenQueueRequest(request.group_id, topics), is_for_kafka=True)
+                async with self._queue_defaults.opening(queue, is_for_kafka=request.client_id not in OWN_CLIENT_IDS):
+                    return await self.share.handle(_with_host(request))
             except ApiError as refused:  # Kafka's consumers retry only after the errors of a coordinator
                 error = ErrorCode.COORDINATOR_NOT_AVAILABLE if refused.error.retriable else refused.error
                 return ShareGroupHeartbeatResponse(error, message=str(refused))
@@ -521,6 +528,8 @@ class GroupsApi:
             shard = self._coordinator.shard_of(group_id, may_be_empty=True)
             if isinstance(shard.state.groups.get(group_id), ShareGroupState):
                 deleted = await self.share.delete(group_id, validate_only=validate_only)
+                if self._queue_defaults is not None and not deleted.error:
+                    await self._queue_defaults.remove(group_id)
                 return DeletedGroup(group_id, deleted.error, deleted.message)
         except ApiError as refused:
             return DeletedGroup(group_id, refused.error, str(refused))

@@ -1,7 +1,7 @@
 """The request Metadata: brokers, topics and leaders from one metadata image. Missing topics can be created."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 import msgspec
@@ -30,6 +30,12 @@ class EncodedTopicCache:
     def __init__(self) -> None:
         self._kept: dict[str, tuple[Topic, msgspec.Raw]] = {}
         self._bytes = 0
+
+    def prune(self, topics: Mapping[str, Topic]) -> None:
+        """Drop the entries of deleted topics, once there are half as many of them as existing ``topics``."""
+        if 2 * len(self._kept) > 3 * len(topics):
+            for name in [each for each in self._kept if each not in topics]:
+                self._bytes -= len(memoryview(self._kept.pop(name)[1]))
 
     def pack(self, topic: Topic) -> msgspec.Raw:
         """Return the topic's metadata encoded as MessagePack, from the cache if the topic has not changed."""
@@ -128,6 +134,7 @@ class MetadataApi:
                 raise ApiError(
                     ErrorCode.REQUEST_TIMED_OUT, "this node does not have the requested metadata yet; try another one"
                 ) from None
+        self._packed.prune(self._manager.image.topics)
         failures = await self._create_missing(request)
         return await self._response(
             request, self._manager.image, failures, self._packed.pack if packed else describe_topic

@@ -1,8 +1,7 @@
-"""Handles the SDK's requests for the jobs of queues (share groups), and sets the default configs of new queues."""
+"""Handles the SDK's requests for the jobs of queues (share groups)."""
 
 from heapq import nlargest
 
-from ottla.common.dead_letters import PER_TOPIC_CONFIG, TOPIC_CONFIG, queue_topic
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import SHARE_GROUPS_LEVEL
@@ -16,7 +15,6 @@ from ottla.protocol.jobs import (
     HeldJob,
     JobRequest,
     JobResponse,
-    OpenQueueRequest,
     ReviveJobsRequest,
     ReviveJobsResponse,
     SettleJobsRequest,
@@ -28,19 +26,14 @@ from ottla.protocol.jobs import (
     TakeResult,
     WaitingStopped,
 )
-from ottla.protocol.offsets import EARLIEST
-from ottla.raft.metadata.commands import AlterGroupConfigs, ConfigChange
-from ottla.raft.metadata.feature_levels import for_level, level_to_use
-from ottla.raft.metadata.group_configs import group_configs_at
+from ottla.raft.metadata.feature_levels import level_to_use
 
-from ..coordinator.group.coordinator import GroupCoordinator
 from ..errors import ApiError, level_too_low
 from ..peers.coordinator_messages import SharePartitionKey
 from ..replication.replica_manager import ReplicaManager
 from ..share.record_states import AcknowledgeType
 from ..share.share_partition import SharePartition
 from ..share.share_partition_manager import AcknowledgementBatch, ShareFetch, ShareFetchResult, SharePartitionManager
-from .controller_client import ControllerClient
 
 RESPONSE_BYTES_MAX = 4 << 20
 HELD_SHOWN = 100
@@ -198,42 +191,3 @@ def _described(share_partition: SharePartition) -> DescribedJobs:
         blocked=0 if jobs.order is None else jobs.order.blocked,
         is_stalled=jobs.is_look_ahead_full and jobs.end < share_partition.replica.high_watermark,
     )
-
-
-# --- new queues -------------------------------------------------------------------------------------------------------
-# The configs of share groups that are created for workers, or with an order or a rate. Kafka has other defaults.
-
-NOT_IN_KAFKA = ("share.key.ordering.enable", "share.delivery.rate.limit")
-
-
-class QueueDefaults:
-    """Gives new share groups default configs, so that failed jobs are retried with a backoff and never lost."""
-
-    def __init__(self, manager: ReplicaManager, coordinator: GroupCoordinator, controller: ControllerClient) -> None:
-        self._manager = manager
-        self._coordinator = coordinator
-        self._controller = controller
-
-    async def prepare(self, request: OpenQueueRequest, is_for_kafka: bool) -> bool:
-        """Set the queue defaults of a new group. Returns False for a group that has no dead-letter config.
-
-        Existing configs are kept. A Kafka client's group gets the defaults only if it configures key ordering or a rate
-        limit. Raises ApiError.
-        """
-        group = request.group_id
-        known = self._manager.image.group_configs.get(group, {})
-        is_left = is_for_kafka and known.keys().isdisjoint(NOT_IN_KAFKA)
-        if is_left or not request.topics or self._coordinator.coordinates(group):
-            return TOPIC_CONFIG in known or known.get(PER_TOPIC_CONFIG) == "true"
-        defaults = {
-            TOPIC_CONFIG: queue_topic(request.topics[0]),  # the only one that SDKs before 0.4.0 read
-            "share.auto.offset.reset": request.start or EARLIEST,
-            "share.retry.delay.ms": "1000",
-            "share.retry.delay.max.ms": "600000",
-        }
-        changes = tuple(ConfigChange(name, "set", value) for name, value in defaults.items() if name not in known)
-        if TOPIC_CONFIG not in known and PER_TOPIC_CONFIG in group_configs_at(self._controller.level):
-            changes += (ConfigChange(PER_TOPIC_CONFIG, "set", "true"),)
-        if changes:
-            await self._controller.decide(for_level(AlterGroupConfigs(group, changes), self._controller.level), "")
-        return True

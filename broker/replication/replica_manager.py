@@ -352,6 +352,8 @@ class ReplicaManager:
         found: dict[TopicPartition, Offset] = {}
         async for some in in_turns(self.replicas.values()):
             found.update((replica.name, replica.high_watermark) for replica in some)
+            for replica in some:  # this drops ended transactions, which would accumulate where nobody reads
+                replica.log.last_stable_offset(replica.high_watermark)
         return found
 
     async def write_checkpoints(self) -> None:

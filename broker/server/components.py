@@ -25,6 +25,7 @@ from ottla.raft.metadata.commands import AutomaticMove, Body, RetireNode
 from ottla.raft.metadata.events import PartitionChanged
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.image_changes import replaced_topics
 from ottla.raft.metadata.results import CommandResult
 from ottla.raft.peers.handshake import PeerIdentity
 from ottla.wire.stream import WebSocketStream
@@ -41,9 +42,9 @@ from ..api.log_directories import LogDirectoriesApi
 from ..api.metadata import MetadataApi
 from ..api.mirrors import MirrorApi
 from ..api.partitions import PartitionsApi
+from ..api.queue_defaults import QueueDefaults
 from ..api.security.audited_changes import automatic_change, changes_of
 from ..api.security.handlers import SecurityApi
-from ..api.share import QueueDefaults
 from ..api.topics import ReplicaLimit, TopicsApi
 from ..api.transactions import ProducerIdManager
 from ..coordinator.group.coordinator import GroupCoordinator
@@ -478,7 +479,8 @@ class Components(QuorumComponents):
         )
         producer_ids = ProducerIdManager(self.channel, settings.request_timeout_ms / 1000)
         self._make_coordinators(controller, topics, producer_ids, metrics)
-        self._groups_api = self._make_groups_api(controller, topics)
+        self.queue_defaults = QueueDefaults(self.manager, self.groups, controller)
+        self._groups_api = self._make_groups_api(topics)
         levels = self._make_levels(controller)
         self.keys = KeysApi(
             self.manager, self.key_indexes, self._read_barrier, self.transactions.api.hanging.is_decided
@@ -562,7 +564,7 @@ class Components(QuorumComponents):
             return await self.queues.handle_broker_request(request)
         return await self.transactions.api.handle_broker_request(request)
 
-    def _make_groups_api(self, controller: ControllerClient, topics: TopicsApi) -> GroupsApi:
+    def _make_groups_api(self, topics: TopicsApi) -> GroupsApi:
         return GroupsApi(
             manager=self.manager,
             coordinator=self.groups,
@@ -570,7 +572,7 @@ class Components(QuorumComponents):
             wait_applied=self.quorum.wait_applied,
             join=self.transactions.api.join,
             create_topic=partial(topics.create, auto_created=True),
-            queue_defaults=QueueDefaults(self.manager, self.groups, controller),
+            queue_defaults=self.queue_defaults,
         )
 
     def _make_audit(self, topics: TopicsApi) -> AuditWriter:
@@ -674,6 +676,8 @@ class Components(QuorumComponents):
         self._roles_changed()
         if image.group_configs is not before.group_configs:
             self.queues.queues.configs_changed()
+        if image.topics is not before.topics and changes is None:
+            self._forget_deleted_topics(before, image)
         self.api.meter.change(image.quotas)
         if image.security is not before.security:
             self._security_log.mode_is(image.security.shown_mode)
@@ -681,6 +685,11 @@ class Components(QuorumComponents):
             for on_done in self.on_security:
                 on_done()
         self._log_level.follow(image)
+
+    def _forget_deleted_topics(self, before: MetadataImage, image: MetadataImage) -> None:
+        if deleted := {before.topics[name].topic_id for name in replaced_topics(before.topics, image.topics)}:
+            self.queues.queues.topics_deleted()
+            self.api.reads.sessions.release_replicas(deleted)
 
     def _log_ends(self) -> list[LogEnd]:
         return log_ends(self.manager)

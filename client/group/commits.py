@@ -102,7 +102,7 @@ class Commits:
         self._owned = owned
         self._on_stale = on_stale
         self._turn = asyncio.Lock()  # keeps commits in the order of the calls
-        self._tenures: dict[TopicPartition, int] = {}  # rises whenever the partition is released
+        self._tenures: dict[TopicPartition, object] = {}  # a token that is dropped when the partition is released
         self.stored: dict[TopicPartition, int] = {}
         self.count = 0
         self.latencies_s = Latencies()  # of successful commits
@@ -114,7 +114,7 @@ class Commits:
         """
         for key in keys:
             self.stored.pop(key, None)
-            self._tenures[key] = self._tenures.get(key, 0) + 1
+            self._tenures.pop(key, None)
 
     def commit(
         self, offsets: Mapping[TopicPartition, OffsetAndMetadata], *, timeout_s: float
@@ -124,10 +124,13 @@ class Commits:
         A partition that is revoked meanwhile is left out, even if it returns. Raises CommitFailed or another
         OttlaError.
         """
-        return self._commit(offsets, {key: self._tenures.get(key, 0) for key in offsets}, timeout_s)
+        return self._commit(offsets, {key: self._tenures.setdefault(key, object()) for key in offsets}, timeout_s)
 
     async def _commit(
-        self, offsets: Mapping[TopicPartition, OffsetAndMetadata], tenures: dict[TopicPartition, int], timeout_s: float
+        self,
+        offsets: Mapping[TopicPartition, OffsetAndMetadata],
+        tenures: dict[TopicPartition, object],
+        timeout_s: float,
     ) -> None:
         began_s = self._cluster.clock.monotonic()
         deadline_s = began_s + timeout_s
@@ -146,14 +149,17 @@ class Commits:
                 self.latencies_s.append(self._cluster.clock.monotonic() - began_s)
 
     async def _commit_piece(
-        self, offsets: Mapping[TopicPartition, OffsetAndMetadata], tenures: dict[TopicPartition, int], deadline_s: float
+        self,
+        offsets: Mapping[TopicPartition, OffsetAndMetadata],
+        tenures: dict[TopicPartition, object],
+        deadline_s: float,
     ) -> None:
         for attempt in itertools.count():
             owned = self._owned()
             offsets = {
                 key: position
                 for key, position in offsets.items()
-                if key in owned and self._tenures.get(key, 0) == tenures[key]
+                if key in owned and self._tenures.get(key) is tenures[key]
             }
             if not offsets:
                 return

@@ -173,6 +173,8 @@ class ConsumerMembership:
         if any(target.topic_id not in self._names for target in partitions):
             with contextlib.suppress(OttlaError):
                 await self._subscribed.refresh_matches()
+            needed = {target.topic_id for target in self._member.owned | partitions}
+            self._names = {topic_id: name for topic_id, name in self._names.items() if topic_id in needed}
             for name in self._subscribed.topics:
                 known = self._cluster.known_topic(name)
                 if known is not None and known.topic_id is not None:

@@ -22,6 +22,8 @@ GROUPS_MAX = 10_000
 """Limit of the groups with configs of their own. They are in every node's image, also after the group is gone."""
 DEAD_LETTERS_PREFIX = "dlq."
 """How the name of each topic with dead letters begins, as with Kafka's defaults."""
+AUTOMATIC = "share.automatic.configs"
+"""An internal config, which is not described. A config is removed from its list when a later command changes it."""
 _HOUR_MS = 3_600_000
 _PROTOCOLS = ("consumer", "share", "streams")
 
@@ -53,6 +55,13 @@ class _Topics(ConfigRule):
         if not value or all(topic_name_error(name) is None for name in value.split(",")):
             return None
         return "is a list of topics, separated by commas"
+
+
+class _ConfigNames(ConfigRule):
+    __slots__ = ()
+
+    def validation_error(self, value: str) -> str | None:
+        return None if not value or set(value.split(",")) <= _LEVEL_5.keys() else "is a list of group configs"
 
 
 class _Rate(ConfigRule):
@@ -129,6 +138,7 @@ _LEVEL_5: Mapping[str, ConfigRule] = {
 # The level that is not released yet: add new configs here.
 _LEVEL_6: Mapping[str, ConfigRule] = {
     **_LEVEL_5,
+    AUTOMATIC: _ConfigNames("string", "", description="the configs that a node has set, and that end with the group"),
 }
 
 GROUP_TABLES = {1: _LEVEL_2, 3: _LEVEL_3, 5: _LEVEL_5, 6: _LEVEL_6}
@@ -178,4 +188,9 @@ def altered_group(
             raise IllegalConfigs(
                 f"group config {beat} must be below {session}, but they are {values[0]} and {values[1]}"
             )
-    return configs
+    return configs if AUTOMATIC in changed else _no_longer_automatic(configs, changed)
+
+
+def _no_longer_automatic(configs: dict[str, str], changed: set[str]) -> dict[str, str]:
+    names = [name for name in configs.pop(AUTOMATIC, "").split(",") if name in configs and name not in changed]
+    return {**configs, AUTOMATIC: ",".join(names)} if names else configs

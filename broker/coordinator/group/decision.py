@@ -43,7 +43,7 @@ from ottla.protocol.share_groups import (
 )
 from ottla.protocol.streams_groups import StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse
 from ottla.raft.metadata.config_rules import canonical
-from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS, group_configs_at
+from ottla.raft.metadata.group_configs import AUTOMATIC, NEWEST_GROUP_CONFIGS, group_configs_at
 from ottla.raft.metadata.image import MetadataImage
 
 from ...security.visibility import EVERYTHING, ClientIdentity, Visibility
@@ -146,6 +146,7 @@ def describe_configs(own: Mapping[str, str], settings: Settings, level: int) -> 
         if name in own
         else ConfigEntry(name, value_for_all_groups(settings, name), "default", rule.kind, rule.description)
         for name, rule in sorted(group_configs_at(level).items())
+        if name != AUTOMATIC
     )
 
 
