@@ -11,6 +11,7 @@ from ottla.client.captured_tables import TABLES_TOPIC
 from ottla.common.connect_topics import own_offsets_topic
 
 from .capture.topics import CaptureTopics
+from .clock import cluster_time
 from .configuration import Configured
 from .connector import Sink, Source
 from .needs import check_connectors, output_patterns
@@ -38,7 +39,7 @@ async def run(
     ``metrics`` is the address, HOST:PORT, at which /metrics is served. The connectors use the positions stored for the
     worker group ``group``. Raises NotAuthorized if all connectors lack permissions.
     """
-    async with connect(servers) as client, AsyncExitStack() as stack:
+    async with connect(servers) as client, cluster_time(client), AsyncExitStack() as stack:
         runs = [_Run(client, each, group) for each in connectors]
         await _check_permissions(client, [(each.connector, each.offset_store) for each in runs])
         if metrics is not None:

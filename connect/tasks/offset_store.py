@@ -23,7 +23,6 @@ the task's next attempt makes a dead letter of the record. ``testing.MemoryOffse
 
 import asyncio
 import logging
-import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
@@ -48,6 +47,7 @@ from ottla.client.spi.records import header_list, header_size, partition_for_key
 from ottla.common.connect_topics import OFFSETS_TOPIC
 from ottla.common.dead_letters import connector_topic
 
+from .. import clock
 from ..model import Bad, Headers, Record, Records
 from .encoding import encoded, headers_error, position_value, unit_key
 from .loaded_positions import LoadedPositions
@@ -121,6 +121,7 @@ class _Outputs:
         self._transaction = transaction
         self._offset_store = offset_store
         self._valid_headers: Headers = ()  # successive records often share them
+        self._time_ms = 0
         self._waiting: defaultdict[tuple[str, int | None], _Columns] = defaultdict(lambda: _Columns([], [], [], []))
 
     def send(self, record: Record) -> None:
@@ -145,7 +146,7 @@ class _Outputs:
         columns.values.extend(records.values)
         columns.keys.extend(records.keys)
         columns.headers.extend(repeat(records.headers, count))
-        columns.times.extend(repeat(time.time_ns() // 1_000_000, count))
+        columns.times.extend(repeat(self._now_ms(), count))
         return True
 
     def store(self, unit: Any, position: Any) -> None:
@@ -182,10 +183,16 @@ class _Outputs:
         columns.values.append(value)
         columns.keys.append(key)
         columns.headers.append(headers)
-        columns.times.append(time.time_ns() // 1_000_000 if time_ms is None else time_ms)
+        columns.times.append((self._time_ms or self._now_ms()) if time_ms is None else time_ms)
+
+    def _now_ms(self) -> int:
+        """Read the clock once for all records until the next ``drain``."""
+        self._time_ms = self._time_ms or clock.now_ms()
+        return self._time_ms
 
     async def drain(self) -> None:
         waiting, self._waiting = self._waiting, defaultdict(self._waiting.default_factory)
+        self._time_ms = 0
         self._offset_store.topics.update(topic for topic, _ in waiting)
         await self._offset_store.fetch_metadata({topic for (topic, _), columns in waiting.items() if columns.values})
         for (topic, partition), columns in waiting.items():

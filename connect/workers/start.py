@@ -8,6 +8,7 @@ from pathlib import Path
 from ottla.client import connect
 from ottla.client.spi.http import HttpAuthenticator, TlsOptions, WorkerTls, is_loopback
 
+from ..clock import cluster_time
 from .groups import WorkerGroup, require_for_group, worker_needs
 from .rest.access import read_secret
 from .rest.server import DEFAULT, listen, parse_address, serve
@@ -33,7 +34,7 @@ async def run_worker(
     secret = read_secret(host, secret_file)
     with listen(http) as port:
         number = port.getsockname()[1]
-        async with connect(servers) as client:
+        async with connect(servers) as client, cluster_time(client):
             await require_for_group(client, group, "a worker of", worker_needs(group))
             location = WorkerLocation(servers, group, f"{socket.gethostname()}:{number}")
             worker = ConnectWorker(client, location)

@@ -19,6 +19,7 @@ import msgspec
 from ottla.client import Client, ConfigError, connect
 from ottla.common.connect_topics import own_offsets_topic
 
+from ..clock import cluster_time
 from ..configuration import Configured
 from ..connector import Source
 from ..model import DestinationError
@@ -114,7 +115,7 @@ async def _run(spec: TaskSpec, channel: socket.socket) -> None:
     PAUSES.update(spec.pauses)
     threading.Thread(target=listen, args=(channel, stop), daemon=True).start()
     try:
-        async with connect(spec.servers) as client:
+        async with connect(spec.servers) as client, cluster_time(client):
             offset_store = ClusterOffsetStore(client, spec.name, spec.group, spec.offsets)
             offset_store.limits.update(spec.limits)
             connector = checked(spec.name, spec.properties)

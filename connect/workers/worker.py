@@ -24,13 +24,13 @@ Invariants:
 
 import asyncio
 import logging
-import time
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from ottla.client import Client, NotAuthorized, OttlaError, Producer
 from ottla.client.version import VERSION
 
+from .. import clock
 from ..tasks.supervisor import ConnectorStatus
 from .configs import REMOVED, Configs, TargetState, moved
 from .groups import ConnectorTaskId, WorkerGroup, assign_slots, create_topics
@@ -255,7 +255,7 @@ class ConnectWorker:
         """Write the statuses that differ from those in the status topic."""
         known, me = self.statuses, self.location.worker_id
         records: list[tuple[str, Any]] = []
-        claim, now_ms = known.claims.get(me), time.time_ns() // 1_000_000
+        claim, now_ms = known.claims.get(me), clock.now_ms()
         if claim is None or claim.slots != self._slots:
             records.append((WORKER + me, {"time_ms": now_ms, "slots": sorted(self._slots)}))
         for task in self._owned_tasks():

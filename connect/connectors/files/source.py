@@ -1,6 +1,7 @@
 """The source connector that reads text, JSON and CSV files."""
 
 import codecs
+import gc
 import logging
 import os
 import re
@@ -12,6 +13,7 @@ from typing import Any, BinaryIO, Literal
 
 from ottla.client import ConfigError
 from ottla.common.clock import Clock, SystemClock
+from ottla.common.system import memory_trimmer
 
 from ...connector import TransientSource
 from ...model import Position, Records, Waiting, up_to
@@ -106,6 +108,7 @@ class FileSource(TransientSource):
         self._stored_types: StoredPosition | None = None
         self._displaced: deque[StoredPosition] = deque()  # not stored yet; see ``_keep_displaced``
         self._count: int | None = None  # of the units
+        self._count_max = 0  # since memory was last freed
         self._warned: dict[str, str] = {}
         self._finished: dict[str, Version] = {}  # the files that are fully read until they change
         self._notes: list[str] | None = None  # only for a sample
@@ -162,6 +165,7 @@ class FileSource(TransientSource):
         return list(self._changed)
 
     def _scan(self) -> dict[str, Version]:
+        self._free_memory()
         began_s = self._clock.monotonic()
         found = self._finder.scan()
         self._scan_due_s = began_s + (self._clock.monotonic() - began_s) / SCAN_SHARE
@@ -172,6 +176,16 @@ class FileSource(TransientSource):
         # The new keys and values are those of this scan, so that the memory of earlier scans is freed as a whole.
         self._finished = {unit: version for unit, version in found.items() if self._finished.get(unit) == version}
         return found
+
+    def _free_memory(self) -> None:
+        """Give the memory of a large backlog back to the system, once most of its files are gone."""
+        count = self._count or 0
+        self._count_max = max(self._count_max, count)
+        if self._count_max > 4 * count + BACKLOG_FILES:
+            self._count_max = count
+            gc.collect()  # it empties the interpreter's free lists, whose objects are scattered over all arenas
+            if (trim := memory_trimmer()) is not None:
+                trim(0)
 
     def positions_of(self, units: Iterable[Any]) -> list[Any]:
         return [self._finder.positions.of_unit(unit) for unit in units]

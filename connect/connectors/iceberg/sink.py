@@ -17,7 +17,6 @@ Invariants:
 import asyncio
 import logging
 import random
-import time
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -40,6 +39,7 @@ from ottla.client.spi.records import TopicPartitionKey
 from ottla.client.spi.tables import given_types, schema_ids
 from ottla.client.table_headers import KEY, TABLE, TRUNCATE, header
 
+from ... import clock
 from ...capture.registry import TableRegistry
 from ...model import Bad, Batch, Columns, DestinationError, Record, blaming
 from ...tasks.calls import call
@@ -93,7 +93,7 @@ class IcebergWriter(TypedSink):
 
     checks_topic_ids = refills_destination = applies_truncate = previews_each_topic = True
 
-    def __init__(self, settings: IcebergSettings, now_s: Callable[[], float] = time.time) -> None:
+    def __init__(self, settings: IcebergSettings, now_s: Callable[[], float] = clock.now_s) -> None:
         given_types(settings.conversion_options().columns)
         self._settings, self._now_s = settings, now_s
         self.batch_s, self.batch_records = settings.every_s, settings.records

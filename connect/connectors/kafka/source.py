@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import math
-import time
 from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import aclosing
@@ -16,6 +15,7 @@ from confluent_kafka.admin import AdminClient
 from ottla.client import Client, ConfigError, OttlaError
 from ottla.common.connect_topics import OWN_OFFSETS_PREFIX
 
+from ... import clock
 from ...capture.retention import is_compacted
 from ...connector import Source
 from ...model import CaughtUp, Items, Position, Record, Waiting
@@ -269,7 +269,7 @@ class _Reading:
 
         Each update costs a transaction, so it is made only after a tenth of the topic's ``delete.retention.ms``.
         """
-        now_ms = round((time.time() - PING_S) * 1000)
+        now_ms = round((clock.now_s() - PING_S) * 1000)
         self._positions = self._positions | {
             name: self._positions[name] | {READ_MS: now_ms}
             for name in names
@@ -358,7 +358,7 @@ class _Reading:
         for name, position in positions.items():
             here, position[ID] = self._source.target_topic(name), topics[name].id
             if is_compacted(self._configs[name]):
-                position.setdefault(READ_MS, round(time.time() * 1000))
+                position.setdefault(READ_MS, round(clock.now_s() * 1000))
             if self._client is not None:
                 await create_topic(self._client, here, topics[name].partitions, self._configs[name])
                 position[COPY_ID] = await copy_id(self._client, here)
@@ -374,7 +374,7 @@ class _Reading:
         self, positions: PartitionPositions, logs: dict[KafkaPartition, range], offsets: dict[KafkaPartition, int]
     ) -> None:
         """Raise ConfigError if Kafka's logs were truncated, or may have lost tombstones, since the last read."""
-        source, now_ms = self._source, time.time() * 1000
+        source, now_ms = self._source, clock.now_s() * 1000
         compacted = {name for name in positions if is_compacted(self._configs[name])}
         if divergent := await asyncio.to_thread(diverged, source.reader, positions, logs, compacted):
             raise source.divergence(divergent[0])
