@@ -23,6 +23,7 @@ from .keys import NO_CONDITIONS, After, KeyCalls, conditional_batch
 from .metrics import ProducerCounters, ProducerMetrics
 from .produce.accumulator import Accumulator, DeliveryProgress, SharedResult
 from .produce.appender import Appender, PendingBatch, header_list
+from .produce.delays import due_ms_of, warn_of_delay
 from .produce.encoding import (
     EncodedColumns,
     HeadersLike,
@@ -187,6 +188,7 @@ class Producer(SendsColumns[K, V]):
         self.at_end = warn_at_end(self, self._tally)
         self._cluster = cluster
         self._clock = cluster.clock
+        self._due_ages_ms: dict[str, int] = {}  # by topic, the greatest age at which an unchecked job is due
         self._options = options
         self._transaction = transaction
         self._failures = FailureReporter(self._tally, cluster.clock, transaction)
@@ -341,7 +343,7 @@ class Producer(SendsColumns[K, V]):
                 print(stored.partition, stored.offset)
         """
         if delay_s is not None or deliver_at is not None:
-            headers = with_delivery(headers, delay_s, deliver_at, self._cluster.clock)
+            headers = self._delayed(topic, headers, timestamp_ms, delay_s, deliver_at)
         if after is not ...:
             record = self._encode(topic, value, key, headers, partition, timestamp_ms)
             return (await self._send_if([record], after))[0]
@@ -378,6 +380,7 @@ class Producer(SendsColumns[K, V]):
             await self._drain()
         began_s = self._clock.monotonic()
         stored = await self._key_calls.append(batch, self._options.delivery_timeout_s)
+        self._check_delays(batch.topic)
         self._tally.sent += len(records)
         self._tally.sent_bytes += batch.size
         self._tally.stored(len(records), self._clock.monotonic() - began_s)
@@ -470,10 +473,27 @@ class Producer(SendsColumns[K, V]):
                 await producer.flush()
         """
         if delay_s is not None or deliver_at is not None:
-            headers = with_delivery(headers, delay_s, deliver_at, self._cluster.clock)
+            headers = self._delayed(topic, headers, timestamp_ms, delay_s, deliver_at)
         if self._encoding is None:
             return self._appender.send_nowait(topic, value, key, headers, partition, timestamp_ms)
         return self._appender.send_nowait(*self._encode(topic, value, key, headers, partition, timestamp_ms))
+
+    def _delayed(
+        self,
+        topic: str,
+        headers: HeadersLike,
+        timestamp_ms: int | None,
+        delay_s: Duration | None,
+        deliver_at: datetime | None,
+    ) -> HeadersLike:
+        """Return the headers of a delayed job. Raises ConfigError. Any thread may call this.
+
+        The delay is compared with the retention once a batch is stored, since the topic may not be known before.
+        """
+        sent_ms = timestamp_ms if isinstance(timestamp_ms, int) else self._clock.now_ms()
+        fields = header_list(with_delivery(headers, delay_s, deliver_at, self._clock))
+        self._due_ages_ms[topic] = max(due_ms_of(fields) - sent_ms, self._due_ages_ms.get(topic, 0))
+        return fields
 
     def _place(self, topic: str, *fields: Any) -> None:
         """The appender's slow path: batch a record, or stage it until its metadata and schema id are known."""
@@ -622,9 +642,15 @@ class Producer(SendsColumns[K, V]):
             if base_offset is not None:
                 ends = self._transaction.ends
                 ends[batch.target] = max(ends.get(batch.target, 0), base_offset + len(batch.waiters))
+        if self._due_ages_ms:
+            self._check_delays(topic)
         batch.set_results(RecordMetadata, topic, base_offset, log_append_time_ms)
         self._appender.note_resolved(topic, batch)
         self._progress.note()
+
+    def _check_delays(self, topic: str) -> None:
+        if (age_ms := self._due_ages_ms.pop(topic, None)) is not None:
+            warn_of_delay(self._cluster, topic, age_ms)
 
     def _on_failed(self, batch: PendingBatch, error: OttlaError) -> None:
         topic = self._placement.names.get(batch.target.topic_id, batch.target.topic_id)

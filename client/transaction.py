@@ -44,7 +44,7 @@ from .interrupts import hide_sdk_frames
 from .keys import NO_CONDITIONS
 from .limits import GROUP_MAX
 from .produce.encoding import EncodedColumns, HeadersLike, OutgoingColumns, RecordEncoding
-from .produce.options import ProducerOptions, with_delivery
+from .produce.options import ProducerOptions
 from .produce.transactional_id import ABORT_S, CurrentTransaction, TransactionalId
 from .producer import Backlog, Encoded, HandedOver, Producer, RecordFuture, RecordMetadata, SendsColumns
 from .records import K, V
@@ -283,6 +283,16 @@ class Transaction(SendsColumns[K, V]):
 
     _encode = encoded  # the name under which the blocking SDK calls it, as on a Producer
 
+    def _delayed(
+        self,
+        topic: str,
+        headers: HeadersLike,
+        timestamp_ms: int | None,
+        delay_s: Duration | None,
+        deliver_at: datetime | None,
+    ) -> HeadersLike:
+        return self._encoded(lambda producer: producer._delayed(topic, headers, timestamp_ms, delay_s, deliver_at))
+
     def _encoded(self, encode: Callable[[Producer[K, V]], T]) -> T:
         """Return ``encode(producer)``. If it raises, the transaction can only be aborted. Any thread may call this."""
         opened, producer = self._running()
@@ -328,7 +338,7 @@ class Transaction(SendsColumns[K, V]):
         self._is_empty = False
         try:  # ``_begun`` is inlined here, because calling it takes a quarter longer for each record
             if delay_s is not None or deliver_at is not None:
-                headers = with_delivery(headers, delay_s, deliver_at, self._cluster.clock)
+                headers = producer._delayed(topic, headers, timestamp_ms, delay_s, deliver_at)
             return producer.send_nowait(topic, value, key, headers, partition, timestamp_ms)
         except BufferFull:
             raise

@@ -134,12 +134,14 @@ class TakeJobsResponse(Message, tag="take_jobs"):
     """Response to TakeJobsRequest. The jobs are locked for ``lock_ms`` from now on.
 
     ``is_throttled`` means that the group's delivery rate limit or the client's quota holds back further jobs.
+    ``deleted`` counts the offsets that were deleted unfinished. Each is reported to one worker of the group.
     """
 
     partitions: tuple[TakeResult, ...]
     lock_ms: int = 0
     settled: tuple[ErrorCode, ...] = ()
     is_throttled: bool = False
+    deleted: int = 0
 
 
 class StopWaitingRequest(Message, tag="stop_waiting"):

@@ -74,6 +74,7 @@ class TopicMetadata(Message):
     partitions: tuple[PartitionMetadata, ...] = ()
     configs: dict[str, str] = msgspec.field(default_factory=dict)
     message: str = ""
+    retention_ms: int | None = None  # in effect; None if nothing is deleted by age, and from releases up to 0.4.0
 
 
 class MetadataResponse(Message, tag="metadata"):

@@ -14,6 +14,7 @@ from ottla.raft.metadata.topic_decisions import topic_name_error
 
 from ..errors import ApiError
 from ..peers.controller_channel import ControllerUnavailable
+from ..replication.log_configs import retention_ms_of
 from ..replication.replica_manager import ReplicaManager
 from .topics import TopicsApi
 
@@ -28,26 +29,26 @@ class EncodedTopicCache:
     """A cache of encoded topics. A topic is encoded again only after it has changed."""
 
     def __init__(self) -> None:
-        self._kept: dict[str, tuple[Topic, msgspec.Raw]] = {}
+        self._kept: dict[str, tuple[Topic, int | None, msgspec.Raw]] = {}
         self._bytes = 0
 
-    def pack(self, topic: Topic) -> msgspec.Raw:
+    def pack(self, topic: Topic, retention_ms: int | None = None) -> msgspec.Raw:
         """Return the topic's metadata encoded as MessagePack, from the cache if the topic has not changed."""
-        known, packed = self._kept.get(topic.name, (None, msgspec.Raw()))
-        if known is topic:
+        known, known_ms, packed = self._kept.get(topic.name, (None, None, msgspec.Raw()))
+        if known is topic and known_ms == retention_ms:
             return packed
         self._bytes -= len(memoryview(packed))
-        packed = msgspec.Raw(msgspec.msgpack.encode(describe_topic(topic)))
+        packed = msgspec.Raw(msgspec.msgpack.encode(describe_topic(topic, retention_ms)))
         size = len(memoryview(packed))
         if self._bytes + size > PACKED_BYTES_MAX:
             self._kept.clear()
             self._bytes = 0
-        self._kept[topic.name] = topic, packed
+        self._kept[topic.name] = topic, retention_ms, packed
         self._bytes += size
         return packed
 
 
-def describe_topic(topic: Topic) -> TopicMetadata:
+def describe_topic(topic: Topic, retention_ms: int | None = None) -> TopicMetadata:
     """Return one topic's metadata as clients get it."""
     return TopicMetadata(
         error=ErrorCode.NONE,
@@ -71,6 +72,7 @@ def describe_topic(topic: Topic) -> TopicMetadata:
             for number, state in enumerate(topic.partitions)
         ),
         configs=dict(topic.configs),
+        retention_ms=retention_ms,
     )
 
 
@@ -155,17 +157,21 @@ class MetadataApi:
         request: MetadataRequest,
         image: MetadataImage,
         failures: dict[str, ApiError],
-        describe: Callable[[Topic], Any],
+        describe: Callable[[Topic, int | None], Any],
     ) -> MetadataResponse:
         leader, term = self._quorum()
         names = sorted(image.topics) if request.topics is None else request.topics
         topics, described = [], 0
+        retention_ms = retention_ms_of(image, self._manager.local)
         for name in names:
             if described >= PARTITIONS_AT_ONCE:
                 described = 0
                 await asyncio.sleep(0)
             topic = image.topics.get(name)
-            topics.append(_missing(name, failures.get(name)) if topic is None else describe(topic))
+            if topic is None:
+                topics.append(_missing(name, failures.get(name)))
+            else:
+                topics.append(describe(topic, retention_ms(topic)))
             described += 1 if topic is None else 1 + len(topic.partitions)
         return MetadataResponse(
             cluster_id=image.cluster_id or "",

@@ -98,7 +98,11 @@ class ShareApi:
                 TakeResult(share_partition.key.partition, ErrorCode.NONE, size, share_partition.made_ms, ranges)
             )
             batches += parts
-        return TakeJobsResponse(tuple(results), _lock_ms(fetched), fetched.acknowledged, fetched.is_throttled), batches
+        deleted = self.queues.take_deleted(fetch.keys) if request.count else 0
+        response = TakeJobsResponse(
+            tuple(results), _lock_ms(fetched), fetched.acknowledged, fetched.is_throttled, deleted
+        )
+        return response, batches
 
     def _refusal(self, request: TakeJobsRequest, partition: int, refused: ApiError) -> TakeResult:
         leader, epoch = self._manager.leader_of(request.topic_id, partition)

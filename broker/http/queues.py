@@ -10,6 +10,7 @@ from aiohttp import web
 
 from ottla.client.administration.queues import queue_document
 from ottla.client.client import Client
+from ottla.client.produce.delays import delay_warning, due_ms_of
 from ottla.client.produce.options import with_delivery
 from ottla.client.producer import Producer
 from ottla.client.queue.job import AcquiredJob, Lock, check_postponing
@@ -107,19 +108,22 @@ class QueueHandlers:
         except ValueError as error:
             return invalid_request(f"the body is not a job: {error}")
         producer, topic = await self._producer(), request.match_info["topic"]
-        sending = []
+        sending, dues_ms = [], []
         for job, record in zip(jobs, records, strict=True):
             headers: Any = record.headers
             if job.delay_s is not None:
                 headers = with_delivery(headers, job.delay_s, None, self._clock)
+            dues_ms.append(due_ms_of(headers or ()))
             sending.append(
                 producer.send(topic, record.value, record.key, headers, record.partition, record.timestamp_ms)
             )
         results = await asyncio.gather(*sending, return_exceptions=True)
-        for result in results:
+        cluster, shown = (await self._client()).cluster, []
+        for result, due_ms in zip(results, dues_ms, strict=True):
             if isinstance(result, BaseException):
                 raise result
-        return json_response([position(result) for result in results if not isinstance(result, BaseException)])
+            shown.append(_with_warning(position(result), delay_warning(cluster, topic, due_ms - result.timestamp_ms)))
+        return json_response(shown)
 
     async def lease(self, request: web.Request) -> web.Response:
         """Lease jobs to the caller, who holds them until it acknowledges them or the leases expire."""
@@ -132,11 +136,12 @@ class QueueHandlers:
             return invalid_request(f"the body is wrong: {error}", hint=hint)
         topic, group = request.match_info["topic"], request.match_info["group"]
         leases = await self._leases()
-        found = await leases.take(topic, group, body.limit, body.wait_s, current_caller().host)
+        warnings: list[str] = []
+        found = await leases.take(topic, group, body.limit, body.wait_s, current_caller().host, warnings.append)
         if found and (request.transport is None or request.transport.is_closing()):
             await leases.settle(topic, group, [LeaseAcknowledgement(job.lock, GIVE_BACK) for job in found])
         now_s = self._clock.monotonic()
-        return json_response({"jobs": [_show(job, now_s) for job in found]})
+        return json_response(_with_warning({"jobs": [_show(job, now_s) for job in found]}, " ".join(warnings)))
 
     async def acknowledge(self, request: web.Request) -> web.Response:
         """Apply a worker's acknowledgements, and return the leases that had already ended."""
@@ -155,7 +160,9 @@ class QueueHandlers:
         if refusal is not None:
             return problem_for(refusal, lost=[str(lock) for lock in lost])
         count_errors(["INVALID_RECORD_STATE"] * len(lost))
-        return json_response({"lost": [str(lock) for lock in lost]})
+        delay_ms = max((each.delay_ms or -1 for each in acknowledgements), default=-1)  # a lease does not show the age
+        warning = delay_warning((await self._client()).cluster, request.match_info["topic"], delay_ms)
+        return json_response(_with_warning({"lost": [str(lock) for lock in lost]}, warning))
 
     async def show(self, request: web.Request) -> web.Response:
         """Return the job counts of a queue."""
@@ -164,6 +171,10 @@ class QueueHandlers:
         client = await self._client()
         found = await client.admin.describe_queue(request.match_info["topic"], request.match_info["group"])
         return json_response(queue_document(found, self._clock.now_ms()))
+
+
+def _with_warning(document: dict[str, Any], warning: str | None) -> dict[str, Any]:
+    return {**document, "warning": warning} if warning else document
 
 
 def _read_jobs(body: bytes) -> tuple[list[JobBody], list[Outgoing]]:

@@ -4,7 +4,7 @@ The topic's own value comes first, then this broker's, then the cluster's, then 
 here, because feature levels below 3 stored them as the user typed them.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -107,6 +107,18 @@ def default_setting(image: MetadataImage, broker: BrokerId, name: str) -> Effect
             if configs is not None and broker_name in configs:
                 return EffectiveConfig(canonical(_RULES[name], configs[broker_name]), source)
     return EffectiveConfig(_RULES[name].default, "default")
+
+
+def retention_ms_of(image: MetadataImage, broker: BrokerId) -> Callable[[Topic], int | None]:
+    """Return a function for the age at which a topic deletes records, if any. It is far cheaper than ``log_config``."""
+    policy, default = (default_setting(image, broker, name).value for name in ("cleanup.policy", "retention.ms"))
+
+    def retention_ms(topic: Topic) -> int | None:
+        configs = topic.configs
+        limit = int(configs.get("retention.ms", "-1" if configs.get(RETENTION_GROUPS) else default))
+        return limit if limit >= 0 and "delete" in configs.get("cleanup.policy", policy) else None
+
+    return retention_ms
 
 
 def _typed(name: str, text: str) -> object:

@@ -401,10 +401,10 @@ class InFlightRecords:
         self.gone(offset)
         self._advance()
 
-    def trim(self, log_start: Offset) -> None:
-        """Count all jobs below ``log_start`` as done, because retention has removed them."""
+    def trim(self, log_start: Offset) -> int:
+        """Count all jobs below ``log_start`` as done, since they are deleted. Returns how many were unfinished."""
         if log_start <= self.start:
-            return
+            return 0
         waiting = log_start - self.start - self._finished.count_below(log_start)
         gone = [offset for offset in self._jobs if offset < log_start and offset not in self.archiving]
         expired = max(0, waiting - sum(offset < log_start for offset in self.archiving))
@@ -420,6 +420,7 @@ class InFlightRecords:
             self._change(Offset(log_start - 1))
         self.end = max(self.end, log_start)
         self._advance()
+        return expired
 
     def count_waiting(self, log_end: Offset) -> int:
         """Estimate how many jobs below ``log_end`` wait for a worker. Offset gaps not yet scanned count as jobs."""

@@ -115,6 +115,7 @@ class SharePartition:
         self.limits = limits
         self.in_flight: InFlightRecords | None = None
         self.made_ms = 0
+        self.deleted = 0  # unfinished offsets that were deleted, and that no worker was told of
         self.is_draining = False  # this node is about to hand the partition over
         self.is_throttled = False  # in the last call of ``has_jobs``, only the group's rate kept jobs back
         self.closed: ApiError | None = None
@@ -262,6 +263,12 @@ class SharePartition:
         else:
             self._try_complete()
 
+    def take_deleted(self) -> int:
+        """Return and reset ``deleted``. The new start offset is stored, so that the next load does not report them."""
+        deleted, self.deleted = self.deleted, 0
+        self._write_soon()
+        return deleted
+
     def configs_changed(self) -> None:
         """Retry the waiting requests, since the new configs may have unpaused the queue or raised its lock limit."""
         if self._waiters:
@@ -278,7 +285,9 @@ class SharePartition:
             return False
         if limits.ordered is (in_flight.order is None):
             in_flight.scan_again()
-        in_flight.trim(self.replica.log.log_start_offset)
+        if deleted := in_flight.trim(self.replica.log.log_start_offset):
+            self.deleted += deleted
+            log.warning("queue.jobs_deleted", group=self.key.group, partition=str(self.replica.name), offsets=deleted)
         is_enough = in_flight.has_available and (wanted == 1 or in_flight.has_enough(wanted))
         if not (is_enough or self._scan(in_flight, wanted, max_bytes, committed=limits.isolation_committed)):
             return False

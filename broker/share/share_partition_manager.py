@@ -401,6 +401,10 @@ class SharePartitionManager:
             )
         return found
 
+    def take_deleted(self, keys: Iterable[SharePartitionKey]) -> int:
+        """Return how many unfinished offsets of these share partitions were deleted since the last call."""
+        return sum(each.take_deleted() for each in map(self._share_partitions.get, keys) if each and each.deleted)
+
     def unload(self, request: UnloadPartitionRequest) -> None:
         """Unload a share partition whose state was deleted or reset. The next request loads it again.
 

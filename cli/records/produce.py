@@ -5,6 +5,7 @@ import os
 import re
 import stat
 import sys
+import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
@@ -280,6 +281,7 @@ class ProduceOptions(NamedTuple):
 
 def produce(servers: str, options: ProduceOptions) -> None:
     """Send all records, and report their number and rate on standard error. Raises the first refused record's error."""
+    began_ms = time.time_ns() // 1_000_000
     _check(options)
     fixed = tuple(parse_header(header) for header in options.headers)
     writer = _newest_writer(servers, options) if options.by_schema else None
@@ -294,6 +296,7 @@ def produce(servers: str, options: ProduceOptions) -> None:
         async def work(client: "Client") -> None:
             with _bar(descriptors) as bar:
                 sending = await _send(client, options, fixed, bar, inputs)
+            _warn_of_delay(client, options.topic, fixed, began_ms)
             if sending.oldest_ms is not None:
                 await _warn(client, options.topic, sending.oldest_ms)
 
@@ -346,6 +349,13 @@ async def _longest_transaction_s(client: "Client", transactional_id: str) -> flo
         if error.error is not ErrorCode.INVALID_TRANSACTION_TIMEOUT or limit is None:
             raise
         return int(limit[1]) / 1000
+
+
+def _warn_of_delay(client: "Client", topic: str, headers: Iterable[tuple[str, bytes]], sent_ms: int) -> None:
+    from ottla.client.produce.delays import delay_warning, due_ms_of
+
+    if warning := delay_warning(client.cluster, topic, due_ms_of(headers) - sent_ms):
+        eprint(f"Warning: {warning}")
 
 
 async def _warn(client: "Client", topic: str, oldest_ms: int) -> None:

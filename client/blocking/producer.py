@@ -16,7 +16,6 @@ from ..errors import ConfigError
 from ..keys import NO_CONDITIONS, After
 from ..produce.appender import header_list
 from ..produce.encoding import HeadersLike, OutgoingColumns
-from ..produce.options import with_delivery
 from ..producer import RecordMetadata
 from ..records import K, V
 from ..tables import require_arrow
@@ -62,8 +61,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         """
         inner: _producer.Producer[K, V] | _transaction.Transaction[K, V] = self._inner
         if delay_s is not None or deliver_at is not None:
-            delay = partial(with_delivery, headers, delay_s, deliver_at, inner._cluster.clock)
-            headers = inner._encoded(lambda _: delay()) if isinstance(inner, _transaction.Transaction) else delay()
+            headers = inner._delayed(topic, headers, timestamp_ms, delay_s, deliver_at)
         record = inner._encode(topic, value, key, headers, partition, timestamp_ms)  # in this thread
         if after is ...:
             return self._handover.send(record)
@@ -101,7 +99,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
             handover.check_backlog()
         try:
             if delay_s is not None or deliver_at is not None:
-                headers = with_delivery(headers, delay_s, deliver_at, self._inner._cluster.clock)
+                headers = self._inner._delayed(topic, headers, timestamp_ms, delay_s, deliver_at)
             if self._encodes:  # in this thread
                 record = self._inner._encode(topic, value, key, headers, partition, timestamp_ms)
                 topic, value, key, headers, partition, timestamp_ms = record

@@ -23,6 +23,7 @@ whose locks were lost get LockLost.
 """
 
 import asyncio
+import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -365,7 +366,8 @@ class JobFetcher:
     """Acquires the jobs of some topics for one share group, and passes them to the callback ``arrived``.
 
     ``wanted`` returns how many more jobs the worker can use now. ``lost_group`` is called if the group has no share
-    state for a partition, because the partition is new or the group was deleted.
+    state for a partition, because the partition is new or the group was deleted. ``warn`` gets the reports of deleted
+    jobs, which are otherwise logged.
     """
 
     def __init__(
@@ -379,6 +381,7 @@ class JobFetcher:
         arrived: Callable[[list[AcquiredJob]], None],
         failed: Callable[[OttlaError], None],
         lost_group: Callable[[], None],
+        warn: Callable[[str], None] | None = None,
     ) -> None:
         self._cluster = cluster
         self._topics = topics
@@ -388,6 +391,7 @@ class JobFetcher:
         self._arrived = arrived
         self._failed = failed
         self._lost_group = lost_group
+        self._warn: Callable[[str], None] = warn or logging.getLogger("ottla.client").warning
         self._tasks = TaskSupervisor(self.wake)
         self.ack_sender = [AcknowledgementSender(cluster, group, topic, self.wake, self._tasks) for topic in topics]
         self._leaders: dict[LeaderAndTopic, _Leader] = {}
@@ -618,6 +622,8 @@ class JobFetcher:
 
     def _decode(self, rank: int, response: TakeJobsResponse, body: memoryview) -> list[AcquiredJob]:
         self._note_errors(self._topics[rank].topic_id, response.partitions)
+        if response.deleted:
+            self._report_deleted(rank, response.deleted)
         until_s = self._cluster.clock.monotonic() + response.lock_ms / 1000
         jobs: list[AcquiredJob] = []
         try:
@@ -627,6 +633,13 @@ class JobFetcher:
         except (BadFrame, CorruptBatch) as error:
             raise ConnectionLost(f"the broker's jobs cannot be read: {error}.") from error
         return jobs
+
+    def _report_deleted(self, rank: int, count: int) -> None:
+        topic, group = self._topics[rank].name, self._group
+        self._warn(
+            f"Up to {count} jobs of {topic} were deleted before the group {group} had finished them. To keep jobs "
+            f"from retention: ottla topic set {topic} retention.groups={group} retention.ms=-1"
+        )
 
     def _note_errors(self, topic_id: TopicId, results: tuple[TakeResult, ...]) -> None:
         for result in results:

@@ -1,7 +1,7 @@
 """Serves queue workers that use HTTP: one request leases jobs, and a later request to any node settles them."""
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -46,7 +46,15 @@ class LeaseManager:
         self._cluster = cluster
         self._opened: dict[tuple[str, TopicId, str], ShareMembership] = {}
 
-    async def take(self, topic: str, group: str, limit: int, wait_s: float, host: str = "") -> list[AcquiredJob]:
+    async def take(
+        self,
+        topic: str,
+        group: str,
+        limit: int,
+        wait_s: float,
+        host: str = "",
+        warn: Callable[[str], None] | None = None,
+    ) -> list[AcquiredJob]:
         """Return up to ``limit`` jobs. If there are none, wait up to ``wait_s`` for some. Raises OttlaError."""
         topic_id, membership = await self._open(topic, group, host)
         acquired: list[AcquiredJob] = []
@@ -70,6 +78,7 @@ class LeaseManager:
             arrived=arrived,
             failed=failed,
             lost_group=lambda: failed(self._lost(topic_id, group, host)),
+            warn=warn,
         )
         # The wait may be longer than a session.
         heartbeats = asyncio.create_task(membership.keep(), name="ottla-queue-heartbeats")

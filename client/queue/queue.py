@@ -27,6 +27,7 @@ from ..grants import advising_grants, to_consume
 from ..handlers import Around, describe, with_hook
 from ..holders import Holder, current_holder
 from ..interrupts import hide_sdk_frames
+from ..produce.delays import warn_of_delay
 from ..records import K, V
 from ..serializers import UndecodableRecord
 from .job import AcquiredJob, Job, QueueTopic, check_postponing
@@ -513,6 +514,8 @@ class Queue(Generic[K, V]):
             with suppress(OttlaError, TimeoutError):
                 await self._open()  # the upgrade may have been finalized since
             check_postponing(self._level)
+        if delay_ms and job.timestamp_ms >= 0:
+            warn_of_delay(self._cluster, job.topic, self._cluster.clock.now_ms() + delay_ms - job.timestamp_ms)
         if how != RENEW:
             self._note_acknowledged(job, how)
         await self._fetcher.job_fetcher.ack_sender[job.rank].acknowledge_and_wait(

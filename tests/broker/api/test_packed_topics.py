@@ -48,7 +48,7 @@ def test_what_is_kept_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     for _ in range(3):
         for topic in cluster.image.topics.values():
             packed.pack(topic)
-            held = sum(len(bytes(kept)) for _, kept in packed._kept.values())
+            held = sum(len(bytes(kept)) for *_, kept in packed._kept.values())
             assert 0 < held == packed._bytes <= 500
         cluster.alter(1, 2, 3)
 
