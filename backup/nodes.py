@@ -22,6 +22,7 @@ from ottla.protocol.backups import (
     ReadMetadataRequest,
 )
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_admin import ListGroupsRequest, ListGroupsResponse
 from ottla.protocol.message import PIECE, pieces
 from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.mirrors import MirrorRequest, MirrorResponse
@@ -39,7 +40,7 @@ PAUSE_S = 0.1
 TRANSACTIONS = "__transaction_state"
 
 T = TypeVar("T")
-ResponseT = TypeVar("ResponseT", bound=BackupResponse | MirrorResponse)
+ResponseT = TypeVar("ResponseT", bound=BackupResponse | MirrorResponse | ListGroupsResponse)
 
 
 def within_limits(items: Iterable[T], *limits: tuple[Callable[[T], int], int]) -> Iterator[list[T]]:
@@ -91,7 +92,12 @@ class Nodes:
         return [broker.broker_id for broker in self._client.cluster.brokers.values() if not broker.fenced]
 
     async def ask(
-        self, node: BrokerId, request: BackupRequest | MirrorRequest, kind: type[ResponseT], *, throttle_s: float = 0.0
+        self,
+        node: BrokerId,
+        request: BackupRequest | MirrorRequest | ListGroupsRequest,
+        kind: type[ResponseT],
+        *,
+        throttle_s: float = 0.0,
     ) -> tuple[ResponseT, memoryview]:
         """Send a request to a node, and return its response and the record batches attached to it. Raises OttlaError.
 
@@ -105,7 +111,9 @@ class Nodes:
             raise RequestFailed(ErrorCode.UNKNOWN_SERVER_ERROR, f"n{node} sent an unexpected response.")
         return message, body
 
-    async def send_to_any(self, request: BackupRequest | MirrorRequest, kind: type[ResponseT]) -> ResponseT:
+    async def send_to_any(
+        self, request: BackupRequest | MirrorRequest | ListGroupsRequest, kind: type[ResponseT]
+    ) -> ResponseT:
         """Return the response of any node. Raises OttlaError."""
         message = (await self._client.cluster.ask_any(request, attempt_s=TIMEOUT_S)).response
         if isinstance(message, ErrorResponse):
@@ -114,7 +122,7 @@ class Nodes:
         return message
 
     async def send_to_all(
-        self, request: BackupRequest | MirrorRequest, kind: type[ResponseT]
+        self, request: BackupRequest | MirrorRequest | ListGroupsRequest, kind: type[ResponseT]
     ) -> dict[BrokerId, ResponseT]:
         """Return the responses of all active nodes. Raises OttlaError if one does not respond."""
         nodes = self.all

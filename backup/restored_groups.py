@@ -59,7 +59,8 @@ async def read_progress(location: BackupLocation, backup: Backup) -> BackedUpGro
                 queues[key] = value
     except Malformed as error:
         raise BackupDamaged(f"the progress of groups cannot be read: {error}.") from error
-    return BackedUpGroups({group: dict(offsets.of(group)) for group in offsets.groups()}, queues)
+    groups = [*offsets.groups(), *filter(offsets.has_dormant, offsets.inactive)]
+    return BackedUpGroups({group: dict(offsets.resumable(group)) for group in groups}, queues)
 
 
 async def _logs(location: BackupLocation, backup: Backup, name: str) -> list[bytes]:

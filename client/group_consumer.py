@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any
 
 from ottla.common.durations import Duration
-from ottla.common.tasks import TaskSet, retrieve_exception
+from ottla.common.tasks import retrieve_exception
 from ottla.log.model import Offset, TopicPartition
 from ottla.protocol.offsets import EARLIEST, LATEST
 
@@ -89,7 +89,7 @@ class GroupConsumer(BaseConsumer[K, V]):
         self._fetcher.continues_without = self._continues_without
         self._fetcher.needs = to_consume(subscribed.topics, group)
         self._watches_loops = True
-        self._tasks = TaskSet()
+        self._tasks = self._assigned.tasks
         self._started = self._gone = False
 
     # --- lifecycle ----------------------------------------------------------------------------------------------------
@@ -383,6 +383,11 @@ class GroupConsumer(BaseConsumer[K, V]):
 def hand_records_on(consumer: GroupConsumer[Any, Any]) -> None:
     """Declare that other tasks process the records, so that cancelling the reading task does not redeliver them."""
     consumer._watches_loops = False
+
+
+def resume_expired_offsets(consumer: GroupConsumer[Any, Any]) -> None:
+    """Continue even at expired offsets. Coordinators do not recognize a Streams application without its registry."""
+    consumer._commits.resumes_expired = True
 
 
 def topic_id_of(consumer: GroupConsumer[Any, Any], topic: str, partition: int) -> str:

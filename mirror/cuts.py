@@ -115,9 +115,19 @@ class CutTaker:
         if queues is not None:
             found |= self._add_queues(groups, queues)
         progress = {group: each for group, each in found.items() if not isinstance(each, OttlaError)}
+        await self._add_dormant(groups, progress)
         ends = self._ends(copies, offsets)
         repeated = _apply_share_lags(progress, self._source.share_lags, offsets, previous) if queues is None else []
         return SourceView(time_ms, is_exact, starts, ends, groups, progress, [*_unread(found), *repeated])
+
+    async def _add_dormant(self, groups: dict[str, SourceGroup], progress: dict[str, list[GroupPosition]]) -> None:
+        """Add an Ottla source's dormant offsets. They are days old, so commits need not pause while they are read."""
+        if self._ottla is None:
+            return
+        dormant = await self._ottla.dormant.read({group for group, active in progress.items() if active})
+        for group in sorted(dormant.keys() - self._settings.excluded_groups(dormant)):
+            if groups.setdefault(group, SourceGroup(group, CLASSIC, has_members=False)).group_type != SHARE:
+                progress[group] = list({e.key: e for e in (*dormant[group], *progress.get(group, ()))}.values())
 
     def _add_queues(
         self, groups: dict[str, SourceGroup], queues: Mapping[str, list[GroupPosition]]

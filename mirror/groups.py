@@ -25,8 +25,8 @@ from ottla.protocol.committed_offsets import (
     OffsetFetchResponse,
 )
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.group_admin import ListedGroup
-from ottla.protocol.message import PIECE, SHARE, pieces
+from ottla.protocol.group_admin import DORMANT_STATE, ListedGroup, ListGroupsRequest, ListGroupsResponse
+from ottla.protocol.message import CLASSIC, PIECE, SHARE, pieces
 from ottla.protocol.mirror_state import Cut, GroupPosition
 from ottla.protocol.mirrors import (
     MirrorOffsetsRequest,
@@ -43,6 +43,7 @@ log = logging.getLogger("ottla.mirror")
 
 CONCURRENCY = 16
 QUEUES_AT_ONCE = 100
+DORMANT_CACHE_S = 600
 _HAS_MEMBERS = frozenset({ErrorCode.UNKNOWN_MEMBER_ID.stable_code, ErrorCode.NON_EMPTY_GROUP.stable_code})
 
 
@@ -79,11 +80,43 @@ async def _listed(client: Client) -> tuple[ListedGroup, ...]:
     return listed.groups
 
 
-async def _committed(cluster: Cluster, group: str) -> list[GroupPosition]:
+async def _dormant(nodes: Nodes) -> list[str]:
+    """Return the groups that have dormant offsets. Raises OttlaError."""
+    responses = (await nodes.send_to_all(ListGroupsRequest((DORMANT_STATE,)), ListGroupsResponse)).values()
+    if any(response.error for response in responses):
+        raise OttlaError("a group coordinator is moving or loading.", retriable=True)
+    return sorted({each.group_id for response in responses for each in response.groups})
+
+
+class DormantOffsets:
+    """Reads the dormant offsets of an Ottla source, which Kafka's protocol does not show."""
+
+    def __init__(self, cluster: Cluster, nodes: Nodes) -> None:
+        self._cluster = cluster
+        self._nodes = nodes
+        self._cached: dict[str, list[GroupPosition]] = {}
+        self._cached_for: object = None
+
+    async def read(self, active: Collection[str]) -> dict[str, list[GroupPosition]]:
+        """Return them by group. Those of groups that are not ``active`` are cached. Raises OttlaError."""
+        # Offsets end with their topic, and must not be applied to a new one of the same name.
+        validity = self._cluster.clock.monotonic() // DORMANT_CACHE_S, set(self._nodes.topics)
+        cached = self._cached if validity == self._cached_for else {}
+        groups = await _dormant(self._nodes)
+        stale = [group for group in groups if group in active or group not in cached]
+        calls = (partial(_committed, self._cluster, group, only_dormant=True) for group in stale)
+        found = cached | dict(zip(stale, await bounded_gather(CONCURRENCY, calls), strict=True))
+        self._cached, self._cached_for = {group: found[group] for group in groups if group not in active}, validity
+        return {group: found[group] for group in groups}
+
+
+async def _committed(cluster: Cluster, group: str, *, only_dormant: bool = False) -> list[GroupPosition]:
     response = await send_to_coordinator(cluster, group, OffsetFetchRequest(group, None), OffsetFetchResponse)
     check_response(response.error, response.message)
     return [
-        GroupPosition(e.topic, e.partition, e.offset, e.metadata) for e in response.partitions if e.offset is not None
+        GroupPosition(e.topic, e.partition, e.offset, e.metadata)
+        for e in response.partitions
+        if e.offset is not None and (e.expired is not None or not only_dormant)
     ]
 
 
@@ -91,6 +124,8 @@ async def local_progress(destination: Destination) -> list[tuple[ListedGroup, li
     """Return each group of the mirror's destination with its committed offsets or queue state. Raises OttlaError."""
     listed, queues = await _listed(destination.client), await queue_states(destination.nodes)
     others = [each for each in listed if each.group_type != SHARE]
+    dormant = set(await _dormant(destination.nodes)).difference(each.group_id for each in listed)
+    others += [ListedGroup(group, "", DORMANT_STATE, CLASSIC) for group in sorted(dormant)]
     calls = (partial(_committed, destination.client.cluster, each.group_id) for each in others)
     committed = zip(others, await bounded_gather(CONCURRENCY, calls), strict=True)
     return [*committed, *((each, queues.get(each.group_id, [])) for each in listed if each.group_type == SHARE)]
@@ -187,6 +222,7 @@ class GroupWriter:
         """Commit the group offsets of ``cut`` in this cluster, and cap all committed offsets at the logs' ``ends``."""
         listed = await _listed(self._destination.client)
         wanted = {(each.group_id, each.group_type == SHARE): list[GroupPosition]() for each in listed}
+        wanted |= {(group, False): [] for group in await _dormant(self._destination.nodes)}
         wanted |= {} if cut is None else self._wanted(cut, ends)
         return await self._write(wanted, ends, compared=list(wanted), rewound=() if cut is None else set(cut.rewound))
 

@@ -22,7 +22,7 @@ from ottla.protocol.mirror_state import GroupPosition, MirrorState
 from ottla.protocol.mirrors import TopicOrigin, is_state_topic
 
 from .destination import mirror_of, origins_of, writer_of
-from .groups import queue_states
+from .groups import DormantOffsets, queue_states
 from .kafka_client import SourceLoginFailed
 from .settings import MirrorSettings
 from .source import BROKER, ResourceConfigs, SourceCluster
@@ -44,6 +44,7 @@ class OttlaSource:
     def __init__(self, client: Client) -> None:
         self.client = client
         self.nodes = Nodes(client)
+        self.dormant = DormantOffsets(client.cluster, self.nodes)
         self.knows_mirrors = True  # it is at feature level 5, as far as ``check_level`` found
         self._holder = self.nodes.new_id()
         self._failures = 0  # of holds, in a row

@@ -91,6 +91,7 @@ class OffsetFetchRequest(Message, tag="offset_fetch"):
     UNKNOWN_MEMBER_ID). With ``require_stable``, partitions get UNSTABLE_OFFSET_COMMIT if an open transaction may still
     change their offset. Otherwise open transactions are ignored, but ``with_pending`` also returns their offsets. Kafka
     clients may commit negative offsets, which are returned only if ``with_negative`` is true.
+    Without ``with_inactive``, offsets past their retention count as deleted, as Kafka's clients expect.
     """
 
     group_id: GroupId
@@ -100,12 +101,14 @@ class OffsetFetchRequest(Message, tag="offset_fetch"):
     require_stable: bool = False
     with_pending: bool = False
     with_negative: bool = False
+    with_inactive: bool = True
 
 
 class FetchedOffset(Message):
     """A partition's committed offset; None if there is none. ``topic_id`` is that of the commit, if it had one.
 
     ``pending`` is a newer offset in an open transaction. It is set only for a request with ``with_pending``.
+    ``expired`` is an offset that is past its retention. If it is dormant, ``offset`` has it too.
     """
 
     topic: str
@@ -116,6 +119,7 @@ class FetchedOffset(Message):
     topic_id: TopicId | None = None
     error: ErrorCode = ErrorCode.NONE
     pending: Offset | None = None
+    expired: Offset | None = None
 
 
 class OffsetFetchResponse(Message, tag="offset_fetch"):

@@ -85,6 +85,10 @@ class ConsumerGroupDescribeResponse(Message, tag="consumer_group_describe"):
     groups: tuple[DescribedConsumerGroup, ...]
 
 
+DORMANT_STATE = "Dormant"
+"""The state of a group with dormant offsets. Such groups are listed only if this is the one requested state."""
+
+
 class ListGroupsRequest(Message, tag="list_groups"):
     """Request the groups that the receiving broker coordinates. An empty filter matches all groups.
 

@@ -57,6 +57,7 @@ class OffsetResult(Message):
     leader: BrokerId | None = None
     timestamp_ms: int | None = None
     remote: RemoteExtent | None = None
+    removed_below: int = 0  # compaction may have removed tombstones and transaction markers below this offset
 
 
 class ListOffsetsResponse(Message, tag="list_offsets"):

@@ -24,6 +24,7 @@ from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest, Consum
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import PATTERN_IDENTITIES_LEVEL, STREAMS_GROUPS_LEVEL
 from ottla.protocol.group_admin import (
+    DORMANT_STATE,
     ConsumerGroupDescribeRequest,
     ConsumerGroupDescribeResponse,
     Coordinator,
@@ -38,6 +39,7 @@ from ottla.protocol.group_admin import (
     DescribeGroupsResponse,
     FindCoordinatorRequest,
     FindCoordinatorResponse,
+    ListedGroup,
     ListGroupsRequest,
     ListGroupsResponse,
 )
@@ -416,6 +418,9 @@ class GroupsApi:
             for listed in (table_of[each].listed(each) for each in some if each in table_of[each]):
                 if (not states or listed.state.lower() in states) and (not types or listed.group_type in types):
                     groups.append(listed)
+        async for (table,) in in_turns(tables if states == {DORMANT_STATE.lower()} else [], 1):
+            dormant = filter(table.offsets.has_dormant, table.offsets.inactive)
+            groups += [ListedGroup(each, "", DORMANT_STATE, CLASSIC) for each in dormant]
         error = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if len(tables) < len(shards) else ErrorCode.NONE
         return ListGroupsResponse(error, tuple(groups), leaderless(self._manager.image, INTERNAL_TOPIC))
 
@@ -530,7 +535,7 @@ class GroupsApi:
             return GroupResult([] if validate_only else records, [(waiter, OffsetDeleteResponse(ErrorCode.NONE))])
 
         while True:
-            is_last = validate_only or len(shard.state.offsets.partitions_of(group_id)) <= STEP
+            is_last = validate_only or len(shard.state.offsets.stored_partitions(group_id)) <= STEP
             response = await shard.handle(request, decide)
             assert isinstance(response, OffsetDeleteResponse)
             if is_last or response.error is not ErrorCode.NONE:

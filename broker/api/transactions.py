@@ -76,14 +76,16 @@ class TransactionsApi:
         return await self._coordinator.handle(request)
 
     async def list(self) -> ListTransactionsResponse:
-        """Return the transactional ids that this broker coordinates."""
+        """Return the transactional ids that this broker coordinates, except for expired ones."""
         shards = self._coordinator.shards()
         states = [shard.state for shard in shards if shard.loaded]
         known: dict[str, TransactionMetadata] = {}
         names: Sequence[str] = []
+        now_ms = self._manager.clock.now_ms()
         async for (state,) in in_turns(states, 1):
+            live = [name for name in state.transactions if not state.is_expired(name, now_ms)]
             known.update(state.transactions)
-            names = sorted([*names, *state.transactions])  # quick for the part that is sorted already
+            names = sorted([*names, *live])  # quick for the part that is sorted already
         found = await map_in_turns(lambda name: _listed(name, known[name]), names)
         error = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if len(states) < len(shards) else ErrorCode.NONE
         return ListTransactionsResponse(error, tuple(found), leaderless(self._manager.image, "__transaction_state"))

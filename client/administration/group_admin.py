@@ -21,6 +21,7 @@ from ottla.protocol.committed_offsets import (
 )
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import (
+    DORMANT_STATE,
     ConsumerGroupDescribeRequest,
     ConsumerGroupDescribeResponse,
     DeleteGroupsRequest,
@@ -137,6 +138,7 @@ class GroupAdmin:
             await self._describe_consumer(group)
             or await self._describe_classic(group)
             or await self._describe_newer(group)
+            or await self._describe_dormant(group)
         )
         if described is None:
             raise no_group(group)
@@ -236,6 +238,11 @@ class GroupAdmin:
         if kind is None:
             return None
         return await (describe_share_group(self._cluster, group) if kind == SHARE else self._describe_streams(group))
+
+    async def _describe_dormant(self, group: str) -> GroupDescription | None:
+        if all(each.expired is None for each in (await self._fetched(group)).partitions):
+            return None
+        return GroupDescription(group, "classic", DORMANT_STATE, 0, "", (), ())
 
     async def _describe_streams(self, group: str) -> GroupDescription:
         request = StreamsGroupDescribeRequest((group,))

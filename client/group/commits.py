@@ -5,6 +5,8 @@ import itertools
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
 from ottla.log.model import LeaderEpoch, TopicId, TopicPartition
 from ottla.protocol.committed_offsets import (
     CommitPartition,
@@ -104,6 +106,7 @@ class Commits:
         self._turn = asyncio.Lock()  # keeps commits in the order of the calls
         self._tenures: dict[TopicPartition, int] = {}  # rises whenever the partition is released
         self.stored: dict[TopicPartition, int] = {}
+        self.resumes_expired = False  # see ``resume_expired_offsets``
         self.count = 0
         self.latencies_s = Latencies()  # of successful commits
 
@@ -239,6 +242,8 @@ class Commits:
         found: dict[TopicPartition, FetchedOffset] = {}
         for some in pieces(sorted(keys), PIECE):
             found |= await self._fetch_piece(some)
+        if self.resumes_expired:
+            found |= {key: replace(it, offset=it.expired) for key, it in found.items() if it.expired is not None}
         return found
 
     async def _fetch_piece(self, keys: Iterable[TopicPartition]) -> dict[TopicPartition, FetchedOffset]:
@@ -272,6 +277,21 @@ async def fetch_group_commits(
                 raise error_for(error, f"the offsets of {group} in {topic}: {error.name}")
         found |= {it.partition: (it.offset, it.metadata) for it in response.partitions if it.offset is not None}
     return found
+
+
+async def partitions_with_offsets(cluster: Cluster, group: str, counts: Mapping[str, int]) -> set[tuple[str, int]]:
+    """Return where a group has a committed, pending or expired offset. ``counts`` has each topic's partition count.
+
+    Waits for the coordinator, but not for open transactions. Raises OttlaError.
+    """
+    coordinator, found = GroupCoordinatorClient(cluster, group), list[FetchedOffset]()
+    for some in pieces([OffsetPartition(topic, n) for topic, count in counts.items() for n in range(count)], PIECE):
+        request = OffsetFetchRequest(group, tuple(some), with_pending=True)
+        response = await coordinator.retry_forever(request, OffsetFetchResponse, timeout_s=ATTEMPT_S)
+        if response.error is not ErrorCode.NONE:
+            raise error_for(response.error, response.message)
+        found += response.partitions
+    return {(it.topic, it.partition) for it in found if (it.offset, it.pending, it.expired) != (None, None, None)}
 
 
 class NoCommits(Commits):

@@ -6,7 +6,8 @@ import logging
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 
-from ottla.common.tasks import wait_at_most
+from ottla.common.messages import some_of
+from ottla.common.tasks import TaskSet, wait_at_most
 from ottla.log.model import Offset, TopicPartition
 from ottla.protocol.committed_offsets import FetchedOffset, TransactionOf
 from ottla.protocol.message import PIECE, pieces
@@ -21,6 +22,7 @@ from ..consume.unfinished_records import UnfinishedRecords
 from ..errors import CommitUnknown, ConfigError, OttlaError
 from .commits import CommitFailed, Commits, MemberIdentity, NoCommits, OffsetAndMetadata, commit_in_transaction
 from .membership import Membership, PartitionNames, RebalanceListener
+from .missed_tombstones import is_compacted, warn_of_missed_tombstones
 from .options import GroupOptions, OnPartitions
 
 log = logging.getLogger("ottla.client")
@@ -157,6 +159,7 @@ class GroupPartitions:
         self._start = start
         self._options = group_options
         self.fetcher = fetcher
+        self.tasks = TaskSet()  # the consumer stops them when it closes
         self.unfinished = unfinished
         unfinished.on_idle = self._resume_after_slow_handler
         self._coordinator = coordinator = GroupCoordinatorClient(cluster, group or "")
@@ -301,10 +304,12 @@ class GroupPartitions:
             # An offset with another topic id belongs to a deleted topic of the same name.
             if commit is not None and commit.offset is not None and commit.topic_id in (None, topic.topic_id):
                 partition.begin_at(commit.offset, commit.leader_epoch)  # even if the log no longer reaches it
-                self.commits.stored[key] = commit.offset
+                if commit.expired is None:  # otherwise the next commit must make it active again
+                    self.commits.stored[key] = commit.offset
             # No record is fetched before ``on_assigned`` has returned, since the callback may seek.
             partition.held = True
             begun.append(partition)
+        self._warn_of_expiry(begun, committed)
         started = frozenset(partition.key for partition in begun)
         self._in_transit |= started
         self.fetcher.add(begun)
@@ -312,6 +317,26 @@ class GroupPartitions:
         self._in_transit -= started
         self.fetcher.resume(begun, held_back=True)
         return started
+
+    def _warn_of_expiry(self, begun: list[PartitionState], committed: dict[TopicPartition, FetchedOffset]) -> None:
+        """Report the offsets and tombstones that have expired while the group did not read these partitions."""
+        cluster, group = self._cluster, self._coordinator.group
+        commits = [(partition, committed[partition.key]) for partition in begun if partition.key in committed]
+        if lost := [
+            f"{each.key} at {it.expired}" for each, it in commits if it.offset is None and it.expired is not None
+        ]:
+            log.warning(
+                "The offsets of the group %s have expired after offsets.retention.minutes: %s. It begins there as its "
+                "option start says, so it may repeat or skip records, and unread ones may have been deleted.",
+                *(group, some_of(lost)),
+            )
+        returned = {it.topic for _, it in commits if it.expired is not None}
+        absent = [each for each, it in commits if it.topic in returned and it.offset is None and it.expired is None]
+        if skipping := [str(each.key) for each in absent if each.position]:
+            message = "The group %s has no offset in %s, so its option start skips the records that came meanwhile."
+            log.warning(message, group, some_of(skipping))
+        if compacted := [(each, it.offset) for each, it in commits if it.offset and is_compacted(cluster, it.topic)]:
+            self.tasks.begin(warn_of_missed_tombstones(cluster, group, compacted))
 
     async def _committed(self, keys: PartitionNames) -> dict[TopicPartition, FetchedOffset] | None:
         """Fetch the committed offsets. Returns None after a transient error or a late response (see LATE_S)."""

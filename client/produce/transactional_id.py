@@ -41,6 +41,9 @@ STALE_RETRIES = 8
 Up to release 0.3.0, a deposed coordinator gives this response to the commit of a transaction that its successor began.
 """
 LOG_INTERVAL_S = 10.0
+IDLE_MS = 600_000
+"""An id is initialized again after so long without use, since the coordinator may have evicted it. The request names
+the old epoch, so it does not take the id back from another producer."""
 ID_MAX = 1024
 RAISES_EPOCH = 2
 """Version of a transaction whose end raises the producer's epoch."""
@@ -66,6 +69,7 @@ class TransactionalId:
         self._coordinator = TransactionCoordinatorClient(cluster, name)
         self._identity: ProducerIdAndEpoch | None = None
         self._timeout_ms = 0
+        self._confirmed_ms = 0  # by the wall clock, which also advances while the machine sleeps
         # The end of the last transaction, until its response has come. Only then ``_identity`` may begin another one.
         self._unfinished: EndTransactionRequest | None = None
         self._is_unsure = False  # whether an attempt of the last request may have been applied unnoticed
@@ -110,7 +114,8 @@ class TransactionalId:
             raise self._fenced()
         if self._unfinished is not None:
             await self._find_out(self._unfinished, timeout_s)
-        if self._identity is None or timeout_ms != self._timeout_ms:
+        was_idle = self._cluster.clock.now_ms() - self._confirmed_ms > IDLE_MS
+        if self._identity is None or timeout_ms != self._timeout_ms or was_idle:
             self._accept(await self._request(self._init(timeout_ms), timeout_s))
             self._timeout_ms = timeout_ms
         assert self._identity is not None
@@ -150,7 +155,7 @@ class TransactionalId:
         try:
             response = await self._end(commits=False, timeout_s=ABORT_S)
             if response.error is ErrorCode.INVALID_PRODUCER_ID_MAPPING:
-                # The coordinator has forgotten the id after a week without use, or another producer has it now.
+                # The coordinator has evicted the id, or another producer has it now.
                 response = await self._request(self._init(self._timeout_ms), ABORT_S)
             self._accept(response)
             return True
@@ -209,6 +214,7 @@ class TransactionalId:
         assert response.producer_id is not None
         assert response.producer_epoch is not None
         self._identity = ProducerIdAndEpoch(response.producer_id, ProducerEpoch(response.producer_epoch))
+        self._confirmed_ms = self._cluster.clock.now_ms()
         self._unfinished = None
 
     def _fenced(self) -> Fenced:

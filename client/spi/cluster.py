@@ -6,7 +6,7 @@ from ..cluster.metadata import matching
 from ..consume.offsets import partition_offset
 from ..grants import grants_hint, refused_need
 from ..group.assignors import TopicPartition
-from ..group.commits import fetch_group_commits
+from ..group.commits import fetch_group_commits, partitions_with_offsets
 from ..group_consumer import (
     commit_with_metadata,
     fetch_commits,
@@ -16,6 +16,7 @@ from ..group_consumer import (
     has_backlog,
     has_unfinished,
     is_at_end,
+    resume_expired_offsets,
     stable_offsets,
     topic_id_of,
     uncommitted_offsets,
@@ -40,7 +41,9 @@ __all__ = [
     "is_at_end",
     "matching",
     "partition_offset",
+    "partitions_with_offsets",
     "require_all",
+    "resume_expired_offsets",
     "send_heartbeat",
     "stable_offsets",
     "topic_id_of",

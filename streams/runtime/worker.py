@@ -15,7 +15,7 @@ from typing import Any
 from aiohttp import ClientSession, web
 
 from ottla.client import Client, ConfigError, GroupConsumer, NotAuthorized, OttlaError, TransactionAborted, connect
-from ottla.client.spi.cluster import send_heartbeat
+from ottla.client.spi.cluster import resume_expired_offsets, send_heartbeat
 from ottla.client.spi.http import HttpAuthenticator, TlsOptions, WorkerTls
 from ottla.client.spi.records import TopicPartitionKey
 
@@ -192,6 +192,7 @@ class ApplicationWorker:
                 on_revoked=self._give_up,
                 on_lost=self._lose,
             )
+            resume_expired_offsets(consumer)
             self._first_limits = await read_limits(client, app.written_topics)
             app.limits = TopicLimits(self._first_limits, wall_clock_ms, recorder.formats)
             run_beside(follow_limits(client, app.limits), opened)

@@ -27,7 +27,9 @@ from ..runtime.app_definition import AppDefinition
 from ..runtime.internal_topics import internal_configs, layout_of
 from ..state.changelog import TIMES
 from ..state.store import StoreSpec
+from ..state.task_file import TOMBSTONES_MS
 from ..steps.topic_limits import broker_settings
+from .lost_offsets import LostOffsetsCheck
 
 log = logging.getLogger("ottla.streams")
 
@@ -175,6 +177,7 @@ class StartChecks:
         if self._app.is_transactional:
             await self._check_internal_topics()
         await self._check_outputs()
+        await self._check_lost_offsets()  # without a timeout: no later step would notice
         if self._values_max is None:
             await self._check_records()
             return
@@ -318,6 +321,9 @@ class StartChecks:
             self._refuse("topic", topic, ConfigError(text, hint=hint))
         elif is_deleting:
             self.warnings.append(("topic", topic, f"{text} {hint}"))
+        if topic in self._graph.changelogs and int(config.get("delete.retention.ms", TOMBSTONES_MS)) < TOMBSTONES_MS:
+            text = f"{topic} may remove tombstones that a stopped worker's file lacks, so that deleted keys return."
+            self.warnings.append(("topic", topic, f"{text} Run: ottla topic set {topic} delete.retention.ms=1d"))
 
     # --- positions and stores ----------------------------------------------------------------------------------------
 
@@ -339,6 +345,15 @@ class StartChecks:
             if change and topic in self.present and not self._is_refused((what, name)):
                 hint = f"Keep the type, or give its store or step another name. {START_OVER}"
                 self._refuse(what, name, ConfigError(f"the {what} {name} {change}", hint=hint), CHANGED)
+
+    async def _check_lost_offsets(self) -> None:
+        if self.refusals:  # the check needs all topics and permissions
+            return
+        check = LostOffsetsCheck(self._client, self._graph, self.registry.program, self.present)
+        for name, spec in self._graph.stores.items():
+            is_used = spec.changelog in self.present and spec.changelog in self._internal
+            if is_used and (error := await check.refusal(spec)):
+                self._refuse("store", name, error)
 
     async def _check_records(self) -> None:
         if not self._is_refused(("application", self._app.name)):

@@ -299,6 +299,7 @@ async def test_an_id_that_was_forgotten_after_a_week(client: ottla.Client, is_ta
         transaction = client.transaction(name)
         client._transactional_ids.get(name)._identity = forgotten
         client._transactional_ids.get(name)._timeout_ms = 60_000
+        client._transactional_ids.get(name)._confirmed_ms = client.cluster.clock.now_ms()
         async with transaction as tx:
             await tx.send("forgotten", b"old", partition=0)
 
@@ -309,6 +310,21 @@ async def test_an_id_that_was_forgotten_after_a_week(client: ottla.Client, is_ta
             await tx.send("forgotten", b"new", partition=0)
     await until_over(client, "forgotten")
     assert b"old" not in await stored(client, "forgotten")
+
+
+@limited
+@pytest.mark.parametrize("is_taken", [False, True])
+async def test_an_idle_producer_renews_an_evicted_id_unless_it_is_taken(client: ottla.Client, is_taken: bool) -> None:
+    name = f"evicted-{is_taken}"
+    if is_taken:
+        async with client.transaction(name):
+            pass
+    known = client._transactional_ids.get(name)
+    known._identity, known._timeout_ms = ProducerIdAndEpoch(ProducerId(1 << 40), ProducerEpoch(3)), 60_000
+    known._confirmed_ms = 0
+    with pytest.raises(ottla.Fenced) if is_taken else contextlib.nullcontext():
+        async with client.transaction(name) as tx:
+            await tx.send("evicted", b"", partition=0)
 
 
 @limited

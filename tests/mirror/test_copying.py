@@ -391,3 +391,25 @@ def test_a_problem_of_all_topics_is_shown_once(capsys) -> None:
     shown = capsys.readouterr().out
     assert (shown.count("no broker responds"), "0" in shown) == (1, False)
     assert "copies nothing" in show._summary(MirrorReport("main", "old", "running", 9, 9, 0, topics, [], []))
+
+
+def test_dormant_offsets_are_copied_and_end_with_their_group(monkeypatch) -> None:
+    monkeypatch.setattr("ottla.broker.coordinator.group.group_table.DEFAULT_RETENTION_MS", 60_000)
+
+    async def story(s: Sites) -> None:
+        async def is_dormant() -> bool:
+            return (await s.a.admin.describe_group("monthly")).state == "Dormant"
+
+        await s.a.admin.create_topic("t", 1)
+        await s.a.send("t", b"1", b"2")
+        await s.a.admin.set_offsets("monthly", {("t", 0): 1})
+        await s.a.until(is_dormant, "dormant")
+        s.mirror()
+        for _ in range(2):
+            await s.b.next_cut()
+            assert await s.b.offsets("monthly") == {("t", 0): 1}
+        await s.a.admin.delete_group("monthly")
+        await s.b.next_cut()
+        assert await s.b.offsets("monthly") == {}
+
+    two_sites(story, offsets_retention_minutes=1, offsets_retention_check_interval_ms=1_000)

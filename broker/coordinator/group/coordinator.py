@@ -25,7 +25,7 @@ from ottla.protocol.committed_offsets import OffsetFetchRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.groups import GroupResponse
 from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
-from ottla.protocol.message import GROUP_ID_BYTES_MAX
+from ottla.protocol.message import GROUP_ID_BYTES_MAX, pieces
 from ottla.protocol.primitives import Malformed
 from ottla.protocol.subscriptions import decode_assignment_by_topic
 from ottla.raft.metadata.image import NO_SECURITY, Topic
@@ -36,6 +36,7 @@ from ...replication.replica import Replica
 from ...replication.replica_manager import ReplicaManager
 from ...security.authorizer import Authorizer
 from ...security.visibility import EVERYTHING, NODE, NOTHING, ClientIdentity, Visibility
+from ..eviction import EvictionQueue
 from ..runtime import SWEEP_RECORDS, CoordinatorContext, CoordinatorRuntime
 from ..share.interface import Persister, SharePartitionKey
 from ..state_machine import CoordinatorBatch, EncodedRecord, TransactionalProducer
@@ -189,16 +190,40 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
     def sweep_steps(self) -> Iterator[None]:
         """Remove expired offsets and groups, yielding between steps so that other tasks can run. Raises ApiError."""
         work = 0
+        for done in chain(self._sweep_active(), self._sweep_inactive()):
+            if (work := work + GROUP_WORK + done) >= SWEEP_RECORDS:
+                work = 0
+                yield
+
+    def _sweep_active(self) -> Iterator[int]:
+        """Sweep the groups that exist. Yields the number of offsets of each step."""
         for group_id in self.state.all_ids():
             held = list(self.state.offsets.partitions_of(group_id))
             for first in range(0, max(1, len(held)), SWEEP_RECORDS):
                 among = held[first : first + SWEEP_RECORDS] if len(held) > SWEEP_RECORDS else None
                 if records := self.state.sweep(group_id, self._clock.now_ms(), among):
                     self.apply_result(GroupResult(records))
-                work += GROUP_WORK + len(among or held)
-                if work >= SWEEP_RECORDS:
-                    work = 0
-                    yield
+                yield len(among or held)
+            if group_id not in self.state and self.state.remembers(group_id):
+                log.info("groups.expired", group=group_id, is_dormant=self.state.offsets.has_dormant(group_id))
+
+    def _sweep_inactive(self) -> Iterator[int]:
+        """Delete the inactive offsets of deleted topics and surplus groups. Yields the offset count of each step."""
+        inactive, queue = self.state.offsets.inactive, EvictionQueue()
+        for group_id in list(inactive):
+            yield from self._delete_inactive(group_id, evicts=False)
+            if group_id in inactive and group_id not in self.state:
+                queue.add(group_id, max(value.timestamp_ms for value in inactive[group_id].values()))
+        for group_id in queue.surplus():
+            yield from self._delete_inactive(group_id, evicts=True)
+            if not self.state.remembers(group_id):
+                log.info("groups.evicted", group=group_id)
+
+    def _delete_inactive(self, group_id: str, *, evicts: bool) -> Iterator[int]:
+        for some in pieces(list(self.state.offsets.inactive.get(group_id, ())), SWEEP_RECORDS):
+            if records := self.state.sweep_inactive(group_id, some, evicts=evicts):
+                self.apply_result(GroupResult(records))
+            yield len(some)
 
     # --- metrics -----------------------------------------------------------------------------------------------------
 

@@ -75,6 +75,7 @@ class TopicLookup(NamedTuple):
 
 GroupResult = state_machine.CoordinatorResult[GroupRecord, GroupResponse]
 """The result of a decision about a group."""
+DEFAULT_RETENTION_MS = 7 * 24 * 3_600_000
 
 
 class GroupLimits(msgspec.Struct, frozen=True, kw_only=True):
@@ -105,7 +106,7 @@ class GroupLimits(msgspec.Struct, frozen=True, kw_only=True):
     share_heartbeat_s: float = 5.0
     share_start: str = "latest"
     metadata_bytes_max: int = 4_096
-    retention_ms: int = 7 * 24 * 3_600_000
+    retention_ms: int = DEFAULT_RETENTION_MS
 
 
 # --- group configs ----------------------------------------------------------------------------------------------------

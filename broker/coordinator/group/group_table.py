@@ -15,10 +15,12 @@ from ...security.visibility import EVERYTHING, ClientIdentity, Visibility
 from . import consumer, offsets
 from .classic_state import ClassicGroup
 from .consumer_state import ConsumerGroupState
-from .decision import FindTopic, FindVisibility, GroupLimits, TopicLookup, limits_with
+from .decision import DEFAULT_RETENTION_MS, FindTopic, FindVisibility, GroupLimits, TopicLookup, limits_with
 from .offsets import OffsetMetadataManager, is_of_current_topic
 from .records import (
     CONSUMER_GROUP,
+    DORMANT,
+    EXPIRED,
     GROUP,
     ClassicGroupValue,
     CommittedOffset,
@@ -168,18 +170,18 @@ class GroupTable:
         If it has more than ``offsets_max`` offsets, only that many are deleted, and the group stays.
         """
         group = self.groups.get(group_id)
-        if group is None and group_id not in self.offsets:
+        if not self.remembers(group_id):
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {group_id}")
         if group is not None and (group.members or (isinstance(group, ClassicGroup) and group.pending)):
             raise ApiError(ErrorCode.NON_EMPTY_GROUP, f"{group_id} has {len(group.members)} members; stop them first")
-        held = self.offsets.partitions_of(group_id)
+        held = self.offsets.stored_partitions(group_id)
         records = list(offsets.tombstones(group_id, islice(held, offsets_max)))
         return records + (self.forget_group(group) if group is not None and len(records) == len(held) else [])
 
     def sweep(
         self, group_id: str, now_ms: int, among: Collection[TopicPartitionKey] | None = None
     ) -> list[GroupRecord]:
-        """Return tombstones for a group's offsets in deleted topics, and old offsets in topics that no member reads.
+        """Return records that delete a group's offsets in deleted topics, and deactivate old ones that nobody reads.
 
         The group itself expires when it has neither members nor offsets. While a transaction has pending offsets of the
         group, only offsets of deleted topics are removed. A share group keeps its share state in all topics that exist.
@@ -198,12 +200,33 @@ class GroupTable:
         read = self.read_topics(group) if committed else None
         if read is not None:
             unread = [each for each in among if each[0] not in read and each in committed and each not in orphaned]
-            since_ms = _retention_start_ms(group)
-            records += offsets.expired(self.offsets, group_id, unread, since_ms, now_ms, self.limits.retention_ms)
-        # There is one tombstone for each removed offset, so equal numbers mean that no offset is left.
+            records += self._expired(group_id, unread, _retention_start_ms(group), now_ms)
+        # There is one record for each removed offset, so equal numbers mean that no offset is left.
         if group is not None and _is_unused(group) and len(records) == len(self.offsets.partitions_of(group_id)):
             records += self.forget_group(group)
         return records
+
+    def _expired(
+        self, group_id: str, unread: Collection[TopicPartitionKey], since_ms: int, now_ms: int
+    ) -> list[GroupRecord]:
+        """Return the records that deactivate old offsets. Their age counts from the commit, or a later ``since_ms``."""
+        committed, retention_ms = self.offsets.of(group_id), self.limits.retention_ms
+        state = DORMANT if retention_ms == DEFAULT_RETENTION_MS else EXPIRED
+        return [
+            offsets.deactivation(OffsetCommitKey(group_id, *where), committed[where], state, self.find_topic)
+            for where in unread
+            if max(committed[where].timestamp_ms, since_ms) + retention_ms <= now_ms
+            and not offsets.never_expires(group_id, where[0], self.find_topic)
+        ]
+
+    def sweep_inactive(self, group_id: str, among: Collection[TopicPartitionKey], *, evicts: bool) -> list[GroupRecord]:
+        """Return tombstones for inactive offsets in deleted topics. ``evicts`` takes all, unless the group is back."""
+        inactive, pending = self.offsets.inactive.get(group_id, {}), self.offsets.pending.of(group_id)
+        takes_all = evicts and group_id not in self
+        gone = (
+            each for each in among if each in inactive and (takes_all or self._is_orphaned(each, inactive, pending))
+        )
+        return list(offsets.tombstones(group_id, gone))
 
     def _is_orphaned(
         self,
@@ -243,6 +266,10 @@ class GroupTable:
 
     def __contains__(self, group_id: str) -> bool:
         return group_id in self.groups or group_id in self.offsets
+
+    def remembers(self, group_id: str) -> bool:
+        """Whether the group exists, or has inactive offsets."""
+        return group_id in self or group_id in self.offsets.inactive
 
     def ids(self) -> set[str]:
         return {*self.groups, *self.offsets.groups()}

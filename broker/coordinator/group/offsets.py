@@ -1,8 +1,21 @@
-"""The committed offsets of groups: their in-memory state, and commits, fetches and expiry. No I/O."""
+"""The committed offsets of groups: their in-memory state, and commits, fetches and expiry. No I/O.
+
+Where Kafka deletes an offset after ``offsets.retention.minutes`` (KIP-211), it is rewritten as *inactive* here. Kafka's
+clients, listings, metrics and ``group.max.groups`` no longer see it, but the SDK can tell its group from a new one:
+
+* DORMANT, with the default retention: the SDK continues at the offset.
+* EXPIRED, with a retention that the operator has chosen: the SDK warns, and begins at its ``start``.
+
+A partition has an active or an inactive offset, never both. Inactive ones end with a commit, with their topic or group,
+or by ``eviction``.
+"""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
+from msgspec.structs import replace
+
 from ottla.common.dead_letters import records_retries
+from ottla.common.streams_topics import REGISTRY_SUFFIX
 from ottla.log.batch.markers import Marker
 from ottla.log.model import Offset, ProducerEpoch, ProducerId, TopicId, TopicPartitionKey
 from ottla.protocol.committed_offsets import (
@@ -15,7 +28,7 @@ from ottla.protocol.committed_offsets import (
 from ottla.protocol.error_codes import ErrorCode
 
 from .decision import FindTopic
-from .records import CommittedOffset, GroupRecord, OffsetCommitKey
+from .records import ACTIVE, DORMANT, CommittedOffset, GroupRecord, OffsetCommitKey
 
 # --- pending offsets of open transactions -----------------------------------------------------------------------------
 
@@ -74,6 +87,7 @@ class OffsetMetadataManager:
     def __init__(self) -> None:
         self._groups: dict[str, dict[TopicPartitionKey, CommittedOffset]] = {}
         self.pending = PendingOffsets()
+        self.inactive: dict[str, dict[TopicPartitionKey, CommittedOffset]] = {}
 
     def __contains__(self, group_id: str) -> bool:
         return group_id in self._groups or group_id in self.pending.groups
@@ -86,6 +100,20 @@ class OffsetMetadataManager:
 
     def of(self, group_id: str) -> dict[TopicPartitionKey, CommittedOffset]:
         return self._groups.get(group_id, {})
+
+    def resumable(self, group_id: str) -> dict[TopicPartitionKey, CommittedOffset]:
+        """Return a group's active and dormant offsets."""
+        if (inactive := self.inactive.get(group_id)) is None:
+            return self.of(group_id)
+        return {where: value for where, value in inactive.items() if value.state == DORMANT} | self.of(group_id)
+
+    def has_dormant(self, group_id: str) -> bool:
+        return any(value.state == DORMANT for value in self.inactive.get(group_id, {}).values())
+
+    def stored_partitions(self, group_id: str) -> Collection[TopicPartitionKey]:
+        """Return the partitions in which a group has an active, pending or inactive offset."""
+        inactive, others = self.inactive.get(group_id), self.partitions_of(group_id)
+        return dict.fromkeys((*others, *inactive)) if inactive else others
 
     def partitions_of(self, group_id: str) -> Collection[TopicPartitionKey]:
         committed, pending = self.of(group_id), self.pending.of(group_id)
@@ -100,18 +128,33 @@ class OffsetMetadataManager:
             return
         if self.pending.groups:
             self.pending.forget(key.group_id, where)
-        if isinstance(value, CommittedOffset):
+        if not isinstance(value, CommittedOffset):
+            _discard(self._groups, key.group_id, where)
+            _discard(self.inactive, key.group_id, where)
+        elif value.state == ACTIVE and key.group_id not in self.inactive:  # the usual case, without a call
             self._groups.setdefault(key.group_id, {})[where] = value
-            return
-        group = self._groups.get(key.group_id, {})
-        group.pop(where, None)
-        if not group:
-            self._groups.pop(key.group_id, None)
+        else:
+            self._store(key.group_id, where, value)
+
+    def _store(self, group_id: str, where: TopicPartitionKey, value: CommittedOffset) -> None:
+        table, other = (self._groups, self.inactive) if value.state == ACTIVE else (self.inactive, self._groups)
+        table.setdefault(group_id, {})[where] = value
+        if group_id in other:
+            _discard(other, group_id, where)
 
     def end_transaction(self, marker: Marker) -> None:
         """Apply the marker that ends a transaction: its offsets take effect, or are discarded."""
         for group_id, where, value in self.pending.end(marker.producer_id, commits=marker.commits):
-            self._groups.setdefault(group_id, {})[where] = value
+            self._store(group_id, where, value)
+
+
+def _discard(
+    table: dict[str, dict[TopicPartitionKey, CommittedOffset]], group_id: str, where: TopicPartitionKey
+) -> None:
+    group = table.get(group_id, {})
+    group.pop(where, None)
+    if not group:
+        table.pop(group_id, None)
 
 
 def commit(
@@ -156,6 +199,7 @@ def fetch(
     With ``require_stable``, a partition with a pending offset of a transaction gets UNSTABLE_OFFSET_COMMIT instead.
     """
     held = offsets.of(request.group_id)
+    inactive = offsets.inactive.get(request.group_id, {}) if request.with_inactive else {}
     waiting = offsets.pending.of(request.group_id)
     unstable = waiting if request.require_stable else {}
     pending = waiting if request.with_pending else {}
@@ -164,7 +208,7 @@ def fetch(
     if request.partitions is None:
         current = {
             where
-            for where, value in held.items()
+            for where, value in (offsets.resumable(request.group_id) if inactive else held).items()
             if value.offset >= lowest and is_of_current_topic(where, value, find_topic)
         }
         wanted = sorted(current | unstable.keys() | pending.keys())
@@ -173,7 +217,7 @@ def fetch(
     return tuple(
         FetchedOffset(*where, error=ErrorCode.UNSTABLE_OFFSET_COMMIT)
         if where in unstable
-        else _fetched(where, held.get(where), pending.get(where, {}), find_topic, lowest)
+        else _fetched(where, held.get(where) or inactive.get(where), pending.get(where, {}), find_topic, lowest)
         for where in wanted
     )
 
@@ -198,7 +242,11 @@ def _fetched(
         pending = None
     if value is None or value.offset < lowest or not is_of_current_topic(where, value, find_topic):
         return FetchedOffset(*where, pending=pending)
-    return FetchedOffset(*where, value.offset, value.leader_epoch, value.metadata, value.topic_id, pending=pending)
+    offset = value.offset if value.state in (ACTIVE, DORMANT) else None
+    expired = None if value.state == ACTIVE else value.offset
+    return FetchedOffset(
+        *where, offset, value.leader_epoch, value.metadata, value.topic_id, pending=pending, expired=expired
+    )
 
 
 def is_of_current_topic(where: TopicPartitionKey, value: CommittedOffset, find_topic: FindTopic) -> bool:
@@ -217,24 +265,17 @@ def tombstones(group_id: str, wheres: Iterable[TopicPartitionKey]) -> Iterator[G
         yield GroupRecord(OffsetCommitKey(group_id, topic, partition), None)
 
 
-def expired(
-    offsets: OffsetMetadataManager,
-    group_id: str,
-    unread: Collection[TopicPartitionKey],
-    empty_since_ms: int,
-    now_ms: int,
-    retention_ms: int,
-) -> list[GroupRecord]:
-    """Return tombstones for the expired offsets among ``unread``, the partitions that no member reads (KIP-211).
+def never_expires(group_id: str, topic: str, find_topic: FindTopic) -> bool:
+    """Return whether an offset is that of a sink, a Streams application, or retried dead letters.
 
-    The retention time counts from the commit, or from when the group became empty, if that is later. The offsets of
-    dead-letter retry groups never expire.
+    They are recognized by names, which also covers groups of earlier releases, restored ones and mirrored ones.
     """
-    committed = offsets.of(group_id)
-    old = [
-        where
-        for where in unread
-        if max(committed[where].timestamp_ms, empty_since_ms) + retention_ms <= now_ms
-        and not records_retries(group_id, where[0])
-    ]
-    return list(tombstones(group_id, old))
+    is_application = find_topic(group_id + REGISTRY_SUFFIX) is not None
+    return is_application or group_id.startswith("connect-") or records_retries(group_id, topic)
+
+
+def deactivation(key: OffsetCommitKey, value: CommittedOffset, state: int, find_topic: FindTopic) -> GroupRecord:
+    """Return the record that gives an offset an inactive ``state``. A negative one is no position, and is deleted."""
+    if value.offset < 0 or (topic := find_topic(key.topic)) is None:
+        return GroupRecord(key, None)
+    return GroupRecord(key, replace(value, topic_id=topic[0], state=state))

@@ -67,6 +67,12 @@ class MemberKey(_Struct, frozen=True):
     member_id: str
 
 
+ACTIVE, DORMANT, EXPIRED = 0, 1, 2
+"""States of a committed offset; see ``offsets``."""
+STATE_TAG = 10_000
+"""The tagged field of a state other than ACTIVE. Older releases skip it, and delete the offset at their next sweep."""
+
+
 class CommittedOffset(_Struct, frozen=True, gc=False):
     """Kafka's OffsetCommitValue. ``timestamp_ms`` is the time of the commit."""
 
@@ -75,6 +81,7 @@ class CommittedOffset(_Struct, frozen=True, gc=False):
     metadata: str
     timestamp_ms: int
     topic_id: TopicId | None = None
+    state: int = ACTIVE
 
 
 class ClassicMemberValue(_Struct, frozen=True):
@@ -246,13 +253,13 @@ def _offset(value: CommittedOffset) -> bytes:
     epoch = -1 if value.leader_epoch is None else value.leader_epoch
     if value.topic_id is None:
         return _OFFSET_START.pack(3, value.offset, epoch) + string(value.metadata) + i64(value.timestamp_ms)
-    end = i64(value.timestamp_ms) + _topic_id_tag(value.topic_id)
+    end = i64(value.timestamp_ms) + _offset_tags(value.topic_id, value.state)
     return _OFFSET_START.pack(4, value.offset, epoch) + compact(value.metadata) + end
 
 
 @lru_cache(1024)
-def _topic_id_tag(topic_id: TopicId) -> bytes:
-    return tags({0: topic_id_bytes(topic_id)})
+def _offset_tags(topic_id: TopicId, state: int) -> bytes:
+    return tags({0: topic_id_bytes(topic_id)} | ({} if state == ACTIVE else {STATE_TAG: i8(state)}))
 
 
 def _classic(value: ClassicGroupValue) -> bytes:
@@ -372,9 +379,10 @@ def _read_offset(reader: RecordCursor) -> CommittedOffset:
     offset, epoch = Offset(reader.i64()), reader.i32()
     metadata = reader.compact() if version == 4 else reader.text()
     timestamp_ms = reader.i64()
-    topic = reader.tagged_fields().get(0) if version == 4 else None
-    topic_id = None if topic is None else RecordCursor(topic).uuid()
-    return CommittedOffset(offset, None if epoch < 0 else LeaderEpoch(epoch), metadata, timestamp_ms, topic_id)
+    tagged = reader.tagged_fields() if version == 4 else {}
+    topic_id = RecordCursor(tagged[0]).uuid() if 0 in tagged else None
+    state = RecordCursor(tagged[STATE_TAG]).i8() if STATE_TAG in tagged else ACTIVE
+    return CommittedOffset(offset, None if epoch < 0 else LeaderEpoch(epoch), metadata, timestamp_ms, topic_id, state)
 
 
 def _read_classic(reader: RecordCursor) -> ClassicGroupValue:

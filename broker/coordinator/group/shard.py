@@ -393,14 +393,14 @@ class GroupCoordinatorShard(GroupTable):
         group = self.groups.get(request.group_id)
         if isinstance(group, ShareGroupState):
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"{group.group_id} is a share group, without offsets")
-        if group is None and request.group_id not in self.offsets:
+        if not self.remembers(request.group_id):
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {request.group_id}")
         if isinstance(group, ClassicGroup) and group.members and group.protocol_type != CONSUMERS:
             raise ApiError(
                 ErrorCode.NON_EMPTY_GROUP, f"{request.group_id} has {len(group.members)} members; stop them first"
             )
         read = self.read_topics(group)
-        held = self.offsets.partitions_of(request.group_id)
+        held = self.offsets.stored_partitions(request.group_id)
         results, gone = [], []
         for requested in request.partitions:
             if read is None or requested.topic in read:

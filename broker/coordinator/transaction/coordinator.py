@@ -29,6 +29,7 @@ from ...peers.coordinator_messages import (
 )
 from ...replication.replica import Replica
 from ...replication.replica_manager import ReplicaManager
+from ..eviction import EvictionQueue
 from ..runtime import RETRY_S, SWEEP_RECORDS, BackupHold, CoordinatorContext, CoordinatorRuntime, read_records
 from ..state_machine import EncodedRecord, ResponseHandle
 from .records import (
@@ -165,13 +166,18 @@ class TransactionCoordinatorContext(
             waiter.set_result(TransactionResponse(ErrorCode.CONCURRENT_TRANSACTIONS, message=message))
 
     def sweep_steps(self) -> Iterator[None]:
-        """Expire transactional ids that have long been unused, yielding after each chunk. Raises ApiError."""
-        names = list(self.state.transactions)
-        for first in range(0, len(names), SWEEP_RECORDS):
-            expired = self.state.expired_ids(self._clock.now_ms(), names[first : first + SWEEP_RECORDS])
-            for record in expired:  # separate decisions, so that no batch is too large for the topic
-                self.apply_result(TransactionResult([record]))
-            yield
+        """Evict surplus expired transactional ids, yielding after each chunk. Raises ApiError."""
+        state, now_ms, queue = self.state, self._clock.now_ms(), EvictionQueue()
+        for count, name in enumerate(list(state.transactions), 1):
+            if state.is_expired(name, now_ms):
+                queue.add(name, state.transactions[name].updated_ms)
+            if not count % SWEEP_RECORDS:
+                yield
+        for count, name in enumerate(queue.surplus(), 1):
+            if state.is_expired(name, now_ms):  # it may have been used meanwhile
+                self.apply_result(TransactionResult([TransactionRecord(name, None)]))
+            if not count % SWEEP_RECORDS:
+                yield
 
     def close(self) -> None:
         super().close()

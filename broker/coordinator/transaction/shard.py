@@ -10,13 +10,16 @@ and then writes the COMPLETE record.
 | EMPTY, COMPLETE_* | init                                      | EMPTY, with the next epoch         |
 | EMPTY, COMPLETE_* | add partitions                            | ONGOING                            |
 | EMPTY, COMPLETE_* | abort, with version 2                     | PREPARE_ABORT, without partitions  |
-| EMPTY, COMPLETE_* | ``transactional.id.expiration.ms`` passes | none                               |
+| EMPTY, COMPLETE_* | it has expired, and is evicted            | none                               |
 | ONGOING           | commit or abort                           | PREPARE_COMMIT or PREPARE_ABORT    |
 | ONGOING           | init, or the transaction times out        | PREPARE_ABORT, with the next epoch |
 | PREPARE_*         | all markers are committed                 | COMPLETE_COMMIT or COMPLETE_ABORT  |
 
 With version 2 (KIP-890), every commit and abort raises the epoch too. When the epochs are used up, the transactional id
 gets a new producer id.
+
+An id expires after ``transactional.id.expiration.ms`` without use. Unlike in Kafka, that only hides it from listings
+and makes it subject to ``eviction``. Until then its producer can continue, and former producers stay fenced.
 
 Invariants:
 
@@ -426,16 +429,12 @@ class TransactionShard:
             return False
         return current.producer_id == request.producer_id and current.epoch > request.producer_epoch
 
-    def expired_ids(self, now_ms: int, among: Iterable[str] | None = None) -> list[TransactionRecord]:
-        """Return tombstones for the transactional ids that were idle too long. ``among`` limits the ids to check."""
-        return [
-            TransactionRecord(name, None)
-            for name in (self.transactions if among is None else among)
-            if (transaction := self.transactions.get(name)) is not None
-            and transaction.state is not TransactionState.ONGOING
-            and not transaction.state.is_decided
-            and now_ms - transaction.updated_ms > self._limits.retention_ms
-        ]
+    def is_expired(self, name: str, now_ms: int) -> bool:
+        """Return whether a transactional id has been idle for longer than ``transactional.id.expiration.ms``."""
+        transaction = self.transactions.get(name)
+        if transaction is None or name in self.ongoing or name in self.decided:
+            return False
+        return now_ms - transaction.updated_ms > self._limits.retention_ms
 
     def _init(self, current: TransactionMetadata | None, request: InitTransactionsRequest, now_ms: int) -> Transition:
         if not 0 < request.timeout_ms <= self._limits.timeout_max_ms:

@@ -207,7 +207,7 @@ async def _fetched(
     resolved_topics = await map_in_turns(partial(_resolve_topic, view), requested or ())
     wanted = None if requested is None else _wanted(resolved_topics, requested)
     fetch = OffsetFetchRequest(
-        group_id, wanted, member_id or "", None if epoch < 0 else epoch, stable, with_negative=True
+        group_id, wanted, member_id or "", None if epoch < 0 else epoch, stable, with_negative=True, with_inactive=False
     )
     response = await call_checked(view, fetch, OffsetFetchResponse)
     error, offsets, known = response.error, response.partitions, view.image.topics

@@ -2,6 +2,8 @@
 
 import asyncio
 from collections.abc import Callable
+from random import Random
+from uuid import UUID
 
 import pytest
 from hypothesis import given, strategies as st
@@ -12,7 +14,7 @@ from ottla.broker.coordinator.group import coordinator, targets
 from ottla.broker.coordinator.group.assigned_partitions import AssignedPartitions
 from ottla.broker.coordinator.group.assignors import range_, uniform
 from ottla.broker.coordinator.group.consumer import state_of
-from ottla.broker.coordinator.group.decision import GroupResult
+from ottla.broker.coordinator.group.decision import GroupLimits, GroupResult
 from ottla.broker.coordinator.group.migration import Upgrade
 from ottla.broker.coordinator.group.records import CommittedOffset, GroupRecord, OffsetCommitKey
 from ottla.broker.coordinator.group.share.assignor import assign as assign_shared
@@ -301,6 +303,21 @@ async def test_a_sweep_takes_short_steps(here, monkeypatch, groups: int, offsets
     ends = [context.end, *(context.end for _ in context.sweeping()), context.end]
     assert max(after - before for before, after in zip(ends, ends[1:], strict=False)) <= 20  # noqa: RUF007
     assert not context.state.ids()
+
+
+async def test_throw_away_groups_are_evicted_before_an_older_monthly_job(here, monkeypatch) -> None:
+    monkeypatch.setattr("ottla.broker.coordinator.eviction.REMEMBERED_MAX", 5)
+    context, rng, topics = await here.loaded(), Random(0), {"t": (topic_id("t"), 1)}
+    context.state.find_topic, context.state.limits = topics.get, GroupLimits(retention_ms=0)
+    names = ["billing", "report-v2", *(f"test-{UUID(int=rng.getrandbits(128))}" for _ in range(100))]
+    for time_ms, name in enumerate(names, -(10**12)):
+        value = CommittedOffset(Offset(1), None, "", time_ms)
+        context.apply_result(GroupResult([GroupRecord(OffsetCommitKey(name, "t", 0), value)]))
+    list(context.sweeping())
+    assert context.state.offsets.inactive.keys() == {*names[:2], *names[-3:]}
+    topics.clear()
+    list(context.sweeping())
+    assert not context.state.offsets.inactive
 
 
 async def test_many_offsets_are_committed_and_deleted_in_small_decisions(here, monkeypatch) -> None:

@@ -217,7 +217,7 @@ def test_a_broker_takes_no_more_groups_than_its_limit(here: World) -> None:
     assert "i" not in here.shard.all_ids()
 
 
-def test_only_the_offsets_of_retried_dead_letters_never_expire() -> None:
+def test_the_offsets_of_retried_dead_letters_never_expire() -> None:
     here = World(topics={name: (topic_id(name), 1) for name in ("t", "dlq.t")})
     for group in ("g", "g-retried"):
         here.ask(OffsetCommitRequest(group, None, "", (CommitPartition("t", 0, 1), CommitPartition("dlq.t", 0, 1))))
@@ -225,3 +225,44 @@ def test_only_the_offsets_of_retried_dead_letters_never_expire() -> None:
     sweep(here)
     assert here.shard.all_ids() == ["g-retried"]
     assert here.shard.offsets.of("g-retried").keys() == {("dlq.t", 0)}
+
+
+@pytest.mark.parametrize("limits", [GroupLimits(), GroupLimits(retention_ms=60_000)])
+def test_the_offsets_of_sinks_and_applications_never_expire(limits: GroupLimits) -> None:
+    topics = {name: (topic_id(name), 1) for name in ("t", "sales-roster")}
+    here = World(limits=limits, topics=topics)
+    for group in ("connect-lake", "sales", "other"):
+        here.ask(OffsetCommitRequest(group, None, "", (CommitPartition("t", 0, 1),)))
+    here.now_s += 400 * 86_400
+    sweep(here)
+    assert here.shard.all_ids() == ["connect-lake", "sales"]
+    del here.topics["sales-roster"]
+    sweep(here)
+    assert here.shard.all_ids() == ["connect-lake"]
+
+
+@pytest.mark.parametrize("end", ["commit", "delete offset", "delete group"])
+@pytest.mark.parametrize(("limits", "resumed"), [(GroupLimits(), 5), (GroupLimits(retention_ms=60_000), None)])
+def test_only_the_sdk_sees_an_offset_after_its_retention(limits: GroupLimits, resumed: int | None, end: str) -> None:
+    here, asked = World(limits=limits, topics={"t": (topic_id("t"), 1)}), (OffsetPartition("t", 0),)
+
+    def fetched(**options: bool) -> tuple[int | None, int | None]:
+        (found,) = here.ask(OffsetFetchRequest(GROUP, asked, **options)).partitions
+        return found.offset, found.expired
+
+    commit(here, CommitPartition("t", 0, 5))
+    here.now_s += 400 * 86_400
+    sweep(here)
+    for compact in (False, True):
+        here.failover(compact=compact)
+        assert (here.shard.all_ids(), here.shard.count_all()) == ([], (0, 0))
+        assert (fetched(), fetched(with_inactive=False)) == ((resumed, 5), (None, None))
+        assert committed(here) == ({("t", 0): 5} if resumed else {})
+    if end == "commit":
+        commit(here, CommitPartition("t", 0, 6))
+    elif end == "delete offset":
+        here.ask(OffsetDeleteRequest(GROUP, asked))
+    else:
+        here.carry_out(GroupResult(here.shard.delete(GROUP)))
+    assert fetched() == (6 if end == "commit" else None, None)
+    assert not here.shard.offsets.inactive

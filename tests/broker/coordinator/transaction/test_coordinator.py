@@ -286,9 +286,13 @@ async def test_a_backup_learns_of_transactions_that_cannot_end(here: Coordinatin
 
 async def test_more_ids_expire_than_one_batch_holds(here: Coordinating, monkeypatch) -> None:
     monkeypatch.setattr("ottla.broker.coordinator.transaction.coordinator.SWEEP_RECORDS", 50)
+    monkeypatch.setattr("ottla.broker.coordinator.eviction.REMEMBERED_MAX", 5)
     await here.ask(InitTransactionsRequest("id", 60_000))
     context, old = here.coordinator.context("id"), TransactionMetadata(ProducerId(1), 0, 1, updated_ms=-(10**12))
     for number in range(120):
         context.state.replay(TransactionRecord(f"{number}" + "x" * 30_000, old), 0)
+    context.state.replay(TransactionRecord("monthly", old._replace(updated_ms=-(10**13))), 0)
     left = [len(context.state.transactions) for _ in context.sweeping()]
-    assert left == [72, 22, 1]
+    assert left == [122, 122, 72, 22]
+    assert len(context.state.transactions) == 6
+    assert {"id", "monthly"} < context.state.transactions.keys()

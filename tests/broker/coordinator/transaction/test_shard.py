@@ -161,13 +161,13 @@ def test_an_ended_transaction_has_no_timeout() -> None:
     assert driven.shard.decided["tx"].state is TransactionState.PREPARE_COMMIT
 
 
-def test_an_id_is_forgotten_after_a_week_without_a_transaction() -> None:
+def test_an_id_expires_after_a_week_without_a_transaction() -> None:
     driven = Driven()
     driven.ask(init())
-    assert driven.shard.expired_ids(driven.now_ms + 7 * DAY_MS) == []
-    assert driven.shard.expired_ids(driven.now_ms + 7 * DAY_MS + 1) == [("tx", None)]
+    assert not driven.shard.is_expired("tx", driven.now_ms + 7 * DAY_MS)
+    assert driven.shard.is_expired("tx", driven.now_ms + 7 * DAY_MS + 1)
     driven.ask(AddToTransactionRequest("tx", ProducerId(100), 0, (("t", 0),)))
-    assert driven.shard.expired_ids(driven.now_ms + 8 * DAY_MS) == []
+    assert not driven.shard.is_expired("tx", driven.now_ms + 8 * DAY_MS)
 
 
 @pytest.mark.parametrize("timeout_ms", [0, 900_001])

@@ -1,0 +1,37 @@
+"""Bounds the number of expired groups or transactional ids that a shard remembers. No I/O.
+
+Age alone would evict a monthly job before last week's throw-away names. But those are generated, and so resemble each
+other: a *family* is the names that differ only in words with digits, such as ``test-17`` and ``test-9f3c``. The largest
+family loses its oldest name first.
+"""
+
+import re
+from collections.abc import Iterator
+from heapq import heapify, heappop, heappush
+
+REMEMBERED_MAX = 1_000
+_WORD = re.compile(r"[^\W_]+")
+_HEXADECIMAL = re.compile(r"[a-fA-F]{4,}")  # a part of a UUID may have no digit
+
+
+def _family_of(name: str) -> tuple[str, ...]:
+    return tuple(word if word.isalpha() and not _HEXADECIMAL.fullmatch(word) else "" for word in _WORD.findall(name))
+
+
+class EvictionQueue:
+    """Collects names with the time of their last use, and selects those to evict."""
+
+    def __init__(self) -> None:
+        self._families: dict[tuple[str, ...], list[tuple[int, str]]] = {}  # each is a heap
+
+    def add(self, name: str, used_ms: int) -> None:
+        heappush(self._families.setdefault(_family_of(name), []), (used_ms, name))
+
+    def surplus(self) -> Iterator[str]:
+        """Remove and yield names until REMEMBERED_MAX are left."""
+        families = [(-len(names), names) for names in self._families.values()]
+        heapify(families)
+        for _ in range(sum(map(len, self._families.values())) - REMEMBERED_MAX):
+            _, names = heappop(families)
+            yield heappop(names)[1]
+            heappush(families, (-len(names), names))
