@@ -5,11 +5,11 @@ from typing import Any
 
 from ottla.client.consume.options import ConsumerOptions
 from ottla.client.consume.start_offsets import StartOffsets
-from ottla.client.group.commits import OffsetAndMetadata
 from ottla.client.group.options import GroupOptions
 from ottla.client.group.partitions import LATE_S, GroupPartitions
 from ottla.common.randomness import SystemRandomSource
 from ottla.log.model import TopicPartition
+from ottla.protocol.committed_offsets import FetchedOffset
 
 MINE = frozenset({TopicPartition("t", 0)})
 
@@ -30,13 +30,13 @@ class Stopped:
 
     async def fetch(self, keys: frozenset[TopicPartition]) -> dict[TopicPartition, Any]:
         self.clock.now_s, self.late_s = self.clock.now_s + self.late_s, 0.0
-        return {key: OffsetAndMetadata(7) for key in keys}
+        return {key: FetchedOffset(*key, 7) for key in keys}
 
 
 async def test_a_late_response_is_requested_again() -> None:
     reported: list[frozenset[TopicPartition]] = []
     clock = HandClock()
-    topic = SimpleNamespace(topic_id="T")
+    topic = SimpleNamespace(topic_id="T", configs={})
     cluster = SimpleNamespace(clock=clock, rng=SystemRandomSource(), known_topic=lambda name: topic)
     membership = SimpleNamespace(identity=None, owned=MINE, heartbeat_soon=None)
     parts = GroupPartitions(
