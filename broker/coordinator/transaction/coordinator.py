@@ -9,6 +9,7 @@ from typing import Any
 import structlog
 
 from ottla.common.clock import Clock
+from ottla.common.cluster_clock import expiry_ms
 from ottla.common.failpoints import failpoint
 from ottla.common.scheduling import RunBlocking
 from ottla.log.model import Offset, ProducerId, TopicPartition
@@ -167,7 +168,7 @@ class TransactionCoordinatorContext(
 
     def sweep_steps(self) -> Iterator[None]:
         """Evict surplus expired transactional ids, yielding after each chunk. Raises ApiError."""
-        state, now_ms, queue = self.state, self._clock.now_ms(), EvictionQueue()
+        state, now_ms, queue = self.state, expiry_ms(self._clock), EvictionQueue()
         for count, name in enumerate(list(state.transactions), 1):
             if state.is_expired(name, now_ms):
                 queue.add(name, state.transactions[name].updated_ms)
