@@ -13,7 +13,7 @@ from tests.helpers.polling import until
 from tests.helpers.ports import free_ports
 from tests.processes.harness import Cluster
 
-CHECKS = ("offsets.retention.check.interval.ms=500", "log.retention.check.interval.ms=500")
+CHECKS = ("offsets.retention.check.interval.ms=500", "log.retention.check.interval.ms=500", "clock.jump.grace.ms=1000")
 # The interval at which transactional ids are swept has no setting.
 NODE = (
     "import runpy, ottla.broker.server.coordinators as it; it.TRANSACTION_SWEEP_S = 0.5; "
