@@ -43,6 +43,7 @@ from ottla.client import (
     Transaction,
 )
 from ottla.client.spi.dead_letters import raise_dead_letter_limit
+from ottla.client.spi.outbox import due_ms_of, warn_of_delay
 from ottla.client.spi.records import header_list, header_size, partition_for_key, smallest_batch_bytes, timestamp_error
 from ottla.common.connect_topics import OFFSETS_TOPIC
 from ottla.common.dead_letters import connector_topic
@@ -122,6 +123,7 @@ class _Outputs:
         self._offset_store = offset_store
         self._valid_headers: Headers = ()  # successive records often share them
         self._time_ms = 0
+        self._due_ages_ms: dict[str, int] = {}  # by topic, the greatest age at which a waiting job is due
         self._waiting: defaultdict[tuple[str, int | None], _Columns] = defaultdict(lambda: _Columns([], [], [], []))
 
     def send(self, record: Record) -> None:
@@ -134,6 +136,9 @@ class _Outputs:
             if reason := headers_error(record.headers):
                 raise Bad(record, reason)
             self._valid_headers = record.headers
+            if due_ms := due_ms_of(record.headers):  # the writer of an outbox does not know the retention
+                age_ms = due_ms - (record.timestamp_ms or time.time_ns() // 1_000_000)
+                self._due_ages_ms[record.topic] = max(age_ms, self._due_ages_ms.get(record.topic, 0))
         limit = self._offset_store.limits.get(record.topic)
         if limit is not None and smallest_batch_bytes(size := _size(value, key, record.headers)) > limit:
             raise Bad(record, f"the record has {size} bytes, and {record.topic} has max.message.bytes={limit}")
@@ -195,6 +200,8 @@ class _Outputs:
         self._time_ms = 0
         self._offset_store.topics.update(topic for topic, _ in waiting)
         await self._offset_store.fetch_metadata({topic for (topic, _), columns in waiting.items() if columns.values})
+        while self._due_ages_ms:
+            warn_of_delay(self._offset_store._client.cluster, *self._due_ages_ms.popitem())
         for (topic, partition), columns in waiting.items():
             for part in _slices(columns.values):
                 values, keys, headers, times = columns
