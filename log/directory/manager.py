@@ -11,6 +11,7 @@ A quarantined or missing log counts as lost until ``damage_reported`` confirms t
 
 Appends go to the page cache. The flusher syncs all logs with unsynced bytes about once a second, and then checkpoints
 their recovery points. If the directory has too many unsynced bytes, ``wait_for_capacity`` applies backpressure.
+The flusher also takes the logs' restart points (partition/restart_points.py).
 
 The directory is healthy or *failed*. An I/O error other than a full disk fails it, and it then accepts no appends. A
 failed fsync is never retried, because the kernel has dropped the pages that it could not write.
@@ -32,6 +33,7 @@ from collections import deque
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, suppress
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
@@ -65,6 +67,8 @@ from .directory_checkpoints import DirectoryCheckpoints, LogOffsets
 FLUSH_SECONDS = 1.0
 LOGS_PER_CALL = 16
 """The logs that one call in the executor syncs. A call costs as much CPU time as the sync of a few records."""
+RESTART_POINTS_AT_ONCE = 16
+"""The logs that get a restart point in one flush. Each costs six syncs."""
 
 
 class Flusher:
@@ -75,6 +79,7 @@ class Flusher:
         shared: DataDirectory,
         rng: RandomSource,
         logs: Callable[[], Iterable[PartitionLog]],
+        find: Callable[[TopicPartition], PartitionLog | None],
         checkpoint: Callable[[], None],
         unsynced_bytes_max: int,
     ) -> None:
@@ -82,6 +87,7 @@ class Flusher:
         self._shared = shared
         self._rng = rng
         self._logs = logs
+        self._find = find
         self._checkpoint = checkpoint
         shared.unsynced_bytes_max = unsynced_bytes_max
         self.wanted = asyncio.Event()
@@ -114,6 +120,8 @@ class Flusher:
         If ``checkpoint`` is false, a later call writes the recovery points. This saves writes under heavy load.
         """
         dirty = deque(log for log in self._logs() if log.unsynced_bytes)
+        if checkpoint:  # so that of a log's two restart points, the older is below the checkpointed recovery point
+            dirty.extend([log for log in self._take_restart_points() if log not in dirty])
         self._is_idle = not dirty
         self._owes_checkpoint |= bool(dirty)
         async for logs in in_turns((log for log in dirty if log.has_unsaved_epochs), EPOCH_FILES_AT_ONCE):
@@ -130,6 +138,16 @@ class Flusher:
                 await run_in_executor(self._try_to_checkpoint)
         self._shared.unsynced_bytes = sum(log.unsynced_bytes for log in self._logs())
         self._flushed.set()
+
+    def _take_restart_points(self) -> list[PartitionLog]:
+        """Take restart points in the logs of which recovery would read the most, and return these logs."""
+        changed = self._shared.changed_logs
+        names = [changed.popitem()[0] for _ in range(len(changed))]
+        lagging = [log for log in map(self._find, names) if log is not None and log.restart_lag_bytes]
+        for log in lagging:
+            log.note_changed()  # it may have to wait for a later flush
+        lagging.sort(key=lambda log: log.restart_lag_bytes, reverse=True)
+        return list(islice((log for log in lagging if log.take_restart_point()), RESTART_POINTS_AT_ONCE))
 
     async def wait_for_capacity(self) -> None:
         """Wait until unsynced bytes are below the limit. See ``LogManager.wait_for_capacity``."""
@@ -242,7 +260,7 @@ class LogManager:
         self._logs: dict[TopicPartition, PartitionLog] = {}
         self._checkpoints = DirectoryCheckpoints(storage, data_directory, self.logs)
         self._flusher = Flusher(
-            self._shared, rng, self.logs, self._checkpoints.write_recovery_points, unsynced_bytes_max
+            self._shared, rng, self.logs, self.get, self._checkpoints.write_recovery_points, unsynced_bytes_max
         )
         self._shared.on_flush_wanted = self._flusher.wanted.set
         self._shared.before_recovery_point_falls = self._checkpoints.write_recovery_points
@@ -310,7 +328,9 @@ class LogManager:
             self._quarantine(topic_partition, topic_id, error)
             log = self._open_as_it_is(directory, topic_partition, topic_id, config)
         self._closed_cleanly.discard(topic_partition)
-        return self._logs.setdefault(topic_partition, log)
+        log = self._logs.setdefault(topic_partition, log)
+        log.note_changed()
+        return log
 
     def _open_as_it_is(
         self, directory: Path, topic_partition: TopicPartition, topic_id: TopicId, config: LogConfig

@@ -10,7 +10,7 @@ from ottla.common.clock import Clock
 
 from ..environment.storage import Storage
 from ..errors import CorruptLog, LogError, StorageFailed, StorageFull
-from ..model import Offset
+from ..model import Offset, TopicPartition
 from .producer_state import EXPIRATION_MIN_MS, EXPIRATION_MS
 from .recent_batches import RecentBudget
 
@@ -65,6 +65,8 @@ class DataDirectory:
         self.unsynced_bytes = 0
         self.unsynced_bytes_max = UNSYNCED_BYTES_MAX
         self.reserve_bytes = reserve_bytes
+        # The logs that may need a restart point, so that idle ones cost nothing. Executors add, the flusher removes.
+        self.changed_logs: dict[TopicPartition, None] = {}
         self.on_flush_wanted: Callable[[], None] = _nothing
         self.before_recovery_point_falls: Callable[[], None] = _nothing
         self.unwritten_limits: deque[CheckpointLimit] = deque()  # the event loop appends, and executors remove

@@ -13,6 +13,7 @@ from ..segment.segments import SegmentList
 from .data_directory import NO_SPACE, CheckpointLimit, DataDirectory, SyncPoint
 from .epoch_file import EpochFile
 from .producer_state import ProducerStateManager
+from .restart_points import RestartPoints
 
 # --- flush marker -----------------------------------------------------------------------------------------------------
 # The flush marker: a file in a partition's directory which guarantees that every acknowledged record was durable.
@@ -56,7 +57,7 @@ class FlushMarker:
 
 
 class Durability:
-    """Syncs one log to disk, and maintains its recovery point and flush marker.
+    """Syncs one log to disk, and maintains its recovery point, restart points and flush marker.
 
     Invariant: the recovery point passes a record only when the leader epochs, producer snapshots and indexes that
     recovery needs for it are durable, too.
@@ -72,6 +73,7 @@ class Durability:
         epochs: EpochFile,
         snapshots: ProducerSnapshots,
         sync_point: SyncPoint,
+        restart_points: RestartPoints,
     ) -> None:
         self._directory = directory
         self._shared = shared
@@ -79,6 +81,7 @@ class Durability:
         self._epochs = epochs
         self._snapshots = snapshots
         self._sync_point = sync_point
+        self.restart_points = restart_points
         self.flush_marker = FlushMarker(storage, directory)
         self._synced_acks_from = self._end  # records below may have been acknowledged without a sync
         self._sync_lock = threading.Lock()  # the background flush and acknowledgements sync from two executors
@@ -102,7 +105,7 @@ class Durability:
             return point.recovery_point
         # Taken before the sync, because the event loop continues: later appends may not be covered, and a truncation
         # gives the same offsets to other records.
-        began = point.begin()
+        began, restart_points = point.begin(), self.restart_points.current
         end = self._end
         if not self._epochs.is_saved:  # recovery must not trust the old file
             return point.recovery_point
@@ -111,6 +114,7 @@ class Durability:
             with self._shared.timing_sync():
                 self._sync_beside()
                 self._segments.sync_above(point.recovery_point)
+                self.restart_points.write(self._directory, restart_points)
         except OSError as error:
             if self.closed:  # by another thread, meanwhile
                 return point.recovery_point  # type: ignore[unreachable]
@@ -147,6 +151,24 @@ class Durability:
         self._directory = directory
         self._shared = shared
         self.flush_marker.continue_in(directory)
+        self.restart_points.drop_invalid(Offset(0))  # the copies of the indexes may be unsynced
+
+    def take_restart_point(self, producers: ProducerStateManager, now_s: float) -> None:
+        """Take a restart point at the log end offset. The next sync stores it."""
+        earlier = set(self.restart_points.offsets)
+        if not self.held and self.restart_points.take(self._segments.last_written, now_s):
+            self._snapshots.take(self._end, producers.capture_lazily())
+            self._snapshots.drop_unwritten(earlier - self._snapshot_offsets())  # they would pile up on a full disk
+            self.drop_unused_snapshots()
+
+    def drop_unused_snapshots(self) -> None:
+        """Delete the producer snapshots at which neither a segment begins nor a restart point is."""
+        self.restart_points.drop_invalid(self._end)
+        self._snapshots.keep_only(self._snapshot_offsets())
+
+    def _snapshot_offsets(self) -> set[Offset]:
+        # The one at the end may be that of a clean stop, which is not written again while the log is unchanged.
+        return {self._end, *self.restart_points.offsets, *(segment.base_offset for segment in self._segments)}
 
     def lower_recovery_point(self, offset: Offset) -> None:
         """Lower the checkpointed recovery point before synced records are truncated.

@@ -160,7 +160,14 @@ class PartitionLog:
         self._is_clean = recovered.is_clean  # nothing has changed since the last clean stop
         self._swap = PendingSwap(storage, directory, data_directory, segments)
         self._durability = Durability(
-            storage, directory, data_directory, segments, self._epochs, self._snapshots, self._sync_point
+            storage,
+            directory,
+            data_directory,
+            segments,
+            self._epochs,
+            self._snapshots,
+            self._sync_point,
+            recovered.restart_points,
         )
         # False as long as the log has had neither a flush setting nor a marker since it was opened.
         self.may_need_syncs = self._durability.flush_marker.exists
@@ -891,9 +898,11 @@ class PartitionLog:
         self.cuts += 1
         self.recent.clear()
         self._swap.forget()
+        self.note_changed()
 
     def _forget_from(self, end: Offset) -> None:
         """Remove epochs and producer state from ``end`` on, after the log was cut there."""
+        self._durability.restart_points.drop_invalid(end)
         self._epochs.truncate_from_end(end)
         if not self._epochs.is_saved and self._shared.admit_epoch_file():  # a deposed leader does this for all its logs
             self._epochs.try_to_save()
@@ -975,6 +984,12 @@ class PartitionLog:
         active = self._segments.active
         if not active.size_bytes or not (self._segments.is_old(now_ms, now_ms) or self._awaits_upload(now_ms)):
             return False
+        self.roll()
+        return True
+
+    def roll(self) -> None:
+        """Close the active segment, which must not be empty. Raises StorageFull and StorageFailed."""
+        active = self._segments.active
         with self._shared.guarded():
             self._storage.admit_segments(self.directory, 1)
             if active.cut_unsynced:
@@ -982,7 +997,6 @@ class PartitionLog:
             self._segments.roll()
             self._note_rolled()
         self._is_clean = False
-        return True
 
     def _awaits_upload(self, now_ms: int) -> bool:
         modified_ms = self._storage.modified_ms(self._segments.active.path) if self.config.uploads else None
@@ -1005,7 +1019,12 @@ class PartitionLog:
         """
         self.recent.clear()
         self.empty_batches_end = max(self.empty_batches_end, new.next_offset)
-        return not self._durability.closed and self._swap.finish(old, new)
+        if self._durability.closed or not self._swap.finish(old, new):
+            return False
+        if self._snapshots.first_unwritten is None:  # otherwise recovery may need an older one
+            self._durability.drop_unused_snapshots()
+        self.note_changed()
+        return True
 
     def abandon_swap(self, new: Segment) -> None:
         """Give up swapping in a compacted segment after a failed directory sync. The caller tries to delete ``new``.
@@ -1052,6 +1071,7 @@ class PartitionLog:
         self._snapshots.continue_in(directory)
         self._swap = PendingSwap(self._storage, directory, shared, self._segments)
         self._durability.continue_in(directory, shared)
+        self.note_changed()
         shared.unsynced_bytes += self.unsynced_bytes
         shared.note_appended(0, self._sync_point)  # they may need a flush now
 
@@ -1069,6 +1089,25 @@ class PartitionLog:
         if not self._durability.closed:
             self._epochs.try_to_save()
 
+    def note_changed(self) -> None:
+        """Have the next flush check whether this log needs a restart point. Any thread may call it."""
+        self._shared.changed_logs[self.topic_partition] = None
+
+    @property
+    def restart_lag_bytes(self) -> int:
+        """The bytes that a new restart point would spare recovery, or 0 if they are too few (restart_points.py)."""
+        if self._durability.closed:
+            return 0
+        return self._durability.restart_points.lag_bytes(self._segments.last_written, len(self._producers))
+
+    def take_restart_point(self) -> bool:
+        """Take a restart point, unless the log is being written and has a recent one. After True, call ``sync``."""
+        now_s = self._clock.monotonic()
+        if not self._durability.restart_points.is_due(self.log_end_offset, now_s):
+            return False
+        self._durability.take_restart_point(self._producers, now_s)
+        return True
+
     @failpoint("log.sync")
     def sync(self) -> Offset:
         """Make everything durable that was appended before this call; returns the new recovery point.
@@ -1081,6 +1120,7 @@ class PartitionLog:
         same offsets may now hold newer records. A log that is closed, before or meanwhile, is not synced: its directory
         may have been renamed.
         """
+        self.note_changed()
         return self._durability.sync()
 
     def prepare_clean_stop(self) -> None:

@@ -5,9 +5,10 @@ producer snapshot. For a segment below the recovery point, or for any segment af
 checked: does it end where the next segment begins, and in the epoch that the epoch file has? If a file is missing or
 disagrees, the headers of the batches are read instead.
 
-From the segment with the recovery point on, unless the last run stopped cleanly, every batch is read and its CRC
-checked, because a power failure may have torn the tail. A torn tail is cut off. Damage anywhere else, or followed by a
-valid batch, is not a torn tail: the files stay as they are, and the log does not open (CorruptLog).
+Unless the last run stopped cleanly, a power failure may have torn the tail. So every batch is read and its CRC checked,
+from the last restart point below the recovery point (restart_points.py), or else from the start of that segment. A torn
+tail is cut off. Damage in another batch that is read, or followed by a valid batch, is not a torn tail: the files stay
+as they are, and the log does not open (CorruptLog). Damage in the batches that are not read is left to the scrub.
 
 A log whose first segments are missing does open, because the rest is intact, but ``missing_from`` is set. To detect
 this, the log start offset is stored twice: as the start of the first leader epoch before segments are deleted, and in
@@ -33,6 +34,14 @@ from .damage import corruption_evidence
 from .epoch_file import EpochFile
 from .leader_epochs import EpochStart, LeaderEpochCache
 from .producer_state import ProducerStateManager
+from .restart_points import (
+    RESTART_POINTS_FILE,
+    PlacedPoints,
+    RestartPoint,
+    RestartPoints,
+    read_restart_points,
+    write_restart_points,
+)
 
 REFETCH = "move the directory aside to refetch the replica. Keep it: it may have the last copy of records"
 
@@ -52,6 +61,7 @@ class RecoveredLog:
     cut_bytes: int  # size of a torn tail that was cut off
     is_clean: bool  # the last run stopped cleanly, and no file was missing
     missing_from: Offset | None  # the stored log start offset, if that is below the first segment
+    restart_points: RestartPoints
 
 
 class _EpochsDisagree(Exception):
@@ -91,12 +101,20 @@ def recover(
         recovery_point = start  # the log has begun here with this snapshot, after the last checkpoint
 
     def run(epochs: Sequence[EpochStart] | None) -> RecoveredLog:
-        recovery = _Recovery(segments, snapshots, recovery_point, clean, now_ms, cleaned_to, power_was_lost, epochs)
+        stored = read_restart_points(storage, directory) if RESTART_POINTS_FILE in names else []
+        recovery = _Recovery(
+            segments, snapshots, recovery_point, clean, now_ms, cleaned_to, power_was_lost, epochs, log_start_offset
+        )
+        recovery.use_restart_points(storage, stored)
         cut_bytes = recovery.run()
+        if len(recovery.restart_points) < len(stored):  # the indexes that the others describe will be overwritten
+            with suppress(OSError):
+                write_restart_points(storage, directory, (point for _, point in recovery.restart_points))
+        points = RestartPoints(storage, recovery.restart_points)
         file = EpochFile(storage, directory, recovery.epochs, saved=(saved or ()) == recovery.epochs.entries)
         file.try_to_save()
         is_clean = clean and file.is_saved and recovery.is_clean
-        return RecoveredLog(segments, file, recovery.producers, snapshots, cut_bytes, is_clean, missing_from)
+        return RecoveredLog(segments, file, recovery.producers, snapshots, cut_bytes, is_clean, missing_from, points)
 
     try:
         try:
@@ -161,6 +179,7 @@ class _Recovery:
         cleaned_to: Offset,
         power_was_lost: bool,
         epochs: Sequence[EpochStart] | None,
+        log_start_offset: Offset,
     ) -> None:
         self._segments = segments
         self._snapshots = snapshots
@@ -170,20 +189,44 @@ class _Recovery:
         self._cleaned_to = cleaned_to
         self._power_was_lost = power_was_lost
         self._epochs_are_known = epochs is not None
-        # The whole segment that contains the recovery point is checked. Its earlier batches cost little, and a log that
-        # ends below its recovery point must be noticed.
+        self._log_start_offset = log_start_offset
+        self.restart_points: PlacedPoints = ()  # those that stay valid
+        self._resumed: tuple[Segment, RestartPoint] | None = None
+        # Without a restart point, the indexes of the segment that contains the recovery point may all be unsynced.
         reached = (s.base_offset for s in segments if s.base_offset <= recovery_point)
         self._verify_from = OFFSET_MAX if clean else max(reached, default=Offset(0))
         self.epochs = LeaderEpochCache(epochs or ())
-        self.epochs.truncate_from_end(self._verify_from)
         self.producers = ProducerStateManager()
         # The offset of the loaded snapshot. Batches below it are already part of ``producers``, and are not applied
         # again.
         self._producers_from = self._load_producers()
-        self._headers_from = min(self._verify_from, self._producers_from) if self._epochs_are_known else Offset(0)
+
+    def use_restart_points(self, storage: Storage, stored: Sequence[RestartPoint]) -> None:
+        """Keep the valid ones of the stored restart points, and let ``run`` begin at the last if that saves work."""
+        epochs = self.epochs.entries
+        self.restart_points = tuple(
+            (segment, point)
+            for point in stored
+            if point.offset <= self._producers_from and point.offset in self._snapshots
+            for segment in self._segments
+            if segment.base_offset == point.base_offset and point.matches(storage, segment)
+        )
+        if self._clean or not self.restart_points or not epochs:
+            return
+        segment, point = self.restart_points[-1]
+        is_passed = any(segment.base_offset < each.base_offset < self._recovery_point for each in self._segments)
+        if is_passed or epochs[0][1] > max(self._log_start_offset, segment.base_offset):
+            return
+        if point.restore(storage, segment):
+            self._resumed, self._verify_from = (segment, point), point.offset
+
+    @property
+    def _headers_from(self) -> Offset:
+        return min(self._verify_from, self._producers_from) if self._epochs_are_known else Offset(0)
 
     def run(self) -> int:
         """Recover all segments in order. Returns the number of bytes cut off as a torn tail. Raises CorruptLog."""
+        self.epochs.truncate_from_end(self._verify_from)
         cut_bytes = 0
         lost: dict[Offset, Iterable[SnapshotEntry]] = {}  # snapshots that the last run had not written, or are dropped
         for number, segment in enumerate(self._segments):
@@ -241,13 +284,18 @@ class _Recovery:
         self.epochs.truncate_from_end(Offset(end + 1))
         if not self._clean:
             self._snapshots.drop_above(self._recovery_point)
-        self._snapshots.keep_only({self._producers_from, *(segment.base_offset for segment in self._segments)})
+        needed = {self._producers_from, *(point.offset for _, point in self.restart_points)}
+        self._snapshots.keep_only(needed | {segment.base_offset for segment in self._segments})
+        scanned_from = self._verify_from if self._resumed is None else self._resumed[0].base_offset
         for segment in self._segments[:-1]:
-            if segment.base_offset >= self._verify_from:
+            if segment.base_offset >= scanned_from:
                 segment.try_to_seal()
 
     def _take_in(self, number: int, segment: Segment) -> tuple[int, CorruptBatch] | None:
         """Read as much of a segment as recovery needs. Returns a corrupt batch's position and error, if any."""
+        if self._resumed is not None and segment is self._resumed[0]:
+            self._check_epoch(segment)
+            return self._scan_rest(segment, self._resumed[1].log_bytes, verify=True)
         if segment.base_offset >= self._verify_from:
             return self._scan(segment, verify=True)
         later = self._segments[number + 1 :]
@@ -264,14 +312,18 @@ class _Recovery:
 
     def _scan(self, segment: Segment, *, verify: bool) -> tuple[int, CorruptBatch] | None:
         """Read every batch and rebuild the indexes. Returns a corrupt batch's position and error, if any."""
-        position = 0
+        self.restart_points = tuple(each for each in self.restart_points if each[0] is not segment)
         segment.reset_indexes()
         segment.aborted.reset()
         segment.next_offset = segment.base_offset
-        has_earlier_markers = False
+        return self._scan_rest(segment, 0, verify=verify)
+
+    def _scan_rest(self, segment: Segment, start: int, *, verify: bool) -> tuple[int, CorruptBatch] | None:
+        """Read and index the batches from byte ``start`` on, where the segment's ``next_offset`` must be."""
+        position, first_offset, has_earlier_markers = start, segment.next_offset, False
         segment.cut_unsynced = verify  # a process that died may have cut the segment without a sync
         try:
-            for position, batch in segment.scan(content=verify):
+            for position, batch in segment.scan(start, content=verify):
                 self._check_offsets(segment, batch)
                 if verify:
                     batch.verify_crc()
@@ -286,23 +338,23 @@ class _Recovery:
             return position, error
         finally:
             if has_earlier_markers:
-                self._find_aborted(segment)
+                self._find_aborted(segment, first_offset)
         if not verify:
             segment.try_to_seal()
         return None
 
-    def _find_aborted(self, segment: Segment) -> None:
-        """Rebuild a segment's index of aborted transactions, replaying from the producer snapshot before it."""
-        start, entries = self._snapshots.newest(segment.base_offset) or (Offset(0), [])
+    def _find_aborted(self, segment: Segment, first_offset: Offset) -> None:
+        """Rebuild a segment's transaction index from ``first_offset`` on, replaying from the snapshot before that."""
+        start, entries = self._snapshots.newest(first_offset) or (Offset(0), [])
         producers = ProducerStateManager()
         producers.restore(entries, self._now_ms, start)
-        segment.aborted.reset()
+        segment.aborted.truncate_to(first_offset)
         for scanned in self._segments[: self._segments.index(segment) + 1]:
             if scanned.next_offset <= start:
                 continue
             for _, batch in scanned.scan(scanned.position_of(max(start, scanned.base_offset))):
                 aborted = producers.update(batch, self._now_ms)
-                if aborted is not None and scanned is segment:
+                if aborted is not None and batch.base_offset >= first_offset:
                     segment.aborted.append(aborted)
                 if batch.next_offset >= segment.next_offset:
                     break  # a torn tail may follow
@@ -349,7 +401,11 @@ class _Recovery:
         last = segment.last_batch
         if not self._epochs_are_known or last is None:
             return
-        if self.epochs.epoch_of(last.base_offset) != last.leader_epoch:
+        epoch = self.epochs.epoch_of(last.base_offset)
+        if epoch is None and last.leader_epoch is not None and last.base_offset < self._log_start_offset:
+            if self.epochs.latest is None:  # the file has no epochs for deleted records
+                self.epochs.assign(last.leader_epoch, last.base_offset)
+        elif epoch != last.leader_epoch:
             raise _EpochsDisagree
 
     def _judge(self, number: int, position: int, error: CorruptBatch) -> int:

@@ -272,7 +272,11 @@ class TimeIndex:
 
     def truncate_to(self, offset: Offset) -> None:
         """Remove the entries whose offset is ``offset`` or above."""
-        self.file.truncate(self.file.search(offset - self._base_offset, column=1)[0])
+        self.truncate(self.file.search(offset - self._base_offset, column=1)[0])
+
+    def truncate(self, count: int) -> None:
+        """Keep the first ``count`` entries."""
+        self.file.truncate(count)
         self._last_is_known = False
 
     def bytes_if_grown(self) -> int:

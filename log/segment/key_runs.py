@@ -120,6 +120,7 @@ def write_run(storage: Storage, path: Path, pieces: Iterable[list[bytes]], exten
         append(len(pending))
         file.append(_sealed(path, position, _FOOTER.pack(VERSION, *extent)))
         file.sync()
+    storage.sync_directory(path.parent)  # a power cut must not take this file after those that it replaces are deleted
 
 
 def read_pieces(storage: Storage, run: KeyRun) -> Iterator[list[bytes]]:

@@ -90,6 +90,9 @@ class ProducerSnapshots:
             Offset(int(name[:NAME_DIGITS])) for name in storage.listdir(directory) if is_snapshot_name(name)
         }
 
+    def __contains__(self, offset: Offset) -> bool:
+        return offset in self._on_disk or offset in self._unwritten
+
     def newest(self, at_most: Offset) -> tuple[Offset, Iterator[SnapshotEntry]] | None:
         """Return the newest valid snapshot not above ``at_most``, with its offset; None if there is none."""
         for offset in sorted({*self._on_disk, *self._unwritten}, reverse=True):
@@ -160,6 +163,12 @@ class ProducerSnapshots:
     def drop_below(self, offset: Offset) -> None:
         """Delete the snapshots below ``offset``, the base offset of the log's first segment. Errors are ignored."""
         self.keep_only({found for found in self._on_disk if found >= offset})
+
+    def drop_unwritten(self, offsets: Iterable[Offset]) -> None:
+        """Forget those of these snapshots that are only in memory."""
+        with self._lock:
+            for offset in offsets:
+                self._unwritten.pop(offset, None)
 
     def drop_all(self) -> None:
         with self._lock:

@@ -133,7 +133,7 @@ class Segment:
         self._unindexed_bytes = 0
         self._largest_ms, self._largest_offset = -1, base_offset  # see ``largest_timestamp_offset``; -1: none
         self._largest_is_known = True
-        # header of the last batch, set by ``ends_soundly``; None in an empty file
+        # header of the last batch, set by ``ends_soundly`` and ``resume_at``; None in an empty file
         self.last_batch: RecordBatch | None = None
         self.index_bytes = 0  # size that the larger index would have with one more entry
         self.indexes_unsynced = False  # the segment is sealed, but its index files may not be durable
@@ -438,6 +438,20 @@ class Segment:
         self._largest_ms, self._largest_is_known = -1, True
         self._unindexed_bytes = self.index_bytes = 0
 
+    def resume_at(self, position: int, largest: TimedOffset) -> None:
+        """Prepare for a scan that calls ``note_batch`` from ``position`` on, where the indexes must end.
+
+        Sets ``next_offset`` and ``last_batch`` by the batch before that position. Raises CorruptBatch.
+        """
+        indexed = self.index.position_not_above(position)
+        for start, batch in self.scan(indexed):
+            if start + batch.size_bytes == position:
+                self.next_offset, self.last_batch = batch.next_offset, batch
+                self._unindexed_bytes = position - indexed
+                self._largest_ms, self._largest_offset = largest.timestamp_ms, largest.offset
+                return
+        raise CorruptBatch(f"{self.path}: no batch ends at byte {position}")
+
     def find_time(self, timestamp_ms: int) -> ScannedBatch | None:
         """Return the first batch with a record of ``timestamp_ms`` or later; None if there is none.
 
@@ -507,11 +521,11 @@ class Segment:
         """Complete the indexes and write them without a sync. After an OSError they may be incomplete."""
         if (largest := self._largest_timestamp()) is not None:
             self.time_index.append_if_later(largest)
-        self._flush_indexes()
+        self.flush_indexes()
         self.is_sealed = self.indexes_unsynced = True
 
     def sync_indexes(self) -> None:
-        """Sync the index files of a sealed segment. Call it from an executor."""
+        """Sync what was written to the index files. Call it from an executor."""
         self.indexes_unsynced = False
         try:
             paths = (self.index.path, self.time_index.path, *([self.aborted.path] if self.aborted.exists else []))
@@ -538,9 +552,10 @@ class Segment:
     def try_to_flush_indexes(self) -> None:
         """Write the indexes, but ignore errors: they can be rebuilt, so a full disk must not stop the log."""
         with suppress(OSError):
-            self._flush_indexes()
+            self.flush_indexes()
 
-    def _flush_indexes(self) -> None:
+    def flush_indexes(self) -> None:
+        """Write the indexes without a sync. Raises OSError."""
         # The offset index is last, so that on disk the others cover everything up to its last entry.
         self.aborted.flush()
         self.time_index.flush()

@@ -44,6 +44,11 @@ class SegmentList:
     def start_offset(self) -> Offset:
         return self._segments[0].base_offset
 
+    @property
+    def last_written(self) -> Segment:
+        """The active segment or, while that is empty, the one before it."""
+        return self.active if self.active.size_bytes or len(self._segments) == 1 else self._segments[-2]
+
     def configure(self, config: LogConfig) -> None:
         self.config, self.rules, self.active.accepts_until_ms = config, rules_of(config), 0
 

@@ -116,7 +116,7 @@ class TxnIndex:
             raise
 
     def _crc(self) -> bytes:
-        return _CRC.pack(crc32c(bytes(self._encoded())))
+        return _CRC.pack(crc32c(self.encoded()))
 
     def append(self, transaction: AbortedTransaction) -> None:
         """Add a transaction, in memory. Its last offset must be above all others."""
@@ -133,7 +133,7 @@ class TxnIndex:
 
     def copied(self) -> Iterator[AbortedTransaction]:
         """Return an iterator over a copy of the current entries, which another thread may use. Raises CorruptLog."""
-        return map(_named, ENTRY.iter_unpack(bytes(self._encoded())))
+        return map(_named, ENTRY.iter_unpack(self.encoded()))
 
     def truncate_to(self, offset: Offset) -> None:
         """Remove the transactions that ended at ``offset`` or later. The file is cut by the next ``flush``."""
@@ -141,8 +141,13 @@ class TxnIndex:
         del entries[bisect_left(range(len(self)), offset, key=self._last_offset) * ENTRY.size :]
         self._saved = min(self._saved, len(entries))
 
-    def reset(self) -> None:
-        self._entries, self._saved = bytearray(), 0
+    def reset(self, saved: bytes = b"") -> None:
+        """Keep only the encoded entries ``saved``, with which the file must begin."""
+        self._entries, self._saved = bytearray(saved), len(saved)
+
+    def encoded(self) -> bytes:
+        """Return all entries as the file has them after ``flush``. Raises CorruptLog."""
+        return bytes(self._encoded())
 
     def flush(self) -> None:
         """Write new entries to the file, without a sync. After an OSError the next flush writes them."""
