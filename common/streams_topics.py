@@ -3,6 +3,8 @@
 from collections.abc import Collection
 
 REPARTITION_SUFFIX, CHANGELOG_SUFFIX, REGISTRY_SUFFIX = "-repartition", "-changelog", "-roster"
+REGISTRY_MESSAGE_BYTES = 16 << 20
+"""The ``max.message.bytes`` of a worker registry."""
 WATERMARK_HEADER = "ottla.streams.time"
 """The first header of a watermark record in a repartition topic. Even an idle application writes them each second."""
 

@@ -49,6 +49,8 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
     # compaction is due for an older record, whatever the dirty ratio (KIP-354)
     max_compaction_lag_ms: int = _FOREVER_MS
     delete_retention_ms: int = _DAY_MS  # how long a tombstone stays after the first cleaning that found it
+    # only in a state log: the size from which the active segment is rolled for compaction (cleaning/state_logs.py)
+    early_roll_bytes: int | None = None
 
     flush: Literal["os", "ack"] = "os"  # "ack": a record is acknowledged only after an fsync
     flush_messages: int | None = None  # flush at the latest after this many records

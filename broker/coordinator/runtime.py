@@ -42,7 +42,7 @@ from ottla.common.clock import Clock
 from ottla.common.scheduling import RunBlocking
 from ottla.common.tasks import cancel_and_wait, wait_at_most
 from ottla.log.batch.records import batches_in
-from ottla.log.errors import LogError
+from ottla.log.errors import CorruptBatch, CorruptLog, LogError
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.primitives import Malformed
@@ -196,6 +196,11 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         stored = self.replica.log
         return stored.read(offset, LOAD_BYTES, stored.log_end_offset) if self.leads else b""
 
+    def _decode_checked(self, data: bytes) -> tuple[list[tuple[Any, int]], Offset]:
+        for batch in batches_in(data):  # a start does not check what was synced
+            batch.verify_crc()
+        return self.decode(data)
+
     async def load(self, run_blocking: RunBlocking) -> bool:
         """Replay the log. Returns whether the leader epoch is still valid at the end. Raises LogError or OSError."""
         started_s = self._clock.monotonic()
@@ -204,10 +209,14 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         # To the log's end, not to the high watermark: a leader never truncates, so the records between them will be
         # committed before any that it appends.
         while self.leads and offset < self.replica.log.log_end_offset:
-            data = await self.replica.loader.read(self._read, offset)
-            if not data:
-                break
-            decoded, offset = await run_blocking(lambda data=data: self.decode(data))  # type: ignore[misc]
+            try:
+                data = await self.replica.loader.read(self._read, offset)
+                if not data:
+                    break
+                decoded, offset = await run_blocking(partial(self._decode_checked, data))
+            except (CorruptBatch, CorruptLog):
+                self.replica.on_suspicion(self.replica, offset)  # so that a sound replica takes over
+                raise
             for start in range(0, len(decoded), REPLAY_RECORDS):
                 for record, written_ms in decoded[start : start + REPLAY_RECORDS]:
                     self.state.replay(record, written_ms)
@@ -414,6 +423,10 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
                     self.refusal(request, ErrorCode.COORDINATOR_NOT_AVAILABLE, "the change was not committed in time"),
                 )
         pending.replies = []
+
+    def needs_sweep(self) -> bool:
+        """Return whether the shard must be swept now, before its interval is over."""
+        return False
 
     def sweep_steps(self) -> Iterator[None]:
         """Remove expired state in short steps. Other requests may run at each yield. Raises ApiError."""
@@ -647,9 +660,10 @@ class CoordinatorRuntime(ABC, Generic[ContextT]):
                 await self._is_needed.wait()
             await asyncio.sleep(CHECK_INTERVAL_S)
             self.sync_shards()
-            if self.clock.monotonic() >= sweep_at_s:
+            if is_due := self.clock.monotonic() >= sweep_at_s:
                 sweep_at_s = self.clock.monotonic() + self._sweep_s
-                for shard in list(self._shards.values()):
+            for shard in list(self._shards.values()):
+                if is_due or shard.needs_sweep():
                     for _ in shard.sweeping():
                         await asyncio.sleep(0)
                     await asyncio.sleep(0)

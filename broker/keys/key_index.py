@@ -510,10 +510,11 @@ class KeyIndex:
         """Return the newest runs if they should be merged now, or else an empty list.
 
         This is the longest suffix of at least MERGED_MIN runs in which the oldest run holds at most a third of all
-        entries. So the number of runs, and of rewrites of an entry, grows logarithmically. Runs with uncommitted
-        records are left out, since a truncation would invalidate the whole merged run.
+        entries. So the number of runs, and of rewrites of an entry, grows logarithmically. Runs with uncommitted or
+        unsynced records are left out, since a truncation or a power cut would invalidate the whole merged run.
         """
-        runs = [run for run in self._runs if run.extent.end <= self.replica.high_watermark]
+        end = min(self.replica.high_watermark, self.replica.log.recovery_point)
+        runs = [run for run in self._runs if run.extent.end <= end]
         sizes = [run.extent.entries + 1 for run in runs]
         return next((runs[at:] for at in range(len(runs) - MERGED_MIN + 1) if 3 * sizes[at] <= sum(sizes[at:])), [])
 

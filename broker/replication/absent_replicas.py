@@ -58,6 +58,11 @@ class AbsentReplicas:
         running = {number for number in behind if (broker := image.brokers.get(number)) and not broker.fenced}
         return sorted(running.difference(state.offline))
 
+    def are_all_in_sync(self, partition_log: PartitionLog) -> bool:
+        """Return whether all replicas are in sync, and one that has just fallen behind would get a notice."""
+        state = self._image().partition(partition_log.topic_id, partition_log.topic_partition.partition)
+        return state is not None and set(state.replicas) <= set(state.isr) and self.has_notices()
+
     def notice_for(self, replica: Replica, follower: BrokerId, acknowledged: int | None) -> RemovalNotice | None:
         """Return the notice for a follower that may have missed removed tombstones, or None if it may keep fetching."""
         stored, state = replica.log, self._image().partition(replica.topic_id, replica.partition)

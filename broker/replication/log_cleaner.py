@@ -1,7 +1,8 @@
 """Deletes expired segments and compacts logs, like Kafka's log cleaner.
 
 Each change to a log is one short step on the event loop. Long reads and writes run in an executor, in pieces. After
-each piece they pause for as long as it took: so cleaning uses at most half a core.
+each piece they pause for as long as it took: so a cleaning uses at most half a core. The coordinators' logs have a
+second task, because a failover would otherwise replay all that they got during the compaction of a large topic.
 """
 
 import asyncio
@@ -9,8 +10,10 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
+from weakref import WeakKeyDictionary, WeakSet
 
 import structlog
 
@@ -21,14 +24,24 @@ from ottla.log.cleaning.cleaner import CleanableSegment, SegmentRewriter, note_d
 from ottla.log.cleaning.cleaning_plan import CleaningPlan, expired_count, groups_by_size, offloaded_count, plan_cleaning
 from ottla.log.cleaning.compaction import CleanedTransactions, CleaningStats, CompactionRules
 from ottla.log.cleaning.key_map import SALT_BYTES, KeyMap
+from ottla.log.cleaning.state_logs import (
+    COMMIT_RETENTION_MS,
+    EXPIRED_SHARE_MIN,
+    SAMPLE_INTERVAL_S,
+    expired_share,
+    is_roll_due,
+    read_sample,
+    sample_positions,
+)
 from ottla.log.directory.directories import Logs
 from ottla.log.environment.page_cache import PageLoader
 from ottla.log.environment.storage import Storage
 from ottla.log.errors import CorruptBatch, LogError, StorageFull
-from ottla.log.model import BrokerId, Offset, TopicPartition
+from ottla.log.model import BrokerId, Offset, ProducerId
 from ottla.log.partition.data_directory import NO_SPACE
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.segment import Segment
+from ottla.protocol.message import INTERNAL_TOPICS
 
 from .absent_replicas import AbsentReplicas
 
@@ -38,6 +51,8 @@ OFFLOAD_SHARE = 0.8
 """If more than this share of a disk is used, uploaded segments are deleted whatever the local retention is."""
 SEGMENTS_AT_ONCE = 64
 """Limit of segments that one step removes from a log."""
+COORDINATOR_CHECKS = 5
+"""The coordinators' logs are checked this many times in each backoff."""
 _END = object()
 
 
@@ -109,7 +124,10 @@ class LogCleaner:
         self._is_held = is_held
         self._fork_of = fork_of
         self._postponed: list[PartitionLog] = []  # they keep expired tombstones or markers for another replica
-        self._cleaning: PartitionLog | None = None
+        self._cleaning: set[PartitionLog] = set()
+        # The interval in which each state log was last sampled, and its retention of commit markers then.
+        self._sampled: WeakKeyDictionary[PartitionLog, tuple[float, int | None]] = WeakKeyDictionary()
+        self._expired: WeakSet[PartitionLog] = WeakSet()  # state logs whose clean segments count as dirty
         self._uncleanable: list[PartitionLog] = []  # damaged logs; the log that replaces one is compacted again
         self._garbage: deque[tuple[float, Path]] = deque()  # files to remove, each with its due time
 
@@ -127,6 +145,7 @@ class LogCleaner:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._retain_forever())
             tasks.create_task(self._clean_forever())
+            tasks.create_task(self._clean_coordinators_forever())
             for work in self._beside:
                 tasks.create_task(work())
 
@@ -142,6 +161,12 @@ class LogCleaner:
         while True:
             await asyncio.sleep(self._settings.cleaner_backoff_s)
             await self.clean()
+
+    async def _clean_coordinators_forever(self) -> None:
+        while True:
+            await asyncio.sleep(self._settings.cleaner_backoff_s / COORDINATOR_CHECKS)
+            internal = (each for each in self._logs.logs() if each.topic_partition.topic in INTERNAL_TOPICS)
+            await self._clean_due(list(filter(_is_large_state_log, internal)))
 
     # --- retention ---------------------------------------------------------------------------------------------------
 
@@ -168,10 +193,9 @@ class LogCleaner:
         unwritten = None if partition_log.remote is None else partition_log.first_unwritten_snapshot
         if unwritten is not None and unwritten <= partition_log.recovery_point:  # no other sync may be due
             with suppress(LogError):  # the directory has failed, which the next write reports
-                partition_log.save_epochs()
-                await self._run_blocking(partition_log.sync)
+                await self._sync(partition_log)
         is_full = partition_log.remote is not None and await self._is_disk_full(partition_log)
-        while partition_log is not self._cleaning and self._retain_some(partition_log, is_full):  # noqa: ASYNC110
+        while partition_log not in self._cleaning and self._retain_some(partition_log, is_full):  # noqa: ASYNC110
             await asyncio.sleep(0)  # let other tasks run between the steps
 
     async def _is_disk_full(self, partition_log: PartitionLog) -> bool:
@@ -298,33 +322,71 @@ class LogCleaner:
         await self.empty_garbage()
         self._uncleanable = [each for each in self._uncleanable if self._high_watermark(each) is not None]
         self._postponed = [each for each in self._postponed if self._awaited(each)]
-        tried: set[TopicPartition] = set()
-        for partition_log in [each for each in self._logs.logs() if each.config.compacts and each.size_bytes]:
+        await self._clean_due([each for each in self._logs.logs() if each.config.compacts and each.size_bytes])
+
+    async def _clean_due(self, logs: list[PartitionLog]) -> None:
+        for partition_log in logs:
             await self._load_timestamps(partition_log)
+            if _is_large_state_log(partition_log) and not self._must_rest() and self._is_cleanable(partition_log):
+                await self._prepare_state_log(partition_log)
             if partition_log.segment_count > 1:
                 with suppress(OSError):  # a cleaning tries again, and reports the error
                     await self._store_removals(partition_log)
-        while not self._must_rest() and (found := self._dirtiest(tried)) is not None:
+        while not self._must_rest() and (found := self._dirtiest(logs)) is not None:
             partition_log, plan = found
-            self._cleaning = partition_log
+            self._cleaning.add(partition_log)
             try:
                 if not await self._try_to_clean(partition_log, plan):
-                    tried.add(partition_log.topic_partition)
+                    logs.remove(partition_log)
             finally:
-                self._cleaning = None
+                self._cleaning.remove(partition_log)
+                self._expired.discard(partition_log)
             await self.checkpoint()
 
-    def _dirtiest(self, tried: set[TopicPartition]) -> tuple[PartitionLog, CleaningPlan] | None:
+    def _dirtiest(self, logs: Sequence[PartitionLog]) -> tuple[PartitionLog, CleaningPlan] | None:
         due: list[tuple[PartitionLog, CleaningPlan]] = []
-        for partition_log in self._logs.logs():
-            name, config = partition_log.topic_partition, partition_log.config
-            is_skipped = config.is_restoring or name in tried or partition_log in self._uncleanable
-            if config.compacts and not is_skipped and partition_log.remote is None and not self._is_held(partition_log):
+        for partition_log in logs:
+            if self._is_cleanable(partition_log):
                 self._roll_if_old(partition_log)
                 plan = self._plan(partition_log)
                 if plan is not None and plan.is_due:
                     due.append((partition_log, plan))
         return max(due, key=lambda found: found[1].dirty_ratio, default=None)
+
+    def _is_cleanable(self, partition_log: PartitionLog) -> bool:
+        config = partition_log.config
+        is_skipped = config.is_restoring or partition_log in self._cleaning or partition_log in self._uncleanable
+        return config.compacts and not is_skipped and partition_log.remote is None and not self._is_held(partition_log)
+
+    async def _prepare_state_log(self, partition_log: PartitionLog) -> None:
+        """Make a compaction due if much of a state log is history. See state_logs.py."""
+        try:
+            await self._sample(partition_log)
+            plan = self._plan(partition_log)
+            if plan is not None and is_roll_due(partition_log.facts(), partition_log.config, plan):
+                partition_log.roll()
+                await self._sync(partition_log)  # only synced records are compacted
+        except (LogError, OSError) as error:
+            log.warning("cleaning.failed", partition=str(partition_log.topic_partition), problem=str(error))
+
+    async def _sync(self, partition_log: PartitionLog) -> None:
+        partition_log.save_epochs()
+        await self._run_blocking(partition_log.sync)
+
+    async def _sample(self, partition_log: PartitionLog) -> None:
+        """Now and then, check whether the clean segments have many expired markers and tombstones."""
+        occasion = self._clock.monotonic() // SAMPLE_INTERVAL_S, self._commit_retention_ms(partition_log)
+        if self._sampled.get(partition_log) == occasion or self._awaited(partition_log):
+            return
+        self._sampled[partition_log] = occasion
+        clean = [each for each in partition_log.segments[:-1] if each.next_offset <= partition_log.first_dirty_offset]
+        epochs, no_keys, shares = partition_log.epochs_of_markers(), KeyMap(0, Offset(0)), []
+        for segment, position in sample_positions(clean):
+            sample = await self._loader.read(read_sample, segment, position)
+            rules = self._rules(partition_log, no_keys, {}, CleanedTransactions((), epochs))
+            shares.append(await self._run_blocking(partial(expired_share, sample, rules)))
+        if sum(shares) > EXPIRED_SHARE_MIN * len(shares):
+            self._expired.add(partition_log)
 
     def _roll_if_old(self, partition_log: PartitionLog) -> None:
         if self._high_watermark(partition_log) is None or self._logs.failed is not None:
@@ -340,10 +402,11 @@ class LogCleaner:
             return None
         if (fork := self._fork_of(partition_log)) is None:
             fork = high_watermark
+        is_all_dirty = partition_log in self._expired
         return plan_cleaning(
             partition_log.facts(),
             partition_log.config,
-            first_dirty=partition_log.first_dirty_offset,
+            first_dirty=partition_log.log_start_offset if is_all_dirty else partition_log.first_dirty_offset,
             # Records that a power cut may take do not count either: the newest record of a key could be lost after
             # compaction has removed an older one. Records of an open transaction may still be aborted.
             high_watermark=min(partition_log.last_stable_offset(high_watermark), partition_log.recovery_point, fork),
@@ -380,14 +443,9 @@ class LogCleaner:
         aborted = await self._loader.read(partition_log.copy_of_aborted)
         transactions = await self._run_blocking(lambda: CleanedTransactions(aborted, marker_epochs))
         await in_pieces(note_dirty(self._storage, dirty, keys, transactions), self._run_blocking, self._clock)
-        rules = CompactionRules(
-            keys,
-            self._clock.now_ms(),
-            partition_log.config.delete_retention_ms,
-            last_batches=last_batches,
-            transactions=transactions,
-            keeps_expired=bool(self._awaited(partition_log)),
-        )
+        if partition_log.config.early_roll_bytes is not None and partition_log.first_unwritten_snapshot is not None:
+            await self._sync(partition_log)  # from an older snapshot, recovery would miss the markers that are removed
+        rules = self._rules(partition_log, keys, last_batches, transactions)
         reached = [segment for segment in segments if segment.base_offset < keys.end]
         stats = CleaningStats()
         sizes = groups_by_size(partition_log.facts()[: len(reached)], partition_log.config.segment_bytes)
@@ -400,6 +458,28 @@ class LogCleaner:
         partition_log.first_dirty_offset = max(partition_log.first_dirty_offset, keys.end)
         self._note_cleaned(partition_log, stats)
         return True
+
+    def _rules(
+        self,
+        partition_log: PartitionLog,
+        keys: KeyMap,
+        last_batches: dict[ProducerId, Offset],
+        transactions: CleanedTransactions,
+    ) -> CompactionRules:
+        return CompactionRules(
+            keys,
+            self._clock.now_ms(),
+            partition_log.config.delete_retention_ms,
+            last_batches=last_batches,
+            transactions=transactions,
+            keeps_expired=bool(self._awaited(partition_log)),
+            commit_retention_ms=self._commit_retention_ms(partition_log),
+        )
+
+    def _commit_retention_ms(self, partition_log: PartitionLog) -> int | None:
+        if partition_log.config.early_roll_bytes is None:
+            return None
+        return 0 if self._others is None or self._others.are_all_in_sync(partition_log) else COMMIT_RETENTION_MS
 
     async def _replace(
         self, partition_log: PartitionLog, group: Sequence[Segment], rules: CompactionRules, stats: CleaningStats
@@ -513,6 +593,11 @@ async def in_pieces(work: Iterator[None], run_blocking: RunBlocking, clock: Cloc
         if await run_blocking(lambda: next(work, _END)) is _END:
             return
         await asyncio.sleep(clock.monotonic() - began_s)
+
+
+def _is_large_state_log(partition_log: PartitionLog) -> bool:
+    limit = partition_log.config.early_roll_bytes
+    return limit is not None and partition_log.size_bytes >= limit
 
 
 def _is_tiered(partition_log: PartitionLog) -> bool:

@@ -25,6 +25,8 @@ from ottla.raft.metadata.config_tables import (
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic
 
+from .state_topics import early_roll_bytes
+
 _RULES = NEWEST_TABLES.topic  # an older level has no other defaults, and lacks values for the configs of a newer one
 _BROKER_NAMES: Mapping[str, str] = {topic_name: name for name, topic_name in NEWEST_TABLES.defaults.items()}
 _FIELDS: Mapping[str, str] = {
@@ -72,7 +74,9 @@ def log_config(image: MetadataImage, topic: Topic, broker: BrokerId) -> LogConfi
         )
     fields["key_partitions"] = len(topic.partitions) if is_indexed(topic.configs) else 0
     config = LogConfig(**fields, has_txn_crcs=level_to_use(image) >= TXN_CRC_LEVEL)
-    if _topic_setting(image, topic, broker, REMOTE_ENABLE).value != "true" or config.compacts:
+    if config.compacts:
+        return replace(config, early_roll_bytes=early_roll_bytes(image, topic))
+    if _topic_setting(image, topic, broker, REMOTE_ENABLE).value != "true":
         return config
     return replace(
         config,

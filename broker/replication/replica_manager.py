@@ -72,6 +72,7 @@ from .log_tasks import DeletionWriter, LogOpener, LogRemover
 from .mirror_truncations import MirrorTruncations
 from .replica import Replica
 from .replica_roles import FollowerStep, PartitionLeader
+from .state_topics import early_roll_bytes
 from .throttle import (
     FOLLOWER_RATE,
     FOLLOWER_REPLICAS,
@@ -486,7 +487,8 @@ class ReplicaManager:
         internal = topic.name if topic.name in INTERNAL_TOPICS else ""  # these have rules of their own
         may_tier = bool(self.image.remote.store_id) and not internal
         key_partitions = len(topic.partitions) if is_indexed(topic.configs) else 0
-        settings = frozenset(topic.configs.items()), internal, may_tier, level_to_use(self.image), key_partitions
+        kind = internal, early_roll_bytes(self.image, topic)
+        settings = frozenset(topic.configs.items()), kind, may_tier, level_to_use(self.image), key_partitions
         config = self._configs.get(settings)
         if config is None:
             config = self._configs[settings] = log_config(self.image, topic, self.local)

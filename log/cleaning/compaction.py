@@ -9,6 +9,7 @@ horizon into the batch: it sets bit 6 and stores the horizon as base_timestamp, 
 
 Records of aborted transactions are removed at once. A transaction's marker stays while any of its records stays, and
 then until its own delete horizon has passed: a follower may have copied the records before they were removed.
+No consumer needs a commit marker, so a state log keeps those only briefly (``commit_retention_ms``).
 
 The caller may postpone the removal of tombstones and markers (``keeps_expired``). ``CleaningStats`` reports removals.
 """
@@ -19,6 +20,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import compress
 
+from ..batch.markers import read_marker
 from ..batch.rebuilding import each_span, rebuilt, spans_of
 from ..batch.records import RecordBatch
 from ..environment.storage import Buffer
@@ -53,6 +55,12 @@ class CleanedTransactions:
             self._aborted.setdefault(each.producer_id, array("q")).extend((each.first_offset, each.last_offset + 1))
         self._epochs = epochs or {}
         self._with_records: set[ProducerId] = set()  # producers whose current transaction has records that stay
+        self._last_markers: dict[ProducerId, Offset] = {}  # of the producers in ``epochs``, as far as they were noted
+
+    def note_marker(self, batch: RecordBatch) -> None:
+        """Note a batch before the pass. Without KIP-890, all markers of a producer have the epoch of its last one."""
+        if batch.is_control and batch.record_count and batch.producer_id in self._epochs:
+            self._last_markers[batch.producer_id] = batch.base_offset
 
     def is_aborted(self, batch: RecordBatch) -> bool:
         if not batch.is_transactional or batch.producer_id not in self._aborted:
@@ -70,7 +78,8 @@ class CleanedTransactions:
         if producer in self._with_records:
             self._with_records.remove(producer)
             return True
-        return self._epochs.get(producer) == marker.producer_epoch
+        is_last = marker.base_offset >= self._last_markers.get(producer, 0)
+        return is_last and self._epochs.get(producer) == marker.producer_epoch
 
 
 # --- compaction -------------------------------------------------------------------------------------------------------
@@ -109,11 +118,33 @@ class CompactionRules:
     last_batches: Mapping[ProducerId, Offset] = field(default_factory=dict)
     transactions: CleanedTransactions = field(default_factory=CleanedTransactions)
     keeps_expired: bool = False
+    expiry_ms: int | None = None  # replaces ``now_ms`` in comparisons with delete horizons
+    commit_retention_ms: int | None = None  # a shorter time for commit markers; with 0, they get no delete horizon
+
+    def removes_at_once(self, marker: RecordBatch) -> bool:
+        """Return whether a marker is removed together with its last record."""
+        return self.commit_retention_ms == 0 and _commits(marker)
+
+    def retention_ms_of(self, marker: RecordBatch) -> int:
+        """Return how long a marker stays after its last record."""
+        if self.commit_retention_ms is not None and _commits(marker):
+            return min(self.delete_retention_ms, self.commit_retention_ms)
+        return min(self.delete_retention_ms, MARKER_RETENTION_MS_MAX)
+
+    def has_passed(self, horizon_ms: int) -> bool:
+        return (self.now_ms if self.expiry_ms is None else self.expiry_ms) >= horizon_ms
+
+
+def _commits(batch: RecordBatch) -> bool:
+    marker = read_marker(batch)
+    return marker is not None and marker.commits
 
 
 def note_keys(batch: RecordBatch, keys: KeyMap, transactions: CleanedTransactions) -> bool:
     """Add a batch's keys from offset ``keys.end`` on to the map. Returns False if the map is full."""
-    if not batch.is_control and not transactions.is_aborted(batch):
+    if batch.is_control:
+        transactions.note_marker(batch)
+    elif not transactions.is_aborted(batch):
         base, start, put = batch.base_offset, keys.end, keys.put
         for _, _, delta, _, key, _ in each_span(batch.decompressed(), 0, batch.record_count):
             if key is not None and (offset := base + delta) >= start and not put(key, offset):
@@ -153,11 +184,13 @@ def _cleaned_control(batch: RecordBatch, rules: CompactionRules, stats: Cleaning
         return batch.buffer
     if not batch.record_count:
         return batch.buffer if keep_empty else b""
-    horizon_ms = batch.delete_horizon_ms
-    if horizon_ms is None:
-        data, spans = spans_of(batch)
-        return rebuilt(batch, data, spans, rules.now_ms + min(rules.delete_retention_ms, MARKER_RETENTION_MS_MAX))
-    if rules.now_ms < horizon_ms or not _is_removed(batch, rules, stats):
+    if not rules.removes_at_once(batch):
+        if (horizon_ms := batch.delete_horizon_ms) is None:
+            data, spans = spans_of(batch)
+            return rebuilt(batch, data, spans, rules.now_ms + rules.retention_ms_of(batch))
+        if not rules.has_passed(horizon_ms):
+            return batch.buffer
+    if not _is_removed(batch, rules, stats):
         return batch.buffer
     return rebuilt(batch, b"", (), None) if keep_empty else b""
 
@@ -167,7 +200,7 @@ def _cleaned_data(batch: RecordBatch, rules: CompactionRules, stats: CleaningSta
     if rules.transactions.is_aborted(batch):
         spans = []
     horizon_ms = batch.delete_horizon_ms
-    has_expired = horizon_ms is not None and rules.now_ms >= horizon_ms and any(span.is_tombstone for span in spans)
+    has_expired = horizon_ms is not None and rules.has_passed(horizon_ms) and any(span.is_tombstone for span in spans)
     tombstones_go = has_expired and _is_removed(batch, rules, stats)
     base, keys = batch.base_offset, rules.keys
     end, is_newest = keys.end, keys.is_newest

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 
 from ottla.client import Client, GroupConsumer, OttlaError, Producer, TopicExists
+from ottla.common.streams_topics import REGISTRY_MESSAGE_BYTES
 from ottla.common.system import loopback_id
 from ottla.common.tasks import wait_at_most
 
@@ -37,7 +38,7 @@ LAG_S = 5.0
 LOADING_S = 0.2
 """How often the worker checks whether a task has finished restoring."""
 LEAVE_S = 2.0
-CONFIG = {"cleanup.policy": "compact", "max.message.bytes": 16 << 20}
+CONFIG = {"cleanup.policy": "compact", "max.message.bytes": REGISTRY_MESSAGE_BYTES}
 """The registry's topic config. An entry lists all its worker's tasks, and 10,000 exceed the default message size."""
 
 

@@ -229,7 +229,7 @@ INTERNAL_TOPIC = "__consumer_offsets"
 
 OFFSETS_TOPIC_CONFIGS = {
     "cleanup.policy": "compact",
-    "segment.bytes": str(100 << 20),  # small segments: a failover reads what is not compacted yet
+    "segment.bytes": str(16 << 20),  # it must hold the largest batch; the cleaner rolls much earlier
     "max.message.bytes": str(16 << 20),  # a batch has one decision, even for a group of a thousand members
 }
 

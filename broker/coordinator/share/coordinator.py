@@ -13,7 +13,8 @@ states in memory (``broker.share``); this coordinator, often on another broker, 
 | DeleteState      | group coordinator  | deletes the state, unless it has a higher state epoch                   |
 
 The log holds snapshots and updates. It is not compacted, since updates are deltas. Instead ``sweep_steps`` renews old
-snapshots of states that have changed, and deletes the log below the oldest snapshot that is still needed.
+snapshots of states that have changed, and deletes the log below the oldest snapshot that is still needed. A busy
+log is swept each second, so that a load replays little more than the live state.
 
 Invariants:
 
@@ -69,6 +70,7 @@ class ShareCoordinatorContext(
         self._hold = hold
         # As of the last sweep: the records below the first offset are obsolete once the second one is committed.
         self._obsolete_below = self._replaced_below = Offset(0)
+        self._history_max = state.history_max()
 
     @staticmethod
     def encode(record: StateRecord) -> EncodedRecord:
@@ -99,6 +101,9 @@ class ShareCoordinatorContext(
         """Return whether a backup forbids trimming the log now. That can change between two steps of a sweep."""
         return self._hold.keeps
 
+    def needs_sweep(self) -> bool:
+        return self.end - self.replica.log.log_start_offset > 2 * self._history_max
+
     def sweep_steps(self) -> Iterator[None]:
         """Trim obsolete records from the log, and rewrite old snapshots, yielding between batches. Raises ApiError."""
         if self._is_held():
@@ -106,10 +111,12 @@ class ShareCoordinatorContext(
         is_committed = self.replica.high_watermark >= self._replaced_below
         if is_committed and self._obsolete_below > self.replica.log.log_start_offset:
             self.replica.delete_below(self._obsolete_below)
-        keys = list(self.state.states)
+            self.replica.on_deletion(self.replica)  # or a load after a crash would replay the deleted records
+        keys, self._history_max = list(self.state.states), self.state.history_max()
+        below = self.end - self._history_max
         for first in range(0, len(keys), SNAPSHOTS_AT_ONCE):
             examined = keys[first : first + SNAPSHOTS_AT_ONCE]
-            for record in self.state.old_snapshots(self._clock.now_ms(), self.end, examined):
+            for record in self.state.old_snapshots(self._clock.now_ms(), self.end, examined, below):
                 self.apply_result(CoordinatorResult([record]))  # separately, so that no batch is too large
             yield
             if self._is_held():

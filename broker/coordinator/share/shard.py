@@ -241,6 +241,8 @@ UPDATES_MAX = 500
 """After this many updates a snapshot is written."""
 SNAPSHOT_MS = 300_000
 """A state with updates gets a snapshot at least this often, so that the log below can be deleted."""
+HISTORY_RECORDS = 1_000
+"""A snapshot is also renewed once this many records follow it, and more if the shard is large."""
 NO_LEADER = LeaderEpoch(-1)
 
 RecordAtOffset = tuple[StateRecord, Offset]
@@ -352,18 +354,25 @@ class ShareCoordinatorShard:
         """The lowest log offset that is needed to rebuild all states, or None if there are no states."""
         return min((state.snapshot_at for state in self.states.values()), default=None)
 
-    def old_snapshots(self, now_ms: int, end: Offset, among: Iterable[SharePartitionKey]) -> list[StateRecord]:
+    def history_max(self) -> int:
+        """Return how many records may follow a snapshot. Renewing all snapshots costs a fraction of as many updates."""
+        return HISTORY_RECORDS + sum(4 + len(state.jobs) for state in self.states.values())
+
+    def old_snapshots(
+        self, now_ms: int, end: Offset, among: Iterable[SharePartitionKey], below: int = 0
+    ) -> list[StateRecord]:
         """Return fresh snapshots for the states in ``among`` whose last snapshot keeps the log from being trimmed.
 
         ``end`` is the log end offset. An unchanged state gets a snapshot only if most records after its last one are
-        obsolete, so a partition in which all states are idle stops writing.
+        obsolete, so a partition in which all states are idle stops writing. A snapshot before the offset ``below`` is
+        old, however recent its time is.
         """
         return [
             StateRecord(key, state.snapshot(now_ms))
             for key in among
             if (state := self.states.get(key)) is not None
             and (state.updates or end - state.snapshot_at > 2 * len(self.states))
-            and now_ms - state.written_ms >= SNAPSHOT_MS
+            and (now_ms - state.written_ms >= SNAPSHOT_MS or state.snapshot_at < below)
         ]
 
     # --- decisions ---------------------------------------------------------------------------------------------------

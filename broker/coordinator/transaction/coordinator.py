@@ -199,7 +199,7 @@ TRANSACTION_TOPIC = "__transaction_state"
 TRANSACTION_TOPIC_CONFIGS = {
     "cleanup.policy": "compact",
     "compression.type": "uncompressed",
-    "segment.bytes": str(100 << 20),
+    "segment.bytes": str(16 << 20),
     "max.message.bytes": str(16 << 20),  # a record has all partitions of its transaction
     "unclean.leader.election.enable": "false",
 }

@@ -9,6 +9,7 @@ from ottla.client.client import Client
 from ottla.protocol.message import AUDIT_TOPIC, INTERNAL_TOPICS
 
 from ..invariants import check_equal_logs
+from ..short_histories import early_restart_points
 from ..small_key_indexes import small_key_indexes
 from ..world import Member, Outcome, SimulatedCluster, Violation, simulate
 from .files import GROUPS, HARMS, KEY_RUN, KINDS, WHOLE_SEGMENT, choose, harmed
@@ -114,7 +115,7 @@ def run_cells(run: Run) -> Outcome:
         _compare(_last_values(scene.seen["compacted, read_committed"]), table, "after a compaction")
         return was_refused
 
-    with small_key_indexes():
+    with small_key_indexes(), early_restart_points():
         return simulate(run.seed, story, settings=SETTINGS, remote=True)
 
 

@@ -30,6 +30,7 @@ KINDS = (
     "logs/P/partition.metadata",
     "logs/P/compacted",
     "logs/P/flush.ack",
+    "logs/P/restart-points",
     "logs/P/tombstones-removed",
     "logs/recovery-point-offset-checkpoint",
     "logs/replication-offset-checkpoint",

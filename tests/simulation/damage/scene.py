@@ -18,6 +18,7 @@ from ottla.raft.metadata.image import Partition
 
 from ..crashing_storage import CrashingStorage
 from ..patches import EPOCH_S
+from ..short_histories import early_restart_points
 from ..small_key_indexes import small_key_indexes
 from ..world import CLIENT, SimulatedCluster, Violation, simulate
 from .files import read_files
@@ -290,7 +291,7 @@ def scene_of(stop: str) -> Scene:
         assert not cluster.violations
 
     # The other partitions of __share_group_state would stay empty.
-    with mock.patch("ottla.broker.server.coordinators.PARTITIONS", 1), small_key_indexes():
+    with mock.patch("ottla.broker.server.coordinators.PARTITIONS", 1), small_key_indexes(), early_restart_points():
         outcome = simulate(1, story, settings=SETTINGS, remote=True)
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
     return scene
