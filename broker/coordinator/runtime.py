@@ -686,26 +686,31 @@ T = TypeVar("T")
 
 
 def read_records(
-    data: bytes, parse: Callable[[bytes, bytes | None], T | None], bad: str
+    data: bytes, parse: Callable[[bytes, bytes | None], T | None], bad: str, *, skips_superseded: bool = False
 ) -> tuple[list[tuple[T, Offset, int]], Offset]:
     """Return the records of whole batches with their offsets and timestamps, and the offset of the next batch.
 
     ``parse`` returns None for records of later releases, which are skipped. An unreadable record is logged as the event
-    ``bad`` and skipped too, because failing the load would make all keys of the partition unavailable.
+    ``bad`` and skipped too, because failing the load would make all keys of the partition unavailable. With
+    ``skips_superseded``, only the last readable record of each key is parsed.
     """
     records: list[tuple[T, Offset, int]] = []
-    end = Offset(0)
-    for batch in batches_in(data):
-        end = batch.next_offset
-        for record in batch.records() if not batch.is_control else ():
+    superseded: set[bytes | None] = set()
+    batches = list(batches_in(data))
+    for columns in (batch.columns() for batch in reversed(batches) if not batch.is_control):
+        for at in reversed(range(len(columns.offsets))):
+            if (key := columns.keys[at]) in superseded:
+                continue
             try:
-                parsed = parse(record.key or b"", record.value)
+                parsed = parse(key or b"", columns.values[at])
             except Malformed as error:
-                log.error(bad, offset=record.offset, problem=str(error))
+                log.error(bad, offset=columns.offsets[at], problem=str(error))
                 continue
             if parsed is not None:
-                records.append((parsed, Offset(record.offset), record.timestamp_ms))
-    return records, end
+                records.append((parsed, Offset(columns.offsets[at]), columns.timestamps[at]))
+                if skips_superseded:
+                    superseded.add(key)
+    return records[::-1], batches[-1].next_offset if batches else Offset(0)
 
 
 # --- backup hold ------------------------------------------------------------------------------------------------------

@@ -12,13 +12,16 @@ from typing import NamedTuple
 from ..errors import CorruptBatch
 from ..model import ProducerEpoch, ProducerId
 from .batch_builder import BatchBuilder
-from .batch_format import CONTROL_BIT
+from .batch_format import CODEC_MASK, CONTROL_BIT, HEADER_SIZE, MAGIC
 from .records import RecordBatch
 
 KEY = struct.Struct(">hh")
 VALUE = struct.Struct(">hi")
 VERSION = 0
 ABORT, COMMIT = 0, 1
+# A marker's record as it is written: | all before the coordinator epoch | coordinator epoch: i32 | headers: 0 |
+_PLAIN = struct.Struct(">12siB")
+_COMMITS = {b"\x20\0\0\0\x08" + KEY.pack(VERSION, kind) + b"\x0c\0\0": kind == COMMIT for kind in (ABORT, COMMIT)}
 
 
 class Marker(NamedTuple):
@@ -46,6 +49,11 @@ def read_marker(batch: RecordBatch) -> Marker | None:
     assert batch.attributes & CONTROL_BIT
     if batch.producer_id is None or batch.producer_epoch is None:
         return None
+    is_single = batch.record_count == 1 and batch.magic == MAGIC and not batch.attributes & CODEC_MASK
+    if is_single and len(batch.buffer) == HEADER_SIZE + _PLAIN.size:  # the fast path for loads and compactions
+        head, coordinator_epoch, headers = _PLAIN.unpack_from(batch.buffer, HEADER_SIZE)
+        if head in _COMMITS and not headers:
+            return Marker(batch.producer_id, batch.producer_epoch, _COMMITS[head], coordinator_epoch)
     for record in batch.records():
         key, value = record.key or b"", record.value or b""
         if len(key) < KEY.size or KEY.unpack_from(key)[1] not in (ABORT, COMMIT):

@@ -268,8 +268,10 @@ def whole_batches_in(buffer: Buffer) -> Iterator[RecordBatch]:
     """Yield the batches in ``buffer``, without an incomplete last one: a fetch may cut a batch anywhere."""
     position = 0
     while len(buffer) - position >= HEADER_SIZE:
-        header = RecordBatch.parse_header(buffer, position)
-        if position + header.size_bytes > len(buffer):
+        try:
+            batch = batch_at(buffer, position)
+        except CorruptBatch:
+            RecordBatch.parse_header(buffer, position)  # raises again, unless the batch is only incomplete
             return
-        yield RecordBatch.parse(buffer, position)
-        position += header.size_bytes
+        yield batch
+        position += batch.size_bytes

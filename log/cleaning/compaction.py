@@ -195,10 +195,18 @@ def _cleaned_control(batch: RecordBatch, rules: CompactionRules, stats: Cleaning
     return rebuilt(batch, b"", (), None) if keep_empty else b""
 
 
+def _emptied(batch: RecordBatch, rules: CompactionRules, keep_empty: bool) -> Buffer:
+    """Return what stays of a batch that loses all its records."""
+    is_last = batch.producer_id is not None and rules.last_batches.get(batch.producer_id) == batch.last_offset
+    if not (keep_empty or is_last):
+        return b""
+    return rebuilt(batch, b"", (), None) if batch.record_count else batch.buffer
+
+
 def _cleaned_data(batch: RecordBatch, rules: CompactionRules, stats: CleaningStats, keep_empty: bool) -> Buffer:
+    if rules.keys.are_replaced(batch.base_offset, batch.next_offset) or rules.transactions.is_aborted(batch):
+        return _emptied(batch, rules, keep_empty)
     data, spans = spans_of(batch)
-    if rules.transactions.is_aborted(batch):
-        spans = []
     horizon_ms = batch.delete_horizon_ms
     has_expired = horizon_ms is not None and rules.has_passed(horizon_ms) and any(span.is_tombstone for span in spans)
     tombstones_go = has_expired and _is_removed(batch, rules, stats)
@@ -212,10 +220,7 @@ def _cleaned_data(batch: RecordBatch, rules: CompactionRules, stats: CleaningSta
     count = stays.count(True)
     stats.kept_records += count
     if not count:
-        is_last = batch.producer_id is not None and rules.last_batches.get(batch.producer_id) == batch.last_offset
-        if not (keep_empty or is_last):
-            return b""
-        return rebuilt(batch, data, (), None) if batch.record_count else batch.buffer
+        return _emptied(batch, rules, keep_empty)
     rules.transactions.note_kept(batch)
     if horizon_ms is None and any(span.is_tombstone for span in compress(spans, stays)):
         return rebuilt(batch, data, compress(spans, stays), rules.now_ms + rules.delete_retention_ms)

@@ -23,6 +23,8 @@ SLOT_BYTES = DIGEST_BYTES + 4
 BYTES_PER_KEY = 24
 OFFSETS_MAX = 2**32 - 1
 """The most offsets that one pass covers, because a slot stores a relative offset in four bytes."""
+FLAGGED_MAX = 2 << 20
+"""So many of the first offsets have a byte that says whether their record is replaced."""
 _HALVES = struct.Struct("=QQ")
 
 
@@ -44,6 +46,8 @@ class KeyMap:
         table = memoryview(mmap.mmap(-1, slots * SLOT_BYTES, mmap.MAP_PRIVATE))
         self._firsts, self._seconds = table[: 8 * slots].cast("Q"), table[8 * slots : 16 * slots].cast("Q")
         self._offsets = table[16 * slots :].cast("I")
+        self._flagged = min(self.keys_max, FLAGGED_MAX) + 1
+        self._is_replaced = mmap.mmap(-1, self._flagged, mmap.MAP_PRIVATE)  # by relative offset
 
     def __len__(self) -> int:
         return self._count
@@ -60,6 +64,8 @@ class KeyMap:
             return False
         slot, first, second = self._find(key)
         if replaced := self._offsets[slot]:
+            if replaced < self._flagged:
+                self._is_replaced[replaced] = True
             if self._base + replaced >= self._newest_from:
                 self._newest_from = self._base + replaced + 1
         elif self._count < self.keys_max:
@@ -76,6 +82,11 @@ class KeyMap:
             return True
         newest = self._offsets[self._find(key)[0]]
         return not newest or offset >= self._base + newest
+
+    def are_replaced(self, start: int, end: int) -> bool:
+        """Return True only if each offset from ``start`` to ``end`` (exclusive) has a record that is replaced."""
+        start, end = start - self._base, end - self._base
+        return 0 < start < end <= self._flagged and self._is_replaced.find(b"\0", start, end) < 0
 
     def _find(self, key: bytes) -> tuple[int, int, int]:
         """Return the slot of a key, or the empty slot where it belongs, and the two halves of the key's digest."""

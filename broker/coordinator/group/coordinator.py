@@ -225,21 +225,24 @@ def decode_batches(
 ) -> tuple[list[tuple[GroupRecord | Marker, int]], Offset]:
     """Return the records and markers of whole batches with their timestamps, and the offset of the next batch.
 
-    With ``skips_superseded``, an offset commit is skipped if a later, non-transactional one has the same key; so the
+    With ``skips_superseded``, an offset commit is skipped if a later one of the same key takes effect; so the
     records are read backwards. Compaction would remove the earlier commit too, so a replay gives the same state.
     """
     decoded: list[tuple[GroupRecord | Marker, int]] = []
     superseded: set[bytes | None] = set()
+    commits: dict[int, bool] = {}  # how the next marker of each producer ends its transaction
     batches = list(batches_in(data))
     for batch in reversed(batches):
-        producer = None
+        producer, supersedes = None, skips_superseded
         if batch.attributes:
             if batch.is_control:
                 if (marker := read_marker(batch)) is not None:
                     decoded.append((marker, batch.max_timestamp))
+                    commits[marker.producer_id] = marker.commits
                 continue
             if batch.is_transactional and batch.producer_id is not None and batch.producer_epoch is not None:
                 producer = batch.producer_id, batch.producer_epoch
+                supersedes &= commits.get(batch.producer_id, False)
         for offset, time_ms, key, value in _only_record(batch) or _backwards(batch):
             if key in superseded:
                 continue
@@ -247,7 +250,7 @@ def decode_batches(
             if record is None and (record := _decode_any(offset, key, value, producer)) is None:
                 continue
             decoded.append((record, time_ms))
-            if skips_superseded and producer is None and type(record.key) is OffsetCommitKey:
+            if supersedes and type(record.key) is OffsetCommitKey:
                 superseded.add(key)
     decoded.reverse()
     return decoded, batches[-1].next_offset if batches else Offset(0)

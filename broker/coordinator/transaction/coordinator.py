@@ -83,7 +83,7 @@ class TransactionCoordinatorContext(
     @staticmethod
     def decode(data: bytes) -> tuple[list[tuple[TransactionRecord, int]], Offset]:
         """Decode batches to (record, timestamp) pairs and the next offset. Records of unknown format are skipped."""
-        records, end = read_records(data, decode_record, "transactions.bad_record")
+        records, end = read_records(data, decode_record, "transactions.bad_record", skips_superseded=True)
         return [(record, time_ms) for record, _, time_ms in records], end
 
     def refusal(self, request: TransactionRequest, error: ErrorCode, message: str) -> TransactionResponse:
