@@ -87,6 +87,7 @@ class HoleFinder:
     def __init__(self, end: int) -> None:
         self.end = end
         self.has_missed = False  # whether another process has appended batches that ``note`` did not get
+        self.has_gap = False  # whether the source had compacted records below ``end`` before they were fetched
         self._batches: dict[int | None, set[int]] = {}  # base offsets by producer
 
     def note(self, batch: RecordBatch, *, has_records: bool) -> None:

@@ -129,6 +129,7 @@ class PartitionCopy:
                 epochs.append((epoch, chunks.end))
             if self.pending is not None:
                 self.pending.note(batch, has_records=has_records)
+                self.pending.has_gap |= chunks.end < self.pending.end and self._was_compacted(batch, chunks)
             chunks.add(mirrored(batch, keeps_records=has_records), batch.base_offset, batch.next_offset)
         if not chunks.lists and self.end < self.skip_to == self.source_end:
             epochs.append((NO_EPOCH, self.end))
@@ -142,9 +143,22 @@ class PartitionCopy:
         if batch.size_bytes > BATCH_BYTES_MAX:
             size = show_bytes(batch.size_bytes)
             raise CorruptBatch(f"the batch at offset {batch.base_offset} has {size}, which is too large")
-        has_gap = batch.base_offset > max(chunks.end, self.skip_to) or batch.record_count <= batch.last_offset_delta
-        if may_lack_tombstones and has_gap:
+        if may_lack_tombstones and self._has_gap(batch, chunks):
             raise Stopped("it was behind for longer than delete.retention.ms, so it may have missed tombstones")
+
+    def _has_gap(self, batch: RecordBatch, chunks: Chunks) -> bool:
+        return batch.base_offset > max(chunks.end, self.skip_to) or batch.record_count <= batch.last_offset_delta
+
+    def _was_compacted(self, batch: RecordBatch, chunks: Chunks) -> bool:
+        if self.tombstones_ms is None or not self._has_gap(batch, chunks):
+            return False
+        # A source that is a mirror itself has empty batches without a producer in place of markers.
+        return bool(batch.record_count) or batch.producer_id is not None or batch.base_offset > chunks.end
+
+    @property
+    def is_outrun(self) -> bool:
+        """Whether the source's compaction may have replaced records of the pending cut by records after the cut."""
+        return self.pending is not None and self.pending.has_gap and self.source_end > self.pending.end
 
     def divergence(self, epoch: int, source_end: int) -> Stopped:
         """Return the error for a diverged log. The source has reported that ``epoch`` ends at ``source_end``."""

@@ -177,6 +177,9 @@ class CutTaker:
             raise IncompleteCut("another process has appended batches, whose transactions this one does not know.")
         for copy in reached:
             copy.complete_ms = view.time_ms
+        if (outrun := [str(copy) for copy in reached if copy.is_outrun]) and not self._is_impatient:
+            self._note_incomplete()
+            raise IncompleteCut(f"the source has compacted {some_of(outrun)} before the copy reached the cut.")
         is_exact = view.is_exact or self._ottla is None
         if is_exact and all(copy in reached or copy.is_stopped or copy.is_lasting for copy in view.starts):
             self._incomplete_since_s = None
@@ -253,7 +256,8 @@ def cut_of(
     before = {} if previous is None else previous.groups | previous.queues
     rewound = {group for group, now in (groups | queues).items() if _has_moved_back(before.get(group, ()), now)}
     partitions = {name: tuple(cuts) for name, cuts in topics.items()}
-    return Cut(view.time_ms, view.is_exact, partitions, groups, queues, tuple(sorted(rewound.union(unwritten))))
+    is_exact = view.is_exact and not any(copy.is_outrun for copy in reached)
+    return Cut(view.time_ms, is_exact, partitions, groups, queues, tuple(sorted(rewound.union(unwritten))))
 
 
 def deleted_progress(view: SourceView, previous: Cut | None) -> dict[tuple[str, bool], list[GroupPosition]]:

@@ -221,6 +221,37 @@ def test_a_partition_that_may_have_missed_a_tombstone_stops() -> None:
     two_sites(story, log_cleaner_backoff_ms=500)
 
 
+def test_no_cut_lacks_a_key_that_the_source_has_compacted_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(s: Sites) -> None:
+        is_compacted, ends = asyncio.Event(), []
+
+        async def run_late(it: copier.Copier, run=copier.Copier.run) -> None:
+            await is_compacted.wait()
+            await run(it)
+
+        def reached(it: cuts.CutTaker, view: cuts.SourceView, original=cuts.CutTaker._reached):
+            found = original(it, view)
+            ends.extend(found.values())
+            return found
+
+        async def is_gone() -> bool:
+            await s.a.send("t", b"new", key=b"k")
+            return (await s.a.records("t"))[0][0][0] > 0
+
+        monkeypatch.setattr(copier.Copier, "run", run_late)
+        monkeypatch.setattr(cuts.CutTaker, "_reached", reached)
+        await s.a.admin.create_topic("t", 1, config={"cleanup.policy": "compact", "segment.ms": 1_000})
+        await s.a.send("t", b"old", key=b"k")
+        s.mirror()
+        await s.b.until_named("the next cut waits")
+        await s.a.until(is_gone, "compacted")
+        is_compacted.set()
+        await s.b.next_cut()
+        assert min(ends) > (await s.b.records("t"))[0][0][0]
+
+    two_sites(story, log_cleaner_backoff_ms=500)
+
+
 def test_topics_that_cannot_be_copied_are_named_and_prevent_a_promotion() -> None:
     async def story(s: Sites) -> None:
         for name in ("again", "empty", "gone", "taken"):
