@@ -9,7 +9,7 @@ from ottla.common.streams_topics import CHANGELOG_SUFFIX, REGISTRY_MESSAGE_BYTES
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.raft.metadata.image import MetadataImage, Topic
 
-COORDINATOR_BYTES = 256 << 10
+COORDINATOR_BYTES = 64 << 10
 """A coordinator replays this much in a small part of the time that a failover takes."""
 PROGRAM_BYTES = 1 << 20
 """Programs have many more partitions, and each compaction costs about ten syncs."""
