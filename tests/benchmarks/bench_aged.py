@@ -169,7 +169,7 @@ async def measure(cluster: Cluster, transactions: int, seconds: dict[str, list[f
     for role in "controller", "broker":  # the election of a controller takes most of its failover
         await until_in_sync(cluster.servers)
         async with ottla.connect(cluster.servers) as client:
-            controller = (await client.admin.describe_cluster()).controller
+            controller = (await client.admin.describe_cluster()).quorum_leader
             node = cluster.node(controller if role == "controller" else controller % 3 + 1)
             await make_coordinator(client, node.number)
             for _ in range(transactions):

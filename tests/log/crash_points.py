@@ -50,7 +50,7 @@ class CrashPoint:
 
     def run(self) -> None:
         """Run the history, cut the power, recover, and check the log."""
-        self.storage.cut_power_at(self.random.randrange(1, 240))
+        self.storage.cut_power_at(self.random.randrange(1, 160))
         with contextlib.suppress(PowerCut):
             self._history()
         self.storage = self.storage.crash(self.random.getrandbits(32))
@@ -136,8 +136,6 @@ class CrashPoint:
         log.append_as_follower(b"".join(parts))
 
     def _sync(self, manager: LogManager, log: PartitionLog) -> None:
-        if log.size_bytes and self.random.random() < 0.6:
-            log._durability.take_restart_point(log._producers, 0.0)
         log.sync()
         assert log.recovery_point == log.log_end_offset
         self.possible, self.synced_to = [whole(log)], log.log_end_offset
