@@ -9,7 +9,7 @@ The file has the last two, because the newer one may be above the checkpointed r
     | CRC-32C of the rest: u32 | restart points... |     each has the fields of ``RestartPoint``, as i64
 
 Recovery uses a restart point only if it is not above the recovery point, its producer snapshot exists, and the files
-match its CRC. Every release deletes the snapshots above a truncation. So a release that does not know this file may
+match its CRCs. Every release deletes the snapshots above a truncation. So a release that does not know this file may
 run in between, and the file needs no feature level. Without a usable restart point, recovery reads the segment.
 """
 
@@ -25,7 +25,7 @@ from ..batch.checksum import crc32c
 from ..environment.storage import Storage
 from ..errors import CorruptBatch, CorruptLog
 from ..model import Offset
-from ..segment.index import OFFSET_ENTRY, TIME_ENTRY, TimedOffset
+from ..segment.index import OFFSET_ENTRY, TIME_ENTRY
 from ..segment.segment import Segment
 from .checkpoint import write_atomically
 from .data_directory import NO_FILES, NO_SPACE
@@ -39,7 +39,7 @@ INTERVAL_S = 5.0
 """The time between two restart points of a log that is written without a pause."""
 CHECKED_BYTES = 256
 _CRC = struct.Struct(">I")
-_POINT = struct.Struct(">9q")
+_POINT = struct.Struct(">8q")
 
 
 class RestartPoint(NamedTuple):
@@ -51,32 +51,23 @@ class RestartPoint(NamedTuple):
     index_bytes: int
     time_index_bytes: int
     txn_index_bytes: int
-    largest_timestamp_ms: int  # -1: none
-    largest_timestamp_offset: Offset
-    crc: int = 0  # of the whole transaction index, and the last CHECKED_BYTES of the other files
+    txn_index_crc: int
+    tails_crc: int = 0  # of the last CHECKED_BYTES of the other files; set when it is stored, since reads may block
 
     @classmethod
-    def at_end_of(cls, storage: Storage, segment: Segment) -> "RestartPoint":
+    def at_end_of(cls, segment: Segment) -> "RestartPoint":
         """Write the segment's indexes without a sync, and describe it. Raises OSError and CorruptLog."""
         if not segment.is_sealed:
             segment.flush_indexes()
-        largest_ms, aborted = segment.largest_timestamp_ms, segment.aborted.encoded()
-        point = cls(
-            segment.base_offset,
-            segment.next_offset,
-            segment.size_bytes,
-            segment.index.file.written_bytes,
-            segment.time_index.file.written_bytes,
-            len(aborted),
-            -1 if largest_ms is None else largest_ms,
-            segment.largest_timestamp_offset or segment.base_offset,
-        )
-        return point._replace(crc=point._crc_of(storage, segment, aborted))
+        aborted = segment.aborted.encoded()
+        sizes = segment.size_bytes, segment.index.file.written_bytes, segment.time_index.file.written_bytes
+        return cls(segment.base_offset, segment.next_offset, *sizes, len(aborted), crc32c(aborted))
 
     def matches(self, storage: Storage, segment: Segment) -> bool:
         """Return whether the segment's files still begin with what they had at this point."""
         try:
-            return self.crc == self._crc_of(storage, segment, self._aborted(storage, segment))
+            has_aborted = self.txn_index_crc == crc32c(self._aborted(storage, segment))
+            return has_aborted and self == self.with_tails_crc(storage, segment)
         except OSError:
             return False
 
@@ -86,7 +77,7 @@ class RestartPoint(NamedTuple):
             segment.aborted.reset(self._aborted(storage, segment))
             segment.index.file.truncate(self.index_bytes // OFFSET_ENTRY.size)
             segment.time_index.truncate(self.time_index_bytes // TIME_ENTRY.size)
-            segment.resume_at(self.log_bytes, TimedOffset(self.largest_timestamp_ms, self.largest_timestamp_offset))
+            segment.resume_at(self.log_bytes)
         except (OSError, CorruptBatch):
             return False
         return segment.next_offset == self.offset
@@ -94,14 +85,15 @@ class RestartPoint(NamedTuple):
     def _aborted(self, storage: Storage, segment: Segment) -> bytes:
         return storage.read_range(segment.aborted.path, 0, self.txn_index_bytes) if self.txn_index_bytes else b""
 
-    def _crc_of(self, storage: Storage, segment: Segment, aborted: bytes) -> int:
+    def with_tails_crc(self, storage: Storage, segment: Segment) -> "RestartPoint":
+        """Return this point with the ``tails_crc`` that the files have now. Blocks. Raises OSError."""
         ends = (
             (segment.path, self.log_bytes),
             (segment.index.path, self.index_bytes),
             (segment.time_index.path, self.time_index_bytes),
         )
         tails = (storage.read_range(path, max(0, end - CHECKED_BYTES), min(end, CHECKED_BYTES)) for path, end in ends)
-        return crc32c(b"".join((aborted, *tails)))
+        return self._replace(tails_crc=crc32c(b"".join(tails)))
 
 
 def read_restart_points(storage: Storage, directory: Path) -> list[RestartPoint]:
@@ -162,7 +154,7 @@ class RestartPoints:
         """Add a restart point at the end of ``segment``, in memory. Returns False if its indexes cannot be written."""
         self._taken_s = now_s
         with suppress(OSError, CorruptLog):
-            self._points = (*self._last_stored(), (segment, RestartPoint.at_end_of(self._storage, segment)))
+            self._points = (*self._last_stored(), (segment, RestartPoint.at_end_of(segment)))
             return True
         return False
 
@@ -177,7 +169,9 @@ class RestartPoints:
         try:
             if points:
                 points[-1][0].sync_indexes()
-            write_restart_points(self._storage, directory, (point for _, point in points))
+            checked = [(each, point.with_tails_crc(self._storage, each)) for each, point in points]
+            # Compaction may have given the names of a closed segment to other files.
+            write_restart_points(self._storage, directory, (point for each, point in checked if not each.closed))
             self._written = points
         except OSError as error:
             if error.errno not in (*NO_SPACE, *NO_FILES, errno.ENOENT):  # after these, the next sync tries again

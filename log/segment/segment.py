@@ -438,17 +438,19 @@ class Segment:
         self._largest_ms, self._largest_is_known = -1, True
         self._unindexed_bytes = self.index_bytes = 0
 
-    def resume_at(self, position: int, largest: TimedOffset) -> None:
+    def resume_at(self, position: int) -> None:
         """Prepare for a scan that calls ``note_batch`` from ``position`` on, where the indexes must end.
 
         Sets ``next_offset`` and ``last_batch`` by the batch before that position. Raises CorruptBatch.
         """
         indexed = self.index.position_not_above(position)
+        self._largest_ms, self._largest_offset = self.time_index.last or (-1, self.base_offset)
         for start, batch in self.scan(indexed):
+            if batch.max_timestamp > self._largest_ms:
+                self._largest_ms, self._largest_offset = batch.max_timestamp, batch.last_offset
             if start + batch.size_bytes == position:
                 self.next_offset, self.last_batch = batch.next_offset, batch
                 self._unindexed_bytes = position - indexed
-                self._largest_ms, self._largest_offset = largest.timestamp_ms, largest.offset
                 return
         raise CorruptBatch(f"{self.path}: no batch ends at byte {position}")
 

@@ -36,7 +36,7 @@ from ottla.log.model import TopicPartition
 from ottla.log.partition.checkpoint import METADATA_FILE, RECOVERY_POINT_FILE, OffsetCheckpoint, read_partition_metadata
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.partition.restart_points import RESTART_POINTS_FILE
-from tests.compatibility.oracle import ApacheKafka
+from tests.compatibility import oracle
 from tests.helpers.polling import until
 from tests.processes.failover import until_in_sync
 from tests.processes.harness import Cluster
@@ -185,7 +185,8 @@ async def measure(cluster: Cluster, transactions: int, seconds: dict[str, list[f
 
 
 async def measure_kafka(directory: Path, built: Path, end: int, options: argparse.Namespace) -> None:
-    kafka = ApacheKafka(directory, options.jars, 1)
+    oracle.START_TIMEOUT_S = 1_800.0
+    kafka = oracle.ApacheKafka(directory, options.jars, 1)
     [broker] = kafka.nodes
     broker._java = ("java", "-Xmx1g", "-cp", f"{options.jars}/*")  # with the optimizing compiler
     logs = broker.directory / "data"

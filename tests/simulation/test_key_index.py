@@ -81,6 +81,21 @@ def test_a_new_leader_and_a_restarted_node_do_not_read_their_logs_again() -> Non
     play(story, config=INDEXED)
 
 
+def test_a_power_cut_costs_only_the_runs_of_unsynced_records() -> None:
+    async def story(scene: Scene) -> None:
+        member = scene.members[2]
+        await fill(scene, range(20))
+        await asyncio.sleep(2)
+        with replica_on(member).log.syncs_held():
+            await fill(scene, range(20, 70))
+            assert 200 in [run.extent.end for run in index_on(member)._runs], "no run has synced and unsynced records"
+            for seed in range(3):
+                survivors = files_in(member.storage.copy().crash(seed), replica_on(member).log.directory)
+                assert set(survivors) >= set(runs_on(member))
+
+    play(story, config=INDEXED)
+
+
 def test_an_isolated_leader_returns_no_old_value_and_forgets_its_uncommitted_records() -> None:
     async def story(scene: Scene) -> None:
         old = scene.members[0]
