@@ -12,6 +12,7 @@ are repeated with new offsets while the nodes are down:
   are in the page cache. That favours a start that reads them.
 
 With Kafka's jars, one Kafka broker is started after kill -9, first with empty partitions and then with these segments.
+That takes some minutes more.
 """
 
 import argparse
