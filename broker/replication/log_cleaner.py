@@ -18,6 +18,7 @@ from weakref import WeakKeyDictionary, WeakSet
 import structlog
 
 from ottla.common.clock import Clock
+from ottla.common.cluster_clock import ClusterClock, expiry_ms
 from ottla.common.randomness import RandomSource
 from ottla.common.scheduling import RunBlocking, in_turns
 from ottla.log.cleaning.cleaner import CleanableSegment, SegmentRewriter, note_dirty
@@ -212,7 +213,7 @@ class LogCleaner:
 
         Unless the disk is full, a segment stays until the producer snapshot at its end has been written.
         """
-        remote, now_ms, segments = partition_log.remote, self._clock.now_ms(), partition_log.segments
+        remote, now_ms, segments = partition_log.remote, expiry_ms(self._clock), partition_log.segments
         end = Offset(0)
         if remote is not None and not remote.pointer.is_unverified:
             end = min(remote.pointer.end_offset, partition_log.recovery_point)
@@ -246,7 +247,7 @@ class LogCleaner:
                 count = expired_count(
                     partition_log.facts(),
                     partition_log.config,
-                    now_ms=self._clock.now_ms(),
+                    now_ms=expiry_ms(self._clock),
                     log_start_offset=partition_log.log_start_offset,
                     high_watermark=high_watermark,
                 )
@@ -327,12 +328,12 @@ class LogCleaner:
     async def _clean_due(self, logs: list[PartitionLog]) -> None:
         for partition_log in logs:
             await self._load_timestamps(partition_log)
-            if _is_large_state_log(partition_log) and not self._must_rest() and self._is_cleanable(partition_log):
+            if _is_large_state_log(partition_log) and self._may_compact() and self._is_cleanable(partition_log):
                 await self._prepare_state_log(partition_log)
             if partition_log.segment_count > 1:
                 with suppress(OSError):  # a cleaning tries again, and reports the error
                     await self._store_removals(partition_log)
-        while not self._must_rest() and (found := self._dirtiest(logs)) is not None:
+        while self._may_compact() and (found := self._dirtiest(logs)) is not None:
             partition_log, plan = found
             self._cleaning.add(partition_log)
             try:
@@ -342,6 +343,10 @@ class LogCleaner:
                 self._cleaning.remove(partition_log)
                 self._expired.discard(partition_log)
             await self.checkpoint()
+
+    def _may_compact(self) -> bool:
+        """A compaction stamps delete horizons, which an unconfirmed clock could put into the past."""
+        return not self._must_rest() and (not isinstance(self._clock, ClusterClock) or self._clock.is_confirmed)
 
     def _dirtiest(self, logs: Sequence[PartitionLog]) -> tuple[PartitionLog, CleaningPlan] | None:
         due: list[tuple[PartitionLog, CleaningPlan]] = []
@@ -410,7 +415,7 @@ class LogCleaner:
             # Records that a power cut may take do not count either: the newest record of a key could be lost after
             # compaction has removed an older one. Records of an open transaction may still be aborted.
             high_watermark=min(partition_log.last_stable_offset(high_watermark), partition_log.recovery_point, fork),
-            now_ms=self._clock.now_ms(),
+            now_ms=expiry_ms(self._clock),
         )
 
     async def _try_to_clean(self, partition_log: PartitionLog, plan: CleaningPlan) -> bool:
@@ -473,6 +478,7 @@ class LogCleaner:
             last_batches=last_batches,
             transactions=transactions,
             keeps_expired=bool(self._awaited(partition_log)),
+            expiry_ms=expiry_ms(self._clock),
             commit_retention_ms=self._commit_retention_ms(partition_log),
         )
 
