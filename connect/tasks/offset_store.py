@@ -137,7 +137,7 @@ class _Outputs:
                 raise Bad(record, reason)
             self._valid_headers = record.headers
             if due_ms := due_ms_of(record.headers):  # the writer of an outbox does not know the retention
-                age_ms = due_ms - (record.timestamp_ms or time.time_ns() // 1_000_000)
+                age_ms = due_ms - (record.timestamp_ms or self._now_ms())
                 self._due_ages_ms[record.topic] = max(age_ms, self._due_ages_ms.get(record.topic, 0))
         limit = self._offset_store.limits.get(record.topic)
         if limit is not None and smallest_batch_bytes(size := _size(value, key, record.headers)) > limit:

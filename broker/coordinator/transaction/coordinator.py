@@ -85,7 +85,7 @@ class TransactionCoordinatorContext(
     @staticmethod
     def decode(data: bytes) -> tuple[list[tuple[TransactionRecord, int]], Offset]:
         """Decode batches to (record, timestamp) pairs and the next offset. Records of unknown format are skipped."""
-        records, end = read_records(data, decode_record, "transactions.bad_record")
+        records, end = read_records(data, decode_record, "transactions.bad_record", skips_superseded=True)
         return [(record, time_ms) for record, _, time_ms in records], end
 
     def refusal(self, request: TransactionRequest, error: ErrorCode, message: str) -> TransactionResponse:
@@ -206,7 +206,7 @@ TRANSACTION_TOPIC = "__transaction_state"
 TRANSACTION_TOPIC_CONFIGS = {
     "cleanup.policy": "compact",
     "compression.type": "uncompressed",
-    "segment.bytes": str(100 << 20),
+    "segment.bytes": str(16 << 20),
     "max.message.bytes": str(16 << 20),  # a record has all partitions of its transaction
     "unclean.leader.election.enable": "false",
 }
