@@ -13,6 +13,8 @@ from tests.helpers.fake_clock import DAY_S, HOUR_S, FakeClock
 from tests.helpers.polling import until
 from tests.processes.harness import Cluster, ottla
 
+from .aged_programs import FilesSource, site_in
+
 pytestmark = pytest.mark.real_system
 
 
@@ -69,3 +71,24 @@ async def test_a_node_has_a_valid_certificate_after_its_clock_is_corrected(tmp_p
         await until(lambda: node.log.count("tls.ready") > 1)
         clock.set(0)
         await until(is_served)
+
+
+@pytest.mark.parametrize("skew_s", [-365 * DAY_S, pytest.param(3 * HOUR_S, marks=pytest.mark.nightly)])
+async def test_a_source_with_a_wrong_clock_stamps_by_the_cluster_time(tmp_path, skew_s, seed):
+    async with site_in(tmp_path) as site:
+        source, clock = FilesSource(site), FakeClock(tmp_path / "worker")
+        site.node.environment |= clock.environment  # the node runs already
+        # The topic refuses the timestamps of a wrong clock.
+        await site.client.admin.create_topic(source.name, 1, config={"message.timestamp.before.max.ms": 3_600_000})
+        await source.prepare()
+        clock.set(Random(seed).choice([0, skew_s]))
+        await source.start()
+        await source.feed("a")
+        await site.until(source.results)
+        clock.set(skew_s)
+        await site.until(lambda: "the cluster time is used" in site.logs())
+        await source.feed("b")
+        await site.until(source.results, accept=lambda found: "b" in found)
+        clock.set(0)
+        await source.feed("c")
+        assert await site.until(source.results, accept=lambda found: "c" in found) == ["a", "b", "c"]

@@ -191,7 +191,7 @@ def test_a_jump_of_one_machine_expires_no_token_transactional_id_producer_or_tom
             async with client.consumer("table") as consumer:
                 tombstones = [record async for record in consumer.read_to_end()]
             (table,) = (each for each in node.logs.logs() if each.topic_partition.topic == "table")
-            ids = [name for shard in node.transactions.coordinator.shards() for name in shard.state.transactions]
+            ids = (await client.admin.list_transactions()).transactions
             groups = (await client.admin.list_groups()).groups
             return [*map(len, (tombstones, table._producers, ids, groups, node.machine.image.security.tokens))]
 
