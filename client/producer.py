@@ -14,6 +14,7 @@ from typing import Any, Generic, NamedTuple, Self, TypeVar, cast
 from ottla.common.durations import Duration, seconds_from_zero
 from ottla.common.tasks import wait_at_most
 
+from .cluster.delays import due_ms_of, warn_of_delay
 from .cluster.metadata import Cluster
 from .cluster.tasks import despite_cancellation
 from .errors import BufferFull, ConfigError, DeliveryTimeout, OttlaError
@@ -23,7 +24,6 @@ from .keys import NO_CONDITIONS, After, KeyCalls, conditional_batch
 from .metrics import ProducerCounters, ProducerMetrics
 from .produce.accumulator import Accumulator, DeliveryProgress, SharedResult
 from .produce.appender import Appender, PendingBatch, header_list
-from .produce.delays import due_ms_of, warn_of_delay
 from .produce.encoding import (
     EncodedColumns,
     HeadersLike,

@@ -10,7 +10,7 @@ from aiohttp import web
 
 from ottla.client.administration.queues import queue_document
 from ottla.client.client import Client
-from ottla.client.produce.delays import delay_warning, due_ms_of
+from ottla.client.cluster.delays import delay_warning, due_ms_of
 from ottla.client.produce.options import with_delivery
 from ottla.client.producer import Producer
 from ottla.client.queue.job import AcquiredJob, Lock, check_postponing

@@ -352,7 +352,7 @@ async def _longest_transaction_s(client: "Client", transactional_id: str) -> flo
 
 
 def _warn_of_delay(client: "Client", topic: str, headers: Iterable[tuple[str, bytes]], sent_ms: int) -> None:
-    from ottla.client.produce.delays import delay_warning, due_ms_of
+    from ottla.client.cluster.delays import delay_warning, due_ms_of
 
     if warning := delay_warning(client.cluster, topic, due_ms_of(headers) - sent_ms):
         eprint(f"Warning: {warning}")

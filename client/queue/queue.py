@@ -18,6 +18,7 @@ from ottla.protocol.jobs import ACK, GIVE_BACK, POSTPONE, REJECT, RENEW, RETRY, 
 from ottla.protocol.message import FEW_MAX, pieces
 
 from ..cluster.coordinator import GroupCoordinatorClient
+from ..cluster.delays import warn_of_delay
 from ..cluster.metadata import Cluster
 from ..cluster.tasks import despite_cancellation
 from ..consume.reader import Decoding, decoded
@@ -27,7 +28,6 @@ from ..grants import advising_grants, to_consume
 from ..handlers import Around, describe, with_hook
 from ..holders import Holder, current_holder
 from ..interrupts import hide_sdk_frames
-from ..produce.delays import warn_of_delay
 from ..records import K, V
 from ..serializers import UndecodableRecord
 from .job import AcquiredJob, Job, QueueTopic, check_postponing

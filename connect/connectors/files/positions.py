@@ -55,7 +55,7 @@ class FilePositions:
             return self._database.execute(statement, values).fetchall()
 
     def restore(self, position: StoredPosition) -> None:
-        age_s = self._clock.now_ms() / 1000 - position.get("time", position["modified"]) / 1e9
+        age_s = self._clock.now_ms() / 1000 - (position.get("time") or position["modified"]) / 1e9
         self.put(position, KEEP_S_MIN if age_s > KEEP_S else KEEP_S)
 
     def put(self, position: StoredPosition, keep_s: float = KEEP_S) -> None:

@@ -9,7 +9,7 @@ from functools import lru_cache
 
 from ottla.protocol.jobs import DELIVER_AT
 
-from ..cluster.metadata import Cluster
+from .metadata import Cluster
 
 log = logging.getLogger("ottla.client")
 
