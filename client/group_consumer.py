@@ -165,7 +165,8 @@ class GroupConsumer(BaseConsumer[K, V]):
             await self._membership.stop()
             await self._tasks.stop()
             if self._assigned.auto_commit:
-                await self._assigned.try_commit(self._assigned.finished(self._fetcher.partitions), commit_timeout_s)
+                finished = self._assigned.finished(self._fetcher.partitions, is_last=True)
+                await self._assigned.try_commit(finished, commit_timeout_s)
             await self._assigned.run_final_callback()
         finally:
             if self._started:
@@ -434,6 +435,12 @@ async def commit_with_metadata(
 def finished_offsets(consumer: GroupConsumer[Any, Any], keys: Iterable[tuple[str, int]]) -> dict[tuple[str, int], int]:
     """Return the offsets that an automatic commit would store for these partitions."""
     return {key: position.offset for key, position in consumer._assigned.finished(map(pair, keys)).items()}
+
+
+def past_markers(consumer: GroupConsumer[Any, Any], ends: Mapping[tuple[str, int], int]) -> dict[tuple[str, int], int]:
+    """Advance offsets to commit past the transaction markers that were fetched directly after them."""
+    partitions = consumer._fetcher.partitions
+    return {key: it.past_markers(end) if (it := partitions.get(pair(key))) else end for key, end in ends.items()}
 
 
 def uncommitted_offsets(consumer: GroupConsumer[Any, Any]) -> dict[tuple[str, int], int]:

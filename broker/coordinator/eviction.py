@@ -2,7 +2,8 @@
 
 Age alone would evict a monthly job before last week's throw-away names. But those are generated, and so resemble each
 other: a *family* is the names that differ only in words with digits, such as ``test-17`` and ``test-9f3c``. The largest
-family loses its oldest name first.
+family loses its oldest name first. A random suffix may have no digit, so the names that are alone in their family form
+families by their first word and their length.
 """
 
 import re
@@ -28,10 +29,16 @@ class EvictionQueue:
         heappush(self._families.setdefault(_family_of(name), []), (used_ms, name))
 
     def surplus(self) -> Iterator[str]:
-        """Remove and yield names until REMEMBERED_MAX are left."""
-        families = [(-len(names), names) for names in self._families.values()]
+        """Yield names until REMEMBERED_MAX are left. Call it once."""
+        alone: dict[tuple[tuple[str, ...], int], list[tuple[int, str]]] = {}
+        for words, names in self._families.items():
+            if len(names) == 1:
+                heappush(alone.setdefault((words[:-1][:1], len(names[0][1])), []), names[0])
+        surplus = sum(map(len, self._families.values())) - REMEMBERED_MAX
+        others = (names for names in self._families.values() if len(names) > 1)
+        families = [(-len(names), names) for names in (*alone.values(), *others)]
         heapify(families)
-        for _ in range(sum(map(len, self._families.values())) - REMEMBERED_MAX):
+        for _ in range(surplus):
             _, names = heappop(families)
             yield heappop(names)[1]
             heappush(families, (-len(names), names))

@@ -67,7 +67,7 @@ async def read_as_member(
         except RequestFailed as error:
             if error.error is ErrorCode.OFFSET_OUT_OF_RANGE:
                 error.hint = (
-                    "Stop all members, and set the group's offsets. start reads all that is left again, and end skips "
+                    "Stop all members, and set the group's offsets. start reads all that is left, and end skips "
                     f"it: ottla group seek {group} --to start|end"
                 )
             raise
@@ -101,9 +101,12 @@ async def _read_as_member(consumer: "GroupConsumer", printer: "_Printer", commit
 async def _print_and_commit(
     consumer: "GroupConsumer", printer: "_Printer", committing: list[asyncio.Task[None]]
 ) -> None:
+    from ottla.client.group_consumer import past_markers
+
     async for batch in consumer.batches(BATCH_RECORDS, BATCH_WAIT_S):
         ends = {(record.topic, record.partition): record.offset + 1 for record in batch if printer.print(record)}
         printer.flush()  # before the commit, so that only printed records are committed
+        ends = past_markers(consumer, ends)
         committing[:] = [*(task for task in committing if not task.done()), consumer.commit_nowait(ends)]
         if printer.full.is_set():
             return

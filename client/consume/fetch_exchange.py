@@ -149,7 +149,7 @@ METADATA_AGE_S = 30.0
 BEYOND_END_PAUSE_S = 0.5
 OUT_OF_RANGE_HINT = (
     "Seek to another offset, set auto_offset_reset, or move the group's offsets: ottla group seek. "
-    "The start repeats records, and the end skips all that are unread."
+    "The start reads all records that are left, and the end skips all that are unread."
 )
 
 
@@ -352,7 +352,11 @@ class FetchExchange:
                     return
                 if self._options.check_crc:
                     batch.verify_crc()
-                self._read_ahead.add(FetchedBatch(partition, partition.generation, batch, _is_aborted(batch, aborted)))
+                is_aborted = _is_aborted(batch, aborted)
+                self._read_ahead.add(FetchedBatch(partition, partition.generation, batch, is_aborted))
+                if is_aborted or batch.is_control:
+                    markers = partition.markers
+                    partition.markers = range(markers.start if markers.stop == where else where, batch.next_offset)
                 where = batch.next_offset
                 partition.fetched(batch)
         except CorruptBatch as error:

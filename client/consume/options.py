@@ -210,6 +210,7 @@ class PartitionState:
         "key",
         "last_epoch",
         "lookup",
+        "markers",
         "muted_until_s",
         "number",
         "paused",
@@ -241,6 +242,7 @@ class PartitionState:
         self.fetch_until: Offset | None = None  # records from here on are not needed, for now
         self.last_epoch: LeaderEpoch | None = None  # of the record before ``fetch_offset``
         self.trail = ReadEpochs()
+        self.markers = range(0)  # the last fetched run of offsets that has only markers and aborted records
         self.generation = 0
         self.fetching = False
         self._has_read = False
@@ -296,6 +298,7 @@ class PartitionState:
         self.fetching = False
         self._position = self.fetch_offset = position
         self.lookup = lookup
+        self.markers = range(0)
         self.last_epoch = self.trail.go_to(position)
         self.muted_until_s = 0.0
         self.failure = None
@@ -319,6 +322,10 @@ class PartitionState:
     def fetched(self, batch: RecordBatch) -> None:
         self.trail.add(batch.base_offset, batch.next_offset, batch.leader_epoch)
         self.fetch_offset, self.last_epoch = batch.next_offset, batch.leader_epoch
+
+    def past_markers(self, offset: int) -> int:
+        """Advance an offset to commit past the fetched markers. Once deleted, they would look like unread records."""
+        return self.markers.stop if offset in self.markers else offset
 
     def read_from(self, replica: BrokerId, until_s: float) -> None:
         """Read from a follower, which the leader named, until the monotonic time ``until_s``."""

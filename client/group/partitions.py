@@ -11,6 +11,7 @@ from ottla.common.tasks import TaskSet, wait_at_most
 from ottla.log.model import Offset, TopicPartition
 from ottla.protocol.committed_offsets import FetchedOffset, TransactionOf
 from ottla.protocol.message import PIECE, pieces
+from ottla.protocol.offsets import EARLIEST
 
 from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.metadata import Cluster
@@ -22,7 +23,7 @@ from ..consume.unfinished_records import UnfinishedRecords
 from ..errors import CommitUnknown, ConfigError, OttlaError
 from .commits import CommitFailed, Commits, MemberIdentity, NoCommits, OffsetAndMetadata, commit_in_transaction
 from .membership import Membership, PartitionNames, RebalanceListener
-from .missed_tombstones import is_compacted, warn_of_missed_tombstones
+from .missed_records import is_compacted, warn_of_deleted_records, warn_of_missed_tombstones
 from .options import GroupOptions, OnPartitions
 
 log = logging.getLogger("ottla.client")
@@ -199,8 +200,13 @@ class GroupPartitions:
 
     # --- commits -----------------------------------------------------------------------------------------------------
 
-    def finished(self, keys: Iterable[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Return the offsets to commit for these partitions' finished records. Unchanged offsets are omitted."""
+    def finished(
+        self, keys: Iterable[TopicPartition], *, is_last: bool = False
+    ) -> dict[TopicPartition, OffsetAndMetadata]:
+        """Return the offsets to commit for these partitions' finished records. Unchanged offsets are omitted.
+
+        The last commit also passes the markers that follow.
+        """
         offsets: dict[TopicPartition, OffsetAndMetadata] = {}
         unfinished = self.unfinished.offsets()
         for key in sorted(keys):
@@ -208,6 +214,8 @@ class GroupPartitions:
             if partition is None or partition.position is None:
                 continue
             offset = unfinished.get(key, partition.position)
+            if is_last:
+                offset = partition.past_markers(offset)
             if self.commits.stored.get(key) != offset:
                 offsets[key] = OffsetAndMetadata.at(partition, offset)
         return offsets
@@ -310,6 +318,7 @@ class GroupPartitions:
             partition.held = True
             begun.append(partition)
         self._warn_of_expiry(begun, committed)
+        self._check_new_partitions(begun, committed)
         started = frozenset(partition.key for partition in begun)
         self._in_transit |= started
         self.fetcher.add(begun)
@@ -337,6 +346,14 @@ class GroupPartitions:
             log.warning(message, group, some_of(skipping))
         if compacted := [(each, it.offset) for each, it in commits if it.offset and is_compacted(cluster, it.topic)]:
             self.tasks.begin(warn_of_missed_tombstones(cluster, group, compacted))
+
+    def _check_new_partitions(
+        self, begun: list[PartitionState], committed: dict[TopicPartition, FetchedOffset]
+    ) -> None:
+        """Report deleted records in partitions that the group has never read, such as added ones, of its old topics."""
+        topics = {it.topic for it in committed.values() if it.offset is not None}
+        if unread := [each for each in begun if each.topic in topics and each.lookup == EARLIEST]:
+            self.tasks.begin(warn_of_deleted_records(self._cluster, self._coordinator.group, unread))
 
     async def _committed(self, keys: PartitionNames) -> dict[TopicPartition, FetchedOffset] | None:
         """Fetch the committed offsets. Returns None after a transient error or a late response (see LATE_S)."""

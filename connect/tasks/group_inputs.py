@@ -11,7 +11,7 @@ from itertools import accumulate
 import msgspec
 
 from ottla.client import CallbackFailed, Client, GroupConsumer, OttlaError, TopicNotFound
-from ottla.client.spi.cluster import hand_records_on, has_backlog, has_unfinished, stable_offsets
+from ottla.client.spi.cluster import hand_records_on, has_backlog, has_unfinished, past_markers, stable_offsets
 from ottla.client.spi.records import TopicPartitionKey
 from ottla.client.spi.schemas import JsonRow, Readable, ReadableCodec
 from ottla.client.table_headers import BLOBS, QUOTED, UNSET
@@ -55,18 +55,6 @@ class BatchReader:
         self._bytes_max = sink.batch_bytes
         self.buffered: Sequence[Columns] = ()  # fetched, but not returned yet
         self.is_fetching = False  # while it is set, no batch is being written or committed
-        self._positions: dict[tuple[TopicPartitionKey, int], int] = {}  # after the last fetch, by its records' ends
-
-    def past_markers(self, ends: Mapping[TopicPartitionKey, int]) -> dict[TopicPartitionKey, int]:
-        """Advance the ends of written records past the transaction markers that were fetched directly after them.
-
-        If the sink stopped before such a marker, and retention deleted it, it would be taken for a lost record.
-        """
-        return {key: self._positions.get((key, end), end) for key, end in ends.items()}
-
-    def _note_positions(self, fetched: Sequence[Columns]) -> None:
-        ends = {(each.topic, each.partition): each.offsets[-1] + 1 for each in self._still_owned(fetched)}
-        self._positions = {(key, end): max(end, self._consumer.position(*key) or 0) for key, end in ends.items()}
 
     def discard(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         self.buffered = [each for each in self.buffered if (each.topic, each.partition) not in topic_partitions]
@@ -82,7 +70,6 @@ class BatchReader:
                 fetched = await anext(self._batches)
             finally:
                 self.is_fetching = False
-            self._note_positions(fetched)
             self.buffered = [await as_json(columns, self._readable, self._sink) for columns in fetched]
         some, self.buffered = _cut(found, self._bytes_max)
         return Batch.of(some)
@@ -241,7 +228,7 @@ class SinkGroupInputs:
         return self.held.without_paused(batch)
 
     async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:
-        await self._positions.commit(self.consumer, self._reader.past_markers(ends))
+        await self._positions.commit(self.consumer, past_markers(self.consumer, ends))
         for topic, _ in ends if self.held else ():
             self.held.release(topic)
 

@@ -167,10 +167,10 @@ class Topology:
         return frozenset(
             topic
             for topic in self.repartition_topics
-            if self.subtopology_of(topic) in self._subtopologies_upstream(topic)
+            if self.subtopology_of(topic) in self.subtopologies_upstream(topic)
         )
 
-    def _subtopologies_upstream(self, repartition_topic: str) -> set[str]:
+    def subtopologies_upstream(self, repartition_topic: str) -> set[str]:
         upstream, waiting, subtopologies = set[str](), [repartition_topic], self.subtopologies
         while waiting:
             for subtopology in self.subtopologies_before(waiting.pop()) - upstream:
@@ -186,7 +186,7 @@ class Topology:
         """
         subtopologies = self.subtopologies
         groups = [
-            {self.subtopology_of(topic), *self._subtopologies_upstream(topic)} for topic in self.repartition_topics
+            {self.subtopology_of(topic), *self.subtopologies_upstream(topic)} for topic in self.repartition_topics
         ]
         groups += [
             {subtopology}

@@ -26,31 +26,46 @@ class LostOffsetsCheck:
 
     async def refusal(self, spec: StoreSpec) -> ConfigError | None:
         """Return an error if a store has entries, but no offset in an input partition from which they came."""
-        for topic, numbers in (await self._without_offsets(spec)).items():
-            numbers = await self._written(spec.changelog, await self._written(topic, numbers))
-            if not numbers or await self._is_running():
-                continue
-            for number in numbers:
-                # The offsets are read again, since another worker may have made its first commit meanwhile.
-                if await self._has_entries(spec, number) and number in (await self._without_offsets(spec))[topic]:
-                    app = self._graph.app
-                    return ConfigError(
-                        f"the store {spec.name} has entries, but the group {app} has no offset in {topic}-{number}, so "
-                        "records could be applied twice. The offsets were deleted, or the topic was created again.",
-                        hint="To keep the store, name the first record that it lacks, by an offset, a time, start or "
-                        f"end: ottla group seek {app} -t {topic} --to POSITION. {START_OVER}",
-                    )
+        graph = self._graph
+        own = graph.subtopology_of(graph.changelogs[spec.changelog])
+        repartitioned = (topic for topic in graph.subtopologies[own] if topic in graph.repartition_topics)
+        upstream = {each for topic in repartitioned for each in graph.subtopologies_upstream(topic)} - {own}
+        for subtopology in (*sorted(upstream), own):
+            if lost := await self._lost_partition(spec, subtopology, is_upstream=subtopology != own):
+                return ConfigError(
+                    f"the store {spec.name} has entries, but the group {graph.app} has no offset in "
+                    f"{lost[0]}-{lost[1]}, so records could be applied twice. The offsets were deleted, or the topic "
+                    "was created again.",
+                    hint="To keep the store, name the first record that it lacks, by an offset, a time, start or "
+                    f"end: ottla group seek {graph.app} -t {lost[0]} --to POSITION. {START_OVER}",
+                )
         return None
 
-    async def _without_offsets(self, spec: StoreSpec) -> dict[str, list[int]]:
-        """Return the partitions that should have an offset, but have none, for each input of a store's tasks."""
+    async def _lost_partition(self, spec: StoreSpec, subtopology: str, *, is_upstream: bool) -> tuple[str, int] | None:
+        for topic, numbers in (await self._without_offsets(subtopology)).items():
+            if is_upstream and len(numbers) < self._present.get(topic, 0):
+                continue  # these partitions may have got their first records since the last commit
+            numbers = await self._written(topic, numbers)
+            if not numbers or await self._is_running():
+                continue
+            # Through a repartition topic, a record may have reached any task of the store.
+            tasks = range(self._present[spec.changelog]) if is_upstream else numbers
+            for task in await self._written(spec.changelog, tasks):
+                number = numbers[0] if is_upstream else task
+                # The offsets are read again, since another worker may have made its first commit meanwhile.
+                if await self._has_entries(spec, task) and number in (await self._without_offsets(subtopology))[topic]:
+                    return topic, number
+        return None
+
+    async def _without_offsets(self, subtopology: str) -> dict[str, list[int]]:
+        """Return the partitions that should have an offset, but have none, for each input of a subtopology."""
         graph = self._graph
-        inputs = graph.subtopologies[graph.subtopology_of(graph.changelogs[spec.changelog])]
+        inputs = graph.subtopologies[subtopology]
         counts = {topic: self._present.get(topic, 0) for topic in graph.topics}
         known = await partitions_with_offsets(self._client.cluster, graph.app, counts)
         topics = {topic for topic, _ in known}
         tasks = {number for topic, number in known if topic in inputs}
-        read_before = {topic for subtopology in self._last for topic in subtopology.topics}
+        read_before = {topic for each in self._last for topic in each.topics}
         # A release may add an input. And a task's first commit lacks an input whose leader had not responded yet.
         return {
             topic: [number for number in range(counts[topic]) if topic not in topics or number not in tasks]

@@ -174,7 +174,7 @@ def test_a_member_behind_a_commit_outside_of_the_log_hears_what_to_do(shell: She
     assert (code, err) == (
         EXIT_FAILED,
         "OTTLA-OFFSET-OUT-OF-RANGE: trimmed-0 has offsets 1 to 1, not 0. "
-        "Stop all members, and set the group's offsets. start reads all that is left again, and end skips it: "
+        "Stop all members, and set the group's offsets. start reads all that is left, and end skips it: "
         f"ottla group seek {GROUP} --to start|end\n",
     )
 

@@ -36,9 +36,6 @@ class Member:
             yield [RecordColumns("t", partition, [offset], [0], [None], [b"x"], [()]) for partition in (0, 1)]
         await asyncio.Event().wait()
 
-    def position(self, topic: str, partition: int) -> int:
-        return self.requests + partition  # in partition 1, a marker follows the record
-
     async def commit(self, commits: Mapping[Place, tuple[int, str]]) -> None:
         self.committed.update({key: offset for key, (offset, _) in commits.items()})
 
@@ -135,9 +132,3 @@ async def test_no_partition_is_given_up_while_its_records_are_written() -> None:
         confirmed.set_result(None)
     task.cancel()
     await asyncio.wait([task])
-
-
-async def test_a_commit_passes_only_the_markers_after_written_records() -> None:
-    reader = BatchReader(Member(), Slow())
-    assert reader.past_markers((await reader.read()).ends) == {("t", 0): 1, ("t", 1): 2}
-    assert reader.past_markers({("t", 1): 0}) == {("t", 1): 0}

@@ -10,6 +10,7 @@ from hypothesis import given, strategies as st
 
 from ottla.broker.api import groups as api
 from ottla.broker.coordinator import runtime
+from ottla.broker.coordinator.eviction import EvictionQueue
 from ottla.broker.coordinator.group import coordinator, targets
 from ottla.broker.coordinator.group.assigned_partitions import AssignedPartitions
 from ottla.broker.coordinator.group.assignors import range_, uniform
@@ -318,6 +319,15 @@ async def test_throw_away_groups_are_evicted_before_an_older_monthly_job(here, m
     topics.clear()
     list(context.sweeping())
     assert not context.state.offsets.inactive
+
+
+@pytest.mark.parametrize("prefix", ["", "test-", "monthly-"])
+def test_names_of_random_letters_evict_each_other(prefix) -> None:
+    queue, rng = EvictionQueue(), Random(0)
+    names = ["billing", "monthly-report", *(prefix + "".join(rng.choices("ghijklmnop", k=12)) for _ in range(1_100))]
+    for time_ms, name in enumerate(names):
+        queue.add(name, time_ms)
+    assert list(queue.surplus()) == names[2:104]
 
 
 async def test_many_offsets_are_committed_and_deleted_in_small_decisions(here, monkeypatch) -> None:

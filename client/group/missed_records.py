@@ -1,4 +1,4 @@
-"""Warns a group that resumes in a compacted topic after tombstones that it had not read were removed."""
+"""Warns a returning group of unread records and tombstones whose deletion no fetch reports."""
 
 import logging
 from collections.abc import Iterable
@@ -19,6 +19,17 @@ def is_compacted(cluster: Cluster, topic: str) -> bool:
     """Whether the cached metadata shows that a topic is compacted."""
     known = cluster.known_topic(topic)
     return known is not None and "compact" in known.configs.get("cleanup.policy", "")
+
+
+async def warn_of_deleted_records(cluster: Cluster, group: str, unread: Iterable[PartitionState]) -> None:
+    """Log a warning if one of these partitions, in which the group has no offset, no longer has its first record."""
+    keys = {partition.target: partition.key for partition in unread}
+    found = await list_offsets_of(cluster, keys, EARLIEST, timeout_s=TIMEOUT_S)
+    if missed := [
+        f"{keys[at]} below {it.offset}" for at, it in found.items() if isinstance(it, OffsetResult) and it.offset
+    ]:
+        message = "Records were deleted in partitions in which the group %s has no offset, so it has not read them: %s."
+        log.warning(message, group, some_of(missed))
 
 
 async def warn_of_missed_tombstones(
