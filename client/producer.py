@@ -494,7 +494,7 @@ class Producer(SendsColumns[K, V]):
         The delay is compared with the retention once a batch is stored, since the topic may not be known before.
         """
         sent_ms = timestamp_ms if isinstance(timestamp_ms, int) else self._clock.now_ms()
-        fields = header_list(with_delivery(headers, delay_s, deliver_at, self._clock))
+        fields = header_list(with_delivery(headers, delay_s, deliver_at, self._cluster.time.for_delays()))
         self._due_ages_ms[topic] = max(due_ms_of(fields) - sent_ms, self._due_ages_ms.get(topic, 0))
         return fields
 

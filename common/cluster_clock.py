@@ -49,7 +49,7 @@ class ClusterClock:
         self.is_alone = False
         self._grace_s = grace_s
         self._origin_ms: int | None = None  # None until the first agreement
-        self._is_confirmed = False
+        self._is_confirmed = self._is_of_majority = False
         self._is_in_use = False  # the logs are open, so something may have been stamped
         self._jumps: tuple[_Jump, ...] = ()
         self._ticked_s = self._agreed_s = local.monotonic()
@@ -101,6 +101,11 @@ class ClusterClock:
         return abs(self.skew_ms) > SKEW_MS_MAX
 
     @property
+    def follows_majority(self) -> bool:
+        """Whether the wall clock agrees with a time on which several machines have agreed."""
+        return self._is_of_majority and self.is_confirmed and not self.disagrees
+
+    @property
     def awaits_vote(self) -> bool:
         """Whether the wall clock has just jumped, and the cluster time may still follow it."""
         return self.disagrees and self.monotonic() - self._agreed_s < VOTE_S
@@ -125,7 +130,7 @@ class ClusterClock:
         if self._origin_ms is None and self._is_in_use:  # so what it has stamped meanwhile may look too old
             self._note_jump(min(origin_ms, self._origin_of(self.local_ms())), origin_ms)
         self._origin_ms, self._is_confirmed, self.is_alone = origin_ms, True, False
-        self._ticked_s, self._compared_ms = self.monotonic(), 0
+        self._ticked_s, self._compared_ms, self._is_of_majority = self.monotonic(), 0, True
 
     def set_alone(self, is_alone: bool) -> None:
         """Note whether this node lacks another machine to compare with."""
@@ -142,7 +147,7 @@ class ClusterClock:
             origin_ms = self._origin_of(self.local_ms())
             if self._origin_ms is not None:
                 self._note_jump(self._origin_ms, origin_ms)
-            self._origin_ms = origin_ms
+            self._origin_ms, self._is_of_majority = origin_ms, False
 
     def begin(self, jumped_from_ms: int | None = None) -> None:
         """Note that the node opens its logs. ``jumped_from_ms`` makes the time since then count as a jump."""

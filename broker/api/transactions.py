@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 
+from ottla.common.cluster_clock import expiry_ms
 from ottla.common.scheduling import in_turns, map_in_turns
 from ottla.log.model import BrokerId, Offset, ProducerEpoch, ProducerId
 from ottla.protocol.error_codes import ErrorCode
@@ -81,7 +82,7 @@ class TransactionsApi:
         states = [shard.state for shard in shards if shard.loaded]
         known: dict[str, TransactionMetadata] = {}
         names: Sequence[str] = []
-        now_ms = self._manager.clock.now_ms()
+        now_ms = expiry_ms(self._manager.clock)
         async for (state,) in in_turns(states, 1):
             live = [name for name in state.transactions if not state.is_expired(name, now_ms)]
             known.update(state.transactions)

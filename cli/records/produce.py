@@ -277,6 +277,7 @@ class ProduceOptions(NamedTuple):
     files: Sequence[str] = ()
     transaction: str | None = None
     by_schema: bool = False
+    delay_s: float | None = None  # of jobs
 
 
 def produce(servers: str, options: ProduceOptions) -> None:
@@ -294,9 +295,10 @@ def produce(servers: str, options: ProduceOptions) -> None:
                 check_file(each.descriptor, each.make_reader())
 
         async def work(client: "Client") -> None:
+            headers = (*fixed, *_delay_header(client, options.delay_s))
             with _bar(descriptors) as bar:
-                sending = await _send(client, options, fixed, bar, inputs)
-            _warn_of_delay(client, options.topic, fixed, began_ms)
+                sending = await _send(client, options, headers, bar, inputs)
+            _warn_of_delay(client, options.topic, headers, began_ms)
             if sending.oldest_ms is not None:
                 await _warn(client, options.topic, sending.oldest_ms)
 
@@ -349,6 +351,12 @@ async def _longest_transaction_s(client: "Client", transactional_id: str) -> flo
         if error.error is not ErrorCode.INVALID_TRANSACTION_TIMEOUT or limit is None:
             raise
         return int(limit[1]) / 1000
+
+
+def _delay_header(client: "Client", delay_s: float | None) -> list[tuple[str, bytes]]:
+    from ottla.protocol.jobs import DELIVER_AT
+
+    return [] if delay_s is None else [(DELIVER_AT, b"%d" % (client.cluster.time.now_ms() + int(delay_s * 1000)))]
 
 
 def _warn_of_delay(client: "Client", topic: str, headers: Iterable[tuple[str, bytes]], sent_ms: int) -> None:

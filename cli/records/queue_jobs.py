@@ -8,7 +8,6 @@ import signal
 import sys
 import tempfile
 import threading
-import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, closing, suppress
 from typing import IO, TYPE_CHECKING, Any, NamedTuple
@@ -17,7 +16,6 @@ from ottla.client.grants import to_consume
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import counted, eprint
 from ottla.common.tasks import wait_at_most
-from ottla.protocol.jobs import DELIVER_AT
 
 from ..sdk import with_client
 from .produce import ProduceOptions, produce
@@ -53,8 +51,7 @@ class WorkOptions(NamedTuple):
 
 def put(servers: str, topic: str, delay_s: float | None, separator: str | None) -> None:
     """Send each line of standard input as a job."""
-    headers = () if delay_s is None else (f"{DELIVER_AT}={int((time.time() + delay_s) * 1000)}",)
-    produce(servers, ProduceOptions(topic, separator, headers, None, "all", "none", as_json=False))
+    produce(servers, ProduceOptions(topic, separator, (), None, "all", "none", as_json=False, delay_s=delay_s))
 
 
 def work(servers: str, options: WorkOptions) -> int:

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import NamedTuple
 
-from ottla.common.clock import Clock
+from ottla.common.clock import Clock, SystemClock
 from ottla.common.cluster_clock import PRECISION_MS, SKEW_MS_MAX
 from ottla.common.tasks import wait_at_most
 
@@ -40,6 +40,7 @@ class ClusterTime:
         self._refresh = refresh
         self._bounds: _Bounds | None = None
         self._is_skewed = False  # at the last response
+        self._has_warned = False
         self._on_jump: Callable[[], object] | None = None
 
     def monotonic(self) -> float:
@@ -56,10 +57,21 @@ class ClusterTime:
             on_jump()  # after the machine has slept, the bounds are what is wrong
         return time_ms
 
-    def reached_ms(self) -> int:
-        """Return a time that both the cluster and the local clock have reached."""
-        time_ms = min(self._local.now_ms(), self.now_ms())
-        return time_ms if self._bounds is None else min(time_ms, self._bounds.latest_ms + STALE_MS)
+    def reached_ms(self, event_ms: int) -> int:
+        """Return a time that both the cluster and the local clock have reached.
+
+        A jump that a single machine does not trust yet counts only if a record's time ``event_ms`` has made it too.
+        """
+        time_ms, bounds = min(self._local.now_ms(), self.now_ms()), self._bounds
+        if bounds is None:
+            return time_ms
+        has_jumped = event_ms > bounds.earliest_ms + SKEW_MS_MAX
+        since_ms = min(int((self._local.monotonic() - bounds.at_s) * 1000), STALE_MS)
+        return min(time_ms, (bounds.latest_ms if has_jumped else bounds.earliest_ms + 2 * PRECISION_MS) + since_ms)
+
+    def for_delays(self) -> Clock:
+        """Return the clock from which a job's delay counts. Without ``follow``, the bounds miss a machine's sleep."""
+        return self if self._is_skewed and isinstance(self._local, SystemClock) else self._local
 
     def note(self, bounds: tuple[int, int] | None, sent_s: float) -> None:
         """Note the times in a response that has just come, to a request of the monotonic time ``sent_s``."""
@@ -68,6 +80,7 @@ class ClusterTime:
         if bounds is not None and round_trip_ms < SKEW_MS_MAX:
             # The margin keeps the small differences between nodes from moving a correct clock back and forth.
             self._bounds = _Bounds(bounds[0] - PRECISION_MS, bounds[1] + round_trip_ms + PRECISION_MS, now_s)
+            self._is_skewed = abs(self._local.now_ms() - self.now_ms()) > SKEW_MS_MAX
 
     async def follow(self) -> None:
         """Keep the time current until cancelled, and log a warning when the local clock becomes wrong."""
@@ -86,8 +99,8 @@ class ClusterTime:
 
     def _compare(self) -> None:
         skew_ms = self._local.now_ms() - self.now_ms()
-        was_skewed, self._is_skewed = self._is_skewed, abs(skew_ms) > SKEW_MS_MAX
-        if self._is_skewed and not was_skewed:
+        had_warned, self._has_warned = self._has_warned, self._is_skewed
+        if self._is_skewed and not had_warned:
             log.warning(
                 "This machine's clock is %s s %s the cluster's, so the cluster time is used. Synchronize the clocks.",
                 f"{abs(skew_ms) // 1000:,}",

@@ -59,8 +59,9 @@ class CleanedTransactions:
 
     def note_marker(self, batch: RecordBatch) -> None:
         """Note a batch before the pass. Without KIP-890, all markers of a producer have the epoch of its last one."""
-        if batch.is_control and batch.record_count and batch.producer_id in self._epochs:
-            self._last_markers[batch.producer_id] = batch.base_offset
+        producer_id = batch.producer_id
+        if batch.is_control and batch.record_count and producer_id is not None and producer_id in self._epochs:
+            self._last_markers[producer_id] = batch.base_offset
 
     def is_aborted(self, batch: RecordBatch) -> bool:
         if not batch.is_transactional or batch.producer_id not in self._aborted:

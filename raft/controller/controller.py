@@ -31,7 +31,7 @@ import structlog
 from msgspec.structs import replace
 
 from ottla.common.clock import Clock
-from ottla.common.cluster_clock import expiry_ms
+from ottla.common.cluster_clock import ClusterClock, expiry_ms
 from ottla.common.scheduling import RunBlocking
 from ottla.common.tasks import cancel_and_wait
 from ottla.log.model import BrokerEpoch, BrokerId
@@ -61,7 +61,7 @@ from .interfaces import ControllerSettings, Probe, QuorumPort, SubmitOutcome, Su
 from .log_elections import LogElections, LogReport
 from .maintenance import Balancer, next_replicas
 from .member_levels import MemberLevels
-from .sessions import BrokerSessions, Heartbeat, HeartbeatResult, PauseReason
+from .sessions import BrokerSessions, ClockVerdict, Heartbeat, HeartbeatResult, PauseReason
 from .voter_manager import VoterManager
 
 __all__ = [
@@ -162,8 +162,15 @@ class Controller:
             wants_logs=known and self._log_elections.wants(beat.broker_id, beat.broker_epoch),
             wants_sizes=wants_sizes,
             balance=None if self._moves is None else self._moves.status,
-            clock=self._clocks.verdict(self._machine.image.brokers, self._voters(), now),
+            clock=self._clock_verdict(now),
         )
+
+    def _clock_verdict(self, now: float) -> ClockVerdict:
+        """Return the majority's time. Without one, the time of the last majority continues, if this node has it."""
+        verdict, clock = self._clocks.verdict(self._machine.image.brokers, self._voters(), now), self._clock
+        if verdict.time_ms is None and isinstance(clock, ClusterClock) and clock.follows_majority:
+            return verdict._replace(time_ms=clock.now_ms())
+        return verdict
 
     def note_logs(self, report: LogReport) -> None:
         """Store a broker's report of its log end offsets, for the elections after an unsafe recovery."""

@@ -116,7 +116,7 @@ class InputProgress:
         self.newest: dict[str, MaxEventTime] = {}  # by input topic
         self.feeds: dict[str, int] = {}  # the event times that topics have reached as lagging feeds
         self.paces: dict[str, FeedPace] = {}  # of the records that this worker reads, by topic
-        self.reached_ms: Callable[[], int] = lambda: sys.maxsize  # by both the cluster's clock and the worker's
+        self.reached_ms: Callable[[int], int] = lambda event_ms: sys.maxsize  # see ClusterTime.reached_ms
         self.listeners: list[Callable[[], None]] = []
         self.warned: set[str] = set()  # the topics for which a warning about open windows was logged
         self.warned_of_silence: set[str] = set()  # likewise, about a silent partition of a lagging feed
@@ -249,7 +249,8 @@ class PartitionWatermark:
             return progress.newest_ms(self._partners) if policy.is_explicit else NEVER
         is_topic_live = bool(self._partners) and progress.is_live(self._topic, self._partners)
         if policy.is_explicit or self._newest.is_live or is_topic_live:
-            return min(now_ms, progress.reached_ms()) - policy.idle_ms
+            newest_ms = progress.newest_ms((self._topic, *self._partners))
+            return min(now_ms, progress.reached_ms(newest_ms)) - policy.idle_ms
         feed_ms = progress.feed_ms(self._topic, self._partners)
         if is_empty and feed_ms != NEVER:
             return feed_ms - MARGIN_MS

@@ -88,6 +88,19 @@ def test_a_node_with_a_wrong_clock_is_named_and_nothing_is_lost(who, skew_s):
     check(story, settings=SETTINGS)
 
 
+def test_a_controller_continues_the_time_of_the_last_majority():
+    async def story(cluster):
+        await begin(cluster)
+        cluster.kill("b4")
+        cluster.skew("b4", YEAR_S)
+        cluster.skew(follower := host_that(cluster, leads=False), -YEAR_S)
+        cluster.start("b4")
+        await asyncio.sleep(15)
+        assert await problems(cluster) == {follower: "skewed", "b4": "skewed"}
+
+    check(story, observers=1, settings=SETTINGS)
+
+
 def test_two_nodes_that_disagree_delete_nothing_until_the_third_decides():
     async def story(cluster):
         await begin(cluster)
@@ -142,33 +155,66 @@ def test_one_machine_postpones_deletions_after_a_jump(brokers, restarts):
     check(story, brokers=brokers, settings=SETTINGS | {"machine": "one"})
 
 
-@pytest.mark.parametrize(
-    ("host", "skew_s"), [("worker", 2 * HOUR_S), ("worker", 40), ("worker", -YEAR_S), ("b1", 2 * HOUR_S)]
-)
-def test_no_clock_makes_the_records_of_a_streams_application_late(host, skew_s):
-    app = App("sales")
-    app.stream("sales", key=int, value=int).window(tumbling("2s")).count("counts").final().to("totals")
+async def sell(client):
+    async with client.producer(key=int, value=int) as producer:
+        await producer.send("sales", 1, key=1)
 
-    async def sell(client):
-        async with client.producer(key=int, value=int) as producer:
-            await producer.send("sales", 1, key=1)
+
+async def run_worker(cluster, app):
+    await begin(cluster)
+    for topic in "sales", "totals":
+        await as_client(cluster, lambda client, topic=topic: client.admin.create_topic(topic, 1))
+    worker = cluster.loop.spawn("worker", ApplicationWorker(app, cluster.servers[0], None, identity="w").run())
+    await asyncio.sleep(5)
+    return worker
+
+
+@pytest.mark.parametrize("is_repartitioned", [False, True])
+@pytest.mark.parametrize(
+    ("hosts", "skews_s"),
+    [
+        ("worker", (2 * HOUR_S, 2 * HOUR_S, 0)),
+        ("worker", (40, 40, 0)),
+        ("worker", (-YEAR_S, -YEAR_S, 0)),
+        ("b1", (2 * HOUR_S, 2 * HOUR_S, 0)),
+        ("b1 worker", (YEAR_S, 0, 0)),
+        ("b1 worker client", (DAY_S, DAY_S)),  # a laptop has slept
+    ],
+)
+def test_no_clock_makes_the_records_of_a_streams_application_late(hosts, skews_s, is_repartitioned):
+    app = App("sales")
+    sales = app.stream("sales", key=int, value=int)
+    sales = sales.key_by(abs, key=int) if is_repartitioned else sales
+    sales.window(tumbling("2s")).count("counts").final().to("totals")
 
     async def total(client):
         async with client.consumer("totals", value=int) as consumer:
             return sum([record.value async for record in consumer.read_to_end()])
 
     async def story(cluster):
-        await begin(cluster)
-        for topic in "sales", "totals":
-            await as_client(cluster, lambda client, topic=topic: client.admin.create_topic(topic, 1))
-        worker = cluster.loop.spawn("worker", ApplicationWorker(app, cluster.servers[0], None, identity="w").run())
-        await asyncio.sleep(5)
-        for wrong_s in (skew_s, skew_s, 0):
+        worker = await run_worker(cluster, app)
+        for skew_s in skews_s:
             await as_client(cluster, sell)
-            cluster.loop.skews_s[host] = wrong_s
+            await asyncio.sleep(1)
+            cluster.loop.skews_s = dict.fromkeys(hosts.split(), skew_s)
             await asyncio.sleep(25)
         assert not worker.done(), worker.result()
-        assert await as_client(cluster, total) == 3
+        assert await as_client(cluster, total) == len(skews_s)
+
+    check(story, brokers=1)
+
+
+def test_a_delay_counts_from_the_cluster_time():
+    async def work(client):
+        async with client.producer() as producer, client.queue("jobs", group="workers") as queue:
+            await producer.send("jobs", b"later", partition=0, delay_s=1800)
+            await producer.send("jobs", b"now", partition=0)
+            assert (await queue.take()).value == b"now"
+
+    async def story(cluster):
+        await begin(cluster)
+        cluster.loop.skews_s["client"] = -HOUR_S
+        await as_client(cluster, work)
 
     check(story, brokers=1)
 

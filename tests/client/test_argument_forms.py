@@ -107,7 +107,7 @@ def test_a_topic_may_exist(client):
 
 def test_the_environment_has_the_default_servers(monkeypatch):
     given = []
-    monkeypatch.setattr("ottla.client.client.Cluster", lambda addresses, **_: given.append(addresses))
+    monkeypatch.setattr("ottla.client.client.Cluster", lambda addresses, **_: given.append(addresses) or mock.Mock())
     monkeypatch.setenv("OTTLA_SERVERS", "127.0.0.1:1,127.0.0.1:2")
     ottla.connect(), sync.connect(), ottla.connect(NOBODY)
     monkeypatch.delenv("OTTLA_SERVERS")

@@ -136,6 +136,7 @@ class CrashPoint:
         log.append_as_follower(b"".join(parts))
 
     def _sync(self, manager: LogManager, log: PartitionLog) -> None:
+        log.save_epochs()  # as the flusher does; without them, a sync does nothing
         log.sync()
         assert log.recovery_point == log.log_end_offset
         self.possible, self.synced_to = [whole(log)], log.log_end_offset
