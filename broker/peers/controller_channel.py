@@ -23,6 +23,7 @@ from ottla.raft.controller.controller import Controller, SubmitOutcome
 from ottla.raft.controller.interfaces import Submitted
 from ottla.raft.controller.log_elections import ENDS_MAX, LogEnd, LogReport
 from ottla.raft.controller.sessions import (
+    ClockReport,
     ClockVerdict,
     DirectoryStatus,
     DiskUsage,
@@ -175,7 +176,7 @@ class ControllerChannel:
         on_response: Callable[[HeartbeatResult], None] = lambda response: None,
         disks: Callable[[], tuple[DiskUsage | None, ReplicaSizes | None]] = lambda: (None, None),
         directories: Callable[[], DirectoryStatus | None] = lambda: None,
-        local_ms: Callable[[], int | None] = lambda: None,
+        clock_report: Callable[[], ClockReport | None] = lambda: None,
         on_clock: Callable[[ClockVerdict | None, float], None] = lambda verdict, round_trip_s: None,
     ) -> None:
         self._local = local
@@ -189,7 +190,7 @@ class ControllerChannel:
         self._on_response = on_response
         self._disks = disks
         self._directories = directories
-        self._local_ms = local_ms  # the wall clock of the machine
+        self._clock_report = clock_report
         self._on_clock = on_clock
         self._link: ControllerLink | None = None
         self.refusal = ""  # why the controller refuses this node, if it does
@@ -404,7 +405,7 @@ class ControllerChannel:
     async def _heartbeat(self, link: ControllerLink, beat: Heartbeat) -> HeartbeatResult:
         """Send a heartbeat, and compare the clocks. Raises LinkLost."""
         sent_s = self._clock.monotonic()
-        response = await link.heartbeat(replace(beat, time_ms=self._local_ms()))
+        response = await link.heartbeat(replace(beat, clock=self._clock_report()))
         if response.active:
             self._on_clock(response.clock, self._clock.monotonic() - sent_s)
         return response

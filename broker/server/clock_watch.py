@@ -13,7 +13,7 @@ from ottla.log.environment.storage import Storage
 from ottla.log.partition.checkpoint import write_atomically
 from ottla.protocol.features import LAST_TIME_LEVEL
 from ottla.protocol.nodes import ClockProblem
-from ottla.raft.controller.sessions import ClockVerdict
+from ottla.raft.controller.sessions import ClockReport, ClockVerdict
 
 log = structlog.get_logger(__name__)
 
@@ -43,6 +43,9 @@ class ClockWatch:
         self._run_blocking = run_blocking
         self._level = level
         self._unconfirmed_ticks = 0
+
+    def report(self) -> ClockReport:
+        return ClockReport(self._clock.local_ms(), self._clock.follows_majority)
 
     def note(self, verdict: ClockVerdict | None, round_trip_s: float) -> None:
         """Apply the controller's response to a heartbeat. One of an older release has no verdict."""

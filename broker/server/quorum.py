@@ -317,7 +317,7 @@ class QuorumComponents(ABC):
             on_response=self._on_heartbeat_response,
             disks=lambda: self.disk_monitor.report(),
             directories=lambda: self.directory_balancer.report(),
-            local_ms=self._environment.clock.local_ms,
+            clock_report=self.clock_watch.report,
             on_clock=self.clock_watch.note,
         )
 

@@ -13,7 +13,7 @@ from ottla.common.cluster_clock import PRECISION_MS, SKEW_MS_MAX
 from ottla.log.model import BrokerId
 
 from ..metadata.image import Broker
-from .sessions import ClockVerdict
+from .sessions import ClockReport, ClockVerdict
 
 COUNT_S = 0.2
 """While no clock changes, a count is reused for so long, so that a heartbeat's cost does not grow with the cluster."""
@@ -24,6 +24,7 @@ BACKLOG_S = 1.0
 class _Vote(NamedTuple):
     origin_ms: int | None  # the broker's wall clock minus this node's monotonic clock; None from an older release
     at_s: float
+    follows_majority: bool
 
 
 class ClockVotes:
@@ -37,16 +38,16 @@ class ClockVotes:
         self._origin_ms: int | None = None
         self._is_alone = False
 
-    def note(self, broker_id: BrokerId, time_ms: int | None, now_s: float) -> None:
+    def note(self, broker_id: BrokerId, report: ClockReport | None, now_s: float) -> None:
         if now_s - self._noted_s > self._session_s:
             self._backlog_until_s = now_s + BACKLOG_S
         self._noted_s = now_s
         if now_s < self._backlog_until_s:
             return
-        origin_ms, last = None if time_ms is None else time_ms - int(now_s * 1000), self._votes.get(broker_id)
+        origin_ms, last = None if report is None else report.time_ms - int(now_s * 1000), self._votes.get(broker_id)
         if last is None or abs((last.origin_ms or 0) - (origin_ms or 0)) > PRECISION_MS:
             self._counted_s = -math.inf
-        self._votes[broker_id] = _Vote(origin_ms, now_s)
+        self._votes[broker_id] = _Vote(origin_ms, now_s, report is not None and report.follows_majority)
 
     def verdict(self, brokers: Mapping[BrokerId, Broker], voters: Collection[int], now_s: float) -> ClockVerdict:
         if now_s - self._counted_s >= COUNT_S:
@@ -67,6 +68,9 @@ class ClockVotes:
                 machines.setdefault(machine, []).append(origin_ms)
         self._is_alone = len(machines) == 1
         self._origin_ms = _of_majority([median_low(each) for each in machines.values() if each], len(machines))
+        if self._origin_ms is None:  # the last majority decides a tie, as between two of three nodes
+            earlier = [vote.origin_ms or 0 for vote in votes.values() if vote.follows_majority]
+            self._origin_ms = _of_majority(earlier, len(earlier))
 
 
 def _of_majority(times: Collection[int], electorate: int) -> int | None:

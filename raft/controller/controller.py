@@ -31,7 +31,7 @@ import structlog
 from msgspec.structs import replace
 
 from ottla.common.clock import Clock
-from ottla.common.cluster_clock import ClusterClock, expiry_ms
+from ottla.common.cluster_clock import expiry_ms
 from ottla.common.scheduling import RunBlocking
 from ottla.common.tasks import cancel_and_wait
 from ottla.log.model import BrokerEpoch, BrokerId
@@ -61,7 +61,7 @@ from .interfaces import ControllerSettings, Probe, QuorumPort, SubmitOutcome, Su
 from .log_elections import LogElections, LogReport
 from .maintenance import Balancer, next_replicas
 from .member_levels import MemberLevels
-from .sessions import BrokerSessions, ClockVerdict, Heartbeat, HeartbeatResult, PauseReason
+from .sessions import BrokerSessions, Heartbeat, HeartbeatResult, PauseReason
 from .voter_manager import VoterManager
 
 __all__ = [
@@ -142,7 +142,7 @@ class Controller:
         broker = self._machine.image.brokers.get(beat.broker_id)
         known = broker is not None and broker.broker_epoch == beat.broker_epoch
         now, wants_sizes = self._clock.monotonic(), False
-        self._clocks.note(beat.broker_id, beat.time_ms, now)
+        self._clocks.note(beat.broker_id, beat.clock, now)
         if self._active_term is not None and broker is not None and known:
             wants_sizes = self._moves is not None and self._moves.note(beat)
             self._sessions.renew(beat, now)
@@ -162,15 +162,8 @@ class Controller:
             wants_logs=known and self._log_elections.wants(beat.broker_id, beat.broker_epoch),
             wants_sizes=wants_sizes,
             balance=None if self._moves is None else self._moves.status,
-            clock=self._clock_verdict(now),
+            clock=self._clocks.verdict(self._machine.image.brokers, self._voters(), now),
         )
-
-    def _clock_verdict(self, now: float) -> ClockVerdict:
-        """Return the majority's time. Without one, the time of the last majority continues, if this node has it."""
-        verdict, clock = self._clocks.verdict(self._machine.image.brokers, self._voters(), now), self._clock
-        if verdict.time_ms is None and isinstance(clock, ClusterClock) and clock.follows_majority:
-            return verdict._replace(time_ms=clock.now_ms())
-        return verdict
 
     def note_logs(self, report: LogReport) -> None:
         """Store a broker's report of its log end offsets, for the elections after an unsafe recovery."""

@@ -44,6 +44,13 @@ class DirectoryStatus(NamedTuple):
     is_blocked: bool = False  # a directory is above the limit, and none of its replicas can move
 
 
+class ClockReport(NamedTuple):
+    """A machine's wall clock, and whether it still agrees with the time of an earlier majority."""
+
+    time_ms: int
+    follows_majority: bool = False
+
+
 class ClockVerdict(NamedTuple):
     """The cluster time, or None if no majority agrees. ``is_alone`` means that only one machine has a vote."""
 
@@ -81,7 +88,7 @@ class Heartbeat:
     disks: DiskUsage | None = None  # from level 3, as the next fields
     sizes: ReplicaSizes | None = None  # only if the controller wants them
     directories: DirectoryStatus | None = None  # only if there is something to report
-    time_ms: int | None = None  # its machine's wall clock, from 0.5.0 on
+    clock: ClockReport | None = None  # from 0.5.0 on
 
 
 @dataclass(frozen=True, slots=True)

@@ -88,17 +88,20 @@ def test_a_node_with_a_wrong_clock_is_named_and_nothing_is_lost(who, skew_s):
     check(story, settings=SETTINGS)
 
 
-def test_a_controller_continues_the_time_of_the_last_majority():
+@pytest.mark.parametrize("seed", range(3))
+def test_the_last_majority_decides_between_two_of_three_nodes(seed):
     async def story(cluster):
         await begin(cluster)
-        cluster.kill("b4")
-        cluster.skew("b4", YEAR_S)
-        cluster.skew(follower := host_that(cluster, leads=False), -YEAR_S)
-        cluster.start("b4")
+        cluster.kill("b3")
+        await asyncio.sleep(5)
+        cluster.kill("b1")
+        cluster.skew("b1", -YEAR_S)
+        cluster.start("b1")
         await asyncio.sleep(15)
-        assert await problems(cluster) == {follower: "skewed", "b4": "skewed"}
+        assert await problems(cluster) == {"b1": "skewed"}
+        await as_client(cluster, send)
 
-    check(story, observers=1, settings=SETTINGS)
+    check(story, seed, settings=SETTINGS)
 
 
 def test_two_nodes_that_disagree_delete_nothing_until_the_third_decides():

@@ -264,7 +264,7 @@ async def test_which_names_a_certificate_gets(secured: Secured, user: str, more:
     }
     assert found["refused"]["balancer.test"] == "it is the name of a node"
     assert list(certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value) == [x509.OID_SERVER_AUTH]
-    assert certificate.not_valid_after_utc - certificate.not_valid_before_utc == timedelta(hours=25)
+    assert certificate.not_valid_after_utc - certificate.not_valid_before_utc == timedelta(days=400 + 1)
 
 
 @pytest.mark.parametrize(

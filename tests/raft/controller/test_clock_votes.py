@@ -6,6 +6,7 @@ import pytest
 
 from ottla.common.cluster_clock import NOTHING_EXPIRES, ClusterClock
 from ottla.raft.controller.clock_votes import ClockVotes
+from ottla.raft.controller.sessions import ClockReport
 
 NOW, YEAR, SILENT, OLD_RELEASE = 1_700_000_000_000, 365 * 86_400_000, "silent", None
 
@@ -28,7 +29,7 @@ def test_each_machine_has_one_vote(machines, times, verdict):
     votes = ClockVotes(3.0)
     for number, time_ms in enumerate(times):
         if time_ms != SILENT:
-            votes.note(number, time_ms, 0.0)
+            votes.note(number, time_ms and ClockReport(time_ms), 0.0)
     brokers = {number: SimpleNamespace(machine=name, fenced=False) for number, name in enumerate(machines)}
     assert votes.verdict(brokers, [0], 0.0) == verdict
 
@@ -37,7 +38,7 @@ def test_heartbeats_that_have_waited_for_a_paused_controller_do_not_vote():
     votes = ClockVotes(3.0)
     for now_s, time_ms, expected in (0.0, NOW, NOW), (600.0, NOW, None), (602.0, NOW + 602_000, NOW + 602_000):
         for number in 1, 2:
-            votes.note(number, time_ms, now_s)
+            votes.note(number, time_ms and ClockReport(time_ms), now_s)
         assert votes.verdict({}, [0, 1, 2], now_s).time_ms == expected
 
 
