@@ -7,7 +7,9 @@ damaged/SHA256      an empty marker: ``verify`` found that file damaged, so ``cr
 
 import hashlib
 import re
-from datetime import UTC, datetime
+from collections.abc import Iterable
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from typing import Annotated
 
 import msgspec
@@ -22,6 +24,7 @@ FORMAT, FORMAT_WITH_POINTERS = 1, 2
 """A manifest whose logs begin in the remote store has the second format, so that earlier releases refuse it."""
 BACKUPS, DATA, DAMAGED = "backups/", "data/", "damaged/"
 SUFFIX = ".json"
+_TIME = "%Y%m%d-%H%M%S-%f"
 _DIGITS = 16
 """Characters of the manifest's SHA-256 in its name."""
 _NAME = re.compile(rf"[0-9]{{8}}-[0-9]{{6}}-[0-9]{{3}}-[0-9a-f]{{{_DIGITS}}}")
@@ -125,11 +128,16 @@ class Backup(msgspec.Struct, frozen=True):
         return {file.name: file for file in (self.metadata, *parts)}
 
 
-def encode_backup(backup: Backup) -> tuple[str, bytes]:
-    """Return the backup's name, made of its time and checksum, and its encoded manifest."""
-    data = msgspec.json.encode(backup)
-    created = datetime.fromtimestamp(backup.made_ms // 1000, UTC)
-    return f"{created:%Y%m%d-%H%M%S}-{backup.made_ms % 1000:03}-{hashlib.sha256(data).hexdigest()[:_DIGITS]}", data
+def encode_backup(backup: Backup, earlier: Iterable[str] = ()) -> tuple[str, bytes]:
+    """Return the backup's name, made of its time and checksum, and its encoded manifest.
+
+    The name sorts after the ``earlier`` ones, even if one of them is from a clock that was ahead.
+    """
+    data, millisecond = msgspec.json.encode(backup), timedelta(milliseconds=1)
+    created = datetime.fromtimestamp(0, UTC) + backup.made_ms * millisecond
+    with suppress(ValueError):  # there is no earlier one
+        created = max(created, datetime.strptime(max(earlier)[:19], _TIME).replace(tzinfo=UTC) + millisecond)
+    return f"{created.strftime(_TIME)[:19]}-{hashlib.sha256(data).hexdigest()[:_DIGITS]}", data
 
 
 def decode_backup(name: str, data: bytes) -> Backup:

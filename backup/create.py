@@ -244,7 +244,7 @@ async def make_backup(
     client: "Client", location: BackupLocation, wanted: BackupSelection, *, is_last_attempt: bool = True
 ) -> tuple[str, Backup, int]:
     """Create a backup. Returns its name, its manifest, and the number of newly stored bytes. Raises OttlaError."""
-    nodes, clock = Nodes(client), client.cluster.time  # the newest backup is the one with the latest time
+    nodes, clock = Nodes(client), client.cluster.time
     await nodes.refresh()
     damaged, before = await marked_files(location), await names_of(location)
     sizes = {file: size for file, size in (await location.sizes(DATA)).items() if file not in damaged}
@@ -284,7 +284,7 @@ async def make_backup(
     )
     if isinstance(location, StoreLocation):
         await _mark_rolled_back(location, before, topics)
-    name, data = encode_backup(manifest)
+    name, data = encode_backup(manifest, before)
     await location.sync()  # everything that the manifest names must be there before it
     await location.write(f"{BACKUPS}{name}{SUFFIX}", [data])
     await location.sync()

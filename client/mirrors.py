@@ -194,7 +194,7 @@ async def describe_mirror(client: Client, name: str, topics: Container[str]) -> 
                 size = 0
                 await asyncio.sleep(0)
     state = replace(state, topics=with_notices, saved=tuple(each for each in state.saved if each in topics))
-    return report_of(state, client.cluster.time.now_ms())._replace(topics=rows)
+    return report_of(state, client.cluster.clock.now_ms())._replace(topics=rows)
 
 
 async def describe_mirrors(client: Client) -> list[MirrorReport]:

@@ -221,7 +221,7 @@ class SdkHandlers:
         own, dial = self._own, self._dial(who)
 
         def connect() -> Client:
-            return Client(Cluster(parse_servers([own.address]), dial=dial))
+            return Client(Cluster(parse_servers([own.address]), clock=self._clock, dial=dial))
 
         def level() -> int:
             return level_to_use(around.image())

@@ -1,10 +1,13 @@
 """One clock decides nothing permanent: whole nodes and workers in the simulator."""
 
 import asyncio
+from functools import partial
 from unittest import mock
 
 import pytest
+from aiohttp import ClientSession
 
+from ottla.backup.contents import Backup, StoredFile, encode_backup
 from ottla.broker.server import coordinators
 from ottla.streams import App, tumbling
 from ottla.streams.runtime.worker import ApplicationWorker
@@ -36,6 +39,17 @@ async def begin(cluster):
     await cluster.until_ready()
     await as_client(cluster, lambda client: client.admin.create_topic("orders", 3))
     await as_client(cluster, send)
+
+
+async def post(address, client):
+    """Let a node stamp a record, for a topic that refuses the time of a wrong clock."""
+    await client.admin.create_topic("jobs", 1, config={"message.timestamp.before.max.ms": 60_000})
+    await asyncio.sleep(1)
+    async with (
+        ClientSession() as http,
+        http.post(f"http://{address}/v1/topics/jobs/records", json={"value": {"data": 1}}) as response,
+    ):
+        assert response.ok, await response.text()
 
 
 def log_starts(cluster):
@@ -78,6 +92,7 @@ def test_a_node_with_a_wrong_clock_is_named_and_nothing_is_lost(who, skew_s):
         assert await problems(cluster) == {host: "skewed"}
         await as_client(cluster, send)  # its timestamps are judged by the cluster time
         await as_client(cluster, commit)
+        await as_client(cluster, partial(post, cluster.members[host].address))
         cluster.skew(host, 0)
         await asyncio.sleep(3)
         assert await problems(cluster) == {}
@@ -205,6 +220,15 @@ def test_no_clock_makes_the_records_of_a_streams_application_late(hosts, skews_s
         assert await as_client(cluster, total) == len(skews_s)
 
     check(story, brokers=1)
+
+
+def test_the_last_backup_is_the_newest_whatever_the_clock_has_shown():
+    names = []
+    for time_s in 1, YEAR_S, 2, 3:
+        backup = Backup(1, time_s * 1000 + 7, "cluster", "", StoredFile("", 0), (), None, True, ())
+        names.append(encode_backup(backup, names)[0])
+    assert names == sorted(names)
+    assert names[0].startswith("19700101-000001-007-")
 
 
 def test_a_delay_counts_from_the_cluster_time():
