@@ -16,6 +16,7 @@ A node is in one of three states:
 Invariant: ``expiry_ms() <= now_ms()``.
 """
 
+import math
 from typing import NamedTuple
 
 from .clock import Clock
@@ -28,6 +29,8 @@ RECHECK_MS = 100
 """A wall clock that has advanced by less than this since it was last compared has not jumped."""
 VOTE_S = 3.0
 """The time in which the other nodes report a jump, if their clocks have made it too."""
+RETRIES_S = 600.0
+"""The time for which producers may retry a batch that they sent before a jump."""
 NOTHING_EXPIRES = 0
 """The expiry time of a clock that is not trusted: nothing is older."""
 
@@ -54,6 +57,7 @@ class ClusterClock:
         self._jumps: tuple[_Jump, ...] = ()
         self._ticked_s = self._agreed_s = local.monotonic()
         self._compared_ms = 0
+        self.jumped_s = -math.inf  # when a majority has last moved the cluster time
 
     # --- readings ----------------------------------------------------------------------------------------------------
 
@@ -110,11 +114,12 @@ class ClusterClock:
         """Whether the wall clock has just jumped, and the cluster time may still follow it."""
         return self.disagrees and self.monotonic() - self._agreed_s < VOTE_S
 
-    def postponement(self) -> tuple[int, float] | None:
-        """Return by how many milliseconds the time has jumped ahead, and the seconds left of the grace period."""
-        now_s, origin_ms = self.monotonic(), self._origin_ms or 0
-        ahead = [jump for jump in self._jumps if now_s < jump.until_s and jump.origin_ms < origin_ms]
-        return (origin_ms - min(ahead).origin_ms, max(jump.until_s for jump in ahead) - now_s) if ahead else None
+    def untrusted_jump(self) -> tuple[int, float] | None:
+        """Return by how many milliseconds the time has jumped, and the seconds left of the grace period."""
+        now_s = self.monotonic()
+        if self._origin_ms is None or not (jumps := [jump for jump in self._jumps if now_s < jump.until_s]):
+            return None
+        return self._origin_ms - min(jumps).origin_ms, min(jumps).until_s - now_s
 
     def _skew_of(self, local_ms: int) -> int:
         return 0 if self._origin_ms is None else self._origin_of(local_ms) - self._origin_ms
@@ -129,6 +134,8 @@ class ClusterClock:
         origin_ms = self._origin_of(time_ms)
         if self._origin_ms is None and self._is_in_use:  # so what it has stamped meanwhile may look too old
             self._note_jump(min(origin_ms, self._origin_of(self.local_ms())), origin_ms)
+        if self._origin_ms is not None and origin_ms - self._origin_ms > SKEW_MS_MAX:
+            self.jumped_s = self.monotonic()
         self._origin_ms, self._is_confirmed, self.is_alone = origin_ms, True, False
         self._ticked_s, self._compared_ms, self._is_of_majority = self.monotonic(), 0, True
 
@@ -169,3 +176,9 @@ class ClusterClock:
 def expiry_ms(clock: Clock) -> int:
     """Return ``ClusterClock.expiry_ms``. Offline tools open logs with a plain clock, which is trusted."""
     return clock.expiry_ms() if isinstance(clock, ClusterClock) else clock.now_ms()
+
+
+def producer_expiry_ms(clock: Clock) -> int:
+    """Return the expiry time for producers. Their timeouts do not run while a machine sleeps, so they still retry."""
+    has_jumped = isinstance(clock, ClusterClock) and clock.monotonic() - clock.jumped_s < RETRIES_S
+    return NOTHING_EXPIRES if has_jumped else expiry_ms(clock)

@@ -84,7 +84,7 @@ class Unsettled(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ClockProblem(msgspec.Struct, array_like=True, frozen=True):
-    """Why a node postpones deletions by time.
+    """Why a node does not trust its clock.
 
     ``kind`` is "skewed" if its clock is ``ahead_ms`` ahead of the majority's; "unconfirmed" if no majority agrees, and
     its clock shows ``time_ms``; or "jumped" if its time has jumped by ``ahead_ms``, which it trusts after ``left_s``.
@@ -96,6 +96,8 @@ class ClockProblem(msgspec.Struct, array_like=True, frozen=True):
     time_ms: int = 0
 
     def describe(self, node: str) -> str:
+        if self.kind == "jumped" and self.ahead_ms < 0:
+            return f"The clock of {node} has jumped back by {_span(self.ahead_ms / 1000)}."
         if self.kind == "jumped":
             return (
                 f"The clock of {node} has jumped ahead by {_span(self.ahead_ms / 1000)}, so it postpones deletions by "
@@ -110,6 +112,8 @@ class ClockProblem(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def remedy(self) -> str:
+        if self.kind == "jumped" and self.ahead_ms < 0:
+            return "If it is wrong, correct it now: retention will delete the records that it stamps that much earlier."
         if self.kind == "jumped":
             return "If the clock is wrong, correct it before then. After a sleep or a long stop, this is expected."
         return "Synchronize the machine's clock, for example with NTP. The node needs no restart."

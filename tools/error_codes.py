@@ -238,7 +238,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Try again, or ask another node.",
     ),
     "CLOCK": (
-        "A node postpones deletions by time, because its clock has jumped or disagrees with the majority's.",
+        "A node's clock has jumped, or disagrees with the majority's or with a certificate.",
         "Synchronize the machine's clock.",
     ),
     "NOT-SETTLED": (

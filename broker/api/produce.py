@@ -214,9 +214,10 @@ class DelayedProduce:
 
     def _refuse_batch(self, index: int, replica: Replica, refused: ApiError, batch: RecordBatch | None = None) -> None:
         clock = self.context.manager.clock
-        if refused.error is ErrorCode.INVALID_TIMESTAMP and isinstance(clock, ClusterClock) and clock.awaits_vote:
-            # All nodes and the producer may run on a laptop that has just woken up.
-            refused = ApiError(ErrorCode.NOT_ENOUGH_REPLICAS, "the nodes are comparing their clocks after a jump")
+        is_time_unknown = isinstance(clock, ClusterClock) and (clock.awaits_vote or not clock.is_confirmed)
+        if refused.error is ErrorCode.INVALID_TIMESTAMP and is_time_unknown:
+            # The producer may be right, as on a laptop that has just woken up.
+            refused = ApiError(ErrorCode.NOT_ENOUGH_REPLICAS, f"the nodes do not agree on the time yet, and {refused}")
         if batch is not None and refused.error.retriable:
             replica.log.note_refused(batch)
         replica.traffic.batches += 1

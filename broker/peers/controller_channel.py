@@ -156,6 +156,13 @@ class LocalLink:
             self._opened_for = None
 
 
+def _refusal_of(error: BaseException) -> str:
+    """Return the reason for a failed connection if an operator must remove it, and otherwise ""."""
+    if "certificate has expired" in str(error) or "certificate is not yet valid" in str(error):
+        return f"OTTLA-CLOCK: by this machine's clock, the controller's certificate is not valid. Check both: {error}"
+    return str(error) if isinstance(error, HandshakeRefused) else ""
+
+
 class ControllerChannel:
     """Finds the controller, keeps a connection to it, and submits commands and heartbeats.
 
@@ -361,7 +368,7 @@ class ControllerChannel:
                 self._link = await self._dial(leader)
             except (LinkLost, OSError, TimeoutError) as error:
                 log.debug("controller.unreachable", controller=leader, problem=str(error))
-                self.refusal = str(error.__cause__) if isinstance(error.__cause__, HandshakeRefused) else ""
+                self.refusal = _refusal_of(error.__cause__ or error)
                 return None
             self.refusal = ""
             self._linked_to = leader

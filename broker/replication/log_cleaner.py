@@ -519,6 +519,7 @@ class LogCleaner:
         await self._sync_swap(partition_log, new)
         if self._high_watermark(partition_log) is None or not partition_log.swap(group, new):
             return False
+        partition_log.removals.raise_to(stats.tombstones_below)
         if stats.removed_below is not None:
             partition_log.removals.count += 1  # in the step of the swap, so that no follower reads in between
         self._throw_away(partition_log, group)
@@ -538,7 +539,7 @@ class LogCleaner:
             return True
         if self._awaited(partition_log) or self._high_watermark(partition_log) is None:
             return False
-        partition_log.removals.raise_to(removed_below)
+        partition_log.removals.raise_to(removed_below, has_tombstones=False)
         await self._store_removals(partition_log)
         return True
 

@@ -60,7 +60,7 @@ class ClockWatch:
 
     def begin(self) -> None:
         last_ms = self._last_time_ms() if self._clock.is_alone else None
-        self._clock.begin(last_ms if last_ms is not None and self._clock.now_ms() - last_ms > GAP_MS_MAX else None)
+        self._clock.begin(None if last_ms is None or 0 <= self._clock.now_ms() - last_ms <= GAP_MS_MAX else last_ms)
 
     def _last_time_ms(self) -> int | None:
         try:
@@ -98,11 +98,11 @@ class ClockWatch:
             return ClockProblem("skewed", clock.skew_ms)
         if not clock.is_confirmed and self._unconfirmed_ticks >= UNCONFIRMED_TICKS:
             return ClockProblem("unconfirmed", time_ms=clock.local_ms())
-        if (postponement := clock.postponement()) is not None:
-            return ClockProblem("jumped", *postponement)
+        if (jump := clock.untrusted_jump()) is not None:
+            return ClockProblem("jumped", *jump)
         return None
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
         skew_s, is_untrusted = self._clock.skew_ms / 1000, self.problem() is not None
         yield "ottla_clock_skew_seconds", "How far this node's wall clock is ahead of the cluster time", skew_s
-        yield "ottla_clock_untrusted", "1 if this node postpones deletions by time because of its clock", is_untrusted
+        yield "ottla_clock_untrusted", "1 if this node's clock has jumped, or no majority confirms it", is_untrusted

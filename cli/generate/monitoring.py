@@ -94,6 +94,7 @@ groups:
         expr: ottla_log_committed_dropped > 0
       - alert: OttlaClockUntrusted
         expr: ottla_clock_untrusted > 0
+        for: 1m
       - alert: OttlaDiskLow
         expr: ottla_disk_free_ratio < 0.15
         for: 10m

@@ -35,7 +35,7 @@ async def warn_of_deleted_records(cluster: Cluster, group: str, unread: Iterable
 async def warn_of_missed_tombstones(
     cluster: Cluster, group: str, resumed: Iterable[tuple[PartitionState, int]]
 ) -> None:
-    """Log a warning if compaction has removed a tombstone or marker at or after one of these committed offsets."""
+    """Log a warning if compaction may have removed a tombstone at or after one of these committed offsets."""
     offsets = {partition.target: (partition.key, offset) for partition, offset in resumed}
     found = await list_offsets_of(cluster, offsets, EARLIEST, timeout_s=TIMEOUT_S)
     missed = [

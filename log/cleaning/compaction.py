@@ -96,6 +96,7 @@ class CleaningStats:
     read_records: int = 0
     kept_records: int = 0
     removed_below: Offset | None = None  # end of the last batch that has lost a tombstone or marker
+    tombstones_below: Offset = Offset(0)  # the same without markers, for the whole pass  # noqa: RUF009
     postponed: int = 0  # batches that have kept one only because of ``keeps_expired``
 
     def forget_removals(self) -> None:
@@ -177,6 +178,8 @@ def _is_removed(batch: RecordBatch, rules: CompactionRules, stats: CleaningStats
         stats.postponed += 1
     else:
         stats.removed_below = batch.next_offset
+        if not batch.is_control:
+            stats.tombstones_below = batch.next_offset
     return not rules.keeps_expired
 
 

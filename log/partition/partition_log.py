@@ -37,7 +37,7 @@ from pathlib import Path
 from typing import Protocol
 
 from ottla.common.clock import Clock
-from ottla.common.cluster_clock import expiry_ms
+from ottla.common.cluster_clock import producer_expiry_ms
 from ottla.common.failpoints import failpoint
 
 from ..batch.batch_format import HEADER_SIZE
@@ -926,7 +926,7 @@ class PartitionLog:
         self._producers = producers
         producers.expiration_ms = self._shared.producer_expiration_ms
         producers.expiration_min_ms = self._shared.producer_expiration_min_ms
-        producers.expiry_ms = partial(expiry_ms, self._clock)
+        producers.expiry_ms = partial(producer_expiry_ms, self._clock)
 
     # --- retention, compaction, moves and syncs -----------------------------------------------------------------------
 

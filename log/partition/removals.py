@@ -25,10 +25,11 @@ class Removals:
     log was opened, even if ``below`` stays, because a marker may be removed after later markers.
     """
 
-    __slots__ = ("_lock", "_storage", "_stored", "below", "count")
+    __slots__ = ("_lock", "_storage", "_stored", "below", "count", "tombstones_below")
 
     def __init__(self, storage: Storage) -> None:
         self.below = Offset(0)
+        self.tombstones_below = Offset(0)  # like ``below``, without the markers that were removed since the start
         self.count = 0
         self._storage = storage
         self._stored: tuple[Path, Offset] | None = None  # a log that moves to another directory leaves its file behind
@@ -46,10 +47,13 @@ class Removals:
             self._stored = directory, self.below
         else:
             self.below = cleanable_end
+        self.tombstones_below = self.below
 
-    def raise_to(self, offset: Offset) -> None:
+    def raise_to(self, offset: Offset, *, has_tombstones: bool = True) -> None:
         """Advance ``below`` in memory. Call ``store`` before removing tombstones or markers below ``offset``."""
         self.below = max(self.below, offset)
+        if has_tombstones:
+            self.tombstones_below = max(self.tombstones_below, offset)
 
     def is_stored(self, directory: Path) -> bool:
         return self._stored == (directory, self.below)

@@ -144,6 +144,8 @@ def test_a_laptop_works_at_once_after_its_sleep_and_deletes_in_the_end(brokers):
         cluster.loop.passed_s += 8 * DAY_S
         await as_client(cluster, send)
         await cluster.until(lambda: log_starts(cluster) == {1}, "deleted", 5 if brokers > 1 else GRACE_S + 5)
+        logs = cluster.members["b1"].node.components.logs.logs()
+        assert {len(each._producers) for each in logs if each.topic_partition.topic == "orders"} == {2}, "for retries"
         assert await problems(cluster) == {}
 
     check(story, brokers=brokers, settings=SETTINGS)
@@ -171,6 +173,22 @@ def test_one_machine_postpones_deletions_after_a_jump(brokers, restarts):
         assert log_starts(cluster) == {0}
 
     check(story, brokers=brokers, settings=SETTINGS | {"machine": "one"})
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_one_machine_reports_a_clock_that_has_jumped_back(restarts):
+    async def story(cluster):
+        await begin(cluster)
+        await asyncio.sleep(3)
+        if restarts:
+            cluster.kill("b1")
+        cluster.skew("b1", -YEAR_S)
+        cluster.start_all()
+        await asyncio.sleep(3)
+        assert await problems(cluster) == {"b1": "jumped"}
+        assert "has jumped back by 365 days" in cluster.loop.trace.tail()
+
+    check(story, brokers=1)
 
 
 async def sell(client):

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from ottla.broker.remote import manager
 from ottla.broker.replication import log_cleaner
 from ottla.broker.server import coordinators
+from ottla.common import cluster_clock
 from tests.helpers.fake_clock import DAY_S, HOUR_S
 
 from . import world
@@ -55,6 +56,7 @@ def aging(name):
             stack.enter_context(mock.patch.dict(world.DEFAULTS, dict.fromkeys(intervals, CHECK_S * 1000)))
             stack.enter_context(mock.patch.multiple(coordinators, TRANSACTION_SWEEP_S=CHECK_S, SHARE_SWEEP_S=CHECK_S))
         if name in DAYS:
+            stack.enter_context(mock.patch.object(cluster_clock, "RETRIES_S", CHECK_S))
             stack.enter_context(mock.patch.object(log_cleaner, "expired_count", _keeping(log_cleaner.expired_count)))
             stack.enter_context(mock.patch.object(manager, "Retention", _keeping(manager.Retention)))
         yield
@@ -101,7 +103,7 @@ async def _pass_days(clusters, nodes, age):
     if stopped:
         await asyncio.sleep(SESSIONS_S)
         await clusters[0].until(lambda: all(map(transactions_ended, clusters)), "without open transactions", 120)
-    loop.passed_s += age.seconds
+    loop.passed_s, loop.passed_at_s = age.seconds, loop.now + CHECK_S
     await asyncio.sleep(2 * CHECK_S)
     for process in stopped:
         loop.continue_process(process)

@@ -301,7 +301,7 @@ def unexpired(cluster: SimulatedCluster, producers: dict[Any, Any]) -> dict[Any,
     """Return what a replica must know of ``last_batches``: after days have passed, only the later batches."""
     if not cluster.loop.passed_s:
         return producers
-    since_ms = (EPOCH_S + cluster.loop.passed_s) * 1000
+    since_ms = (EPOCH_S + cluster.loop.passed_s + cluster.loop.passed_at_s) * 1000
     return {
         number: (epoch, later)
         for number, (epoch, batches) in producers.items()

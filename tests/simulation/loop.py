@@ -44,6 +44,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         super().__init__()
         self.now = 0.0
         self.passed_s = 0.0  # on all wall clocks, beside ``now``
+        self.passed_at_s = 0.0  # by then, all nodes have noticed it
         self.skews_s: dict[str, float] = {}  # of the wall clocks of some hosts, beside ``Member.skew_s``
         self.steps = 0
         self.trace = Trace(lambda: self.now)

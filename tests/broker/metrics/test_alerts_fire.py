@@ -55,7 +55,7 @@ CASES: list[tuple[str, int, dict[str, str], dict[str, str] | None]] = [
     ("OttlaSlowQuorumDisk", 10, histogram(SYNCS, QUORUM, "0.1"), None),
     ("OttlaNodeStalls", 10, histogram(LAG, "", "0.5"), {}),
     ("OttlaNodeStalls", 10, histogram(LAG, "", "0.1"), None),
-    ("OttlaClockUntrusted", 0, {"ottla_clock_untrusted": "1"}, {}),
+    ("OttlaClockUntrusted", 1, {"ottla_clock_untrusted": "1"}, {}),
     ("OttlaDiskLow", 10, {"ottla_disk_free_ratio": "0.14"}, {}),
     ("OttlaDiskLow", 10, {"ottla_disk_free_ratio": "0.16"}, None),
     ("OttlaDiskFull", 10, {"ottla_disk_room_bytes": "100000000000-100000000"}, {}),  # full in 17 hours

@@ -169,6 +169,7 @@ class Committer:
         self.is_stopping = False
         self._consumer, self._metadata, self._history, self._rng = consumer, metadata, history, rng
         self._servers = Servers(metadata.addresses, REQUEST_TIMEOUT_S)
+        self._sent_s = {}  # of each acknowledged commit
         self._acknowledged: dict[TopicPartition, tuple[int, str]] = {}
         self._unknown = defaultdict[TopicPartition, set[tuple[int, str]]](set)
         self._sent = 0
@@ -202,6 +203,7 @@ class Committer:
             }
         version, topics = self._rng.choice(COMMIT_VERSIONS), self._metadata.by_topic("partitions", fields)
         commit = request(ApiKey.OFFSET_COMMIT, version, group_id=self.name, member_id="", topics=topics)
+        sent_s = asyncio.get_running_loop().time()
         with self._history.prompt_response("OffsetCommit"):
             response = await self._servers.ask(coordinator, commit)
         results = dict(self._metadata.results(response.topics))
@@ -209,6 +211,7 @@ class Committer:
         for partition, result in results.items():
             if succeeded(result):
                 self._acknowledged[partition] = offsets[partition], label
+                self._sent_s[partition] = sent_s
                 self._unknown[partition].remove((offsets[partition], label))
                 self._history.counts["commits"] += 1
         return all(map(succeeded, results.values()))
@@ -223,5 +226,7 @@ class Committer:
         stored = {key: (each.committed_offset, each.metadata) for key, each in self._metadata.results(response.topics)}
         for partition in PARTITIONS:
             found, last = stored.get(partition), self._acknowledged.get(partition)
+            if found is None and self._sent_s.get(partition, 0.0) < asyncio.get_running_loop().passed_at_s:
+                continue  # days have passed since, and the offsets of Kafka's clients expire
             require(found in {last, *self._unknown[partition]}, f"lost commit: {partition} has {found}, not {last}")
         return True
