@@ -1,5 +1,6 @@
 """A process whose producer speaks Kafka's first protocol of transactions. It reads with the SDK."""
 
+import asyncio
 import contextlib
 from collections.abc import Iterator
 
@@ -8,6 +9,7 @@ from tests.simulation.kafka_client import Lost
 from tests.simulation.kafka_transactions import FENCED, Declined, KafkaTransactions
 
 from ..coordinated import transactional_id_of
+from ..history import paired
 from .queue import POLL_S, SEND_TIMEOUT_S, QueueWorkload, place_of
 from .txn_worker import OFFSETS_KEY, TIMEOUT_S, Transaction, TransactionalWorker, group_of
 
@@ -41,7 +43,18 @@ class KafkaWorker(TransactionalWorker):
         except (Declined, Lost) as error:
             self._stage.history.complete(op, "info", error=str(error))
         else:
-            self._stage.history.complete(op, "ok", [owner, number])
+            has_expired = number is None and self._may_have_expired(owner, op.index)
+            self._stage.history.complete(op, "info" if has_expired else "ok", [owner, number])
+
+    def _may_have_expired(self, owner: int, index: int) -> bool:
+        """Whether days have passed since a group's last commit before this operation. Kafka's clients then see none."""
+        passed_ns = getattr(asyncio.get_running_loop(), "passed_at_s", 0) * 1e9
+        return bool(passed_ns) and not any(
+            list(step[:2]) == ["commit", owner]
+            for pair in paired(self._stage.history.ops[:index])
+            if pair.begin.f == "txn" and pair.type == "ok" and pair.begin.time_ns > passed_ns
+            for step in pair.value
+        )
 
     async def _transact(self, asked: Transaction) -> tuple[str, str | None]:
         producer, commits = self._producer_of(asked.owner), False
