@@ -269,7 +269,8 @@ class DelayedDeletions:
         if not self._is_own(note):
             return ""
         if verdict.user:
-            is_same = self._folder(self._manager.image.topics[verdict.user].topic_id) == note.folder
+            user = self._manager.image.topics.get(verdict.user)  # it may have been deleted meanwhile
+            is_same = user is not None and self._folder(user.topic_id) == note.folder
             return "a copy of this cluster has given up parts that the topic uses" if is_same else ""
         # A cluster and a copy of it may delete the same topic at different times. The later note decides.
         same = (each.note for each in notes if (each.note.folder, each.note.reason) == (note.folder, "deleted"))
