@@ -182,6 +182,9 @@ class _Story:
             from_s = seconds / 2
             await player.play([act for act in acts if act.at_s < from_s], from_s, punctual=self._punctual)
             await pass_time(cluster)
+            if cluster.loop.passed_s and self._config.workload == "group":
+                history = self._stage.history
+                history.complete(history.invoke(-1, "debug", {"days_ns": int(cluster.loop.passed_at_s * 1e9)}), "info")
         await player.play([act for act in acts if act.at_s >= from_s], seconds, punctual=self._punctual, from_s=from_s)
 
     def judged(self, outcome: Outcome) -> Lived:

@@ -50,15 +50,16 @@ FIRST_ACK_NS = 5_000_000_000
 
 def check_group(ops: Iterable[Op], healed_ns: int | None = None, backend: str = "sim") -> Findings:
     """``healed_ns`` is the time of the last mending, or None if there was no fault."""
-    findings = Findings()
+    findings, ops = Findings(), list(ops)
     pairs = paired(op for op in ops if op.f in GROUP_F)
+    days_ns = next((op.value["days_ns"] for op in ops if op.f == "debug"), 0)
     if not pairs:
         return findings
     story = reported(pairs, findings)
     _check_values(story, pairs, findings)
     acked = acked_offsets(story)
     for partition, tenures in story.tenures.items():
-        _check_owners(story, tenures, findings)
+        _check_owners(story, tenures, findings, days_ns)
         for tenure in tenures:
             _check_order(tenure, acked.get(partition, []), findings)
     _check_commits(story, findings)
@@ -112,15 +113,18 @@ def _check_order(tenure: Tenure, acked: list[int], findings: Findings) -> None:
 # --- owners ----------------------------------------------------------------------------------------------------------
 
 
-def _check_owners(story: Story, tenures: list[Tenure], findings: Findings) -> None:
-    """Check that tenures of two members never share an epoch. They may overlap in time only if one was given up."""
+def _check_owners(story: Story, tenures: list[Tenure], findings: Findings, days_ns: int) -> None:
+    """Check that tenures of two members never share an epoch. They may overlap in time only if one was given up.
+
+    At ``days_ns``, days have passed. If the group has expired then, its epochs begin anew, as in Kafka.
+    """
     for at, later in enumerate(tenures):
         for earlier in tenures[:at]:
             if earlier.member == later.member:
                 continue
             same_place = earlier.instance is not None and earlier.instance == later.instance
             meet = earlier.low <= later.high and later.low <= earlier.high
-            if meet and not same_place:
+            if meet and not same_place and not earlier.begin_ns < days_ns <= later.begin_ns:
                 findings.fault("two-owners", **_both(earlier, later), why="epochs")
             elif _last_ns(earlier) > later.begin_ns and _was_alive(story, earlier, later.begin_ns):
                 findings.fault("two-owners", **_both(earlier, later), why="time")

@@ -106,7 +106,7 @@ def judge(
     committed_ops = [op for op in ops if op.f in COMMITTED_F]
     findings.merge(check_txn_offsets(op for op in ops if op.f == "txn" or op.f in COMMITTED_F))
     group_ops = [op for op in ops if op.f in GROUP_F]
-    findings.merge(check_group(group_ops, facts.healed_ns, facts.backend))
+    findings.merge(check_group(ops, facts.healed_ns, facts.backend))
     findings.merge(check_replicas(replicas))
     recovery, recovery_findings = check_recovery(ops, faults, facts.healed_ns, facts.backend)
     if facts.loss_allowed or facts.workload == "acks01":

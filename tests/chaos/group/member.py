@@ -65,12 +65,17 @@ async def live(order: Order, on_done: Tell, stopping: asyncio.Event) -> None:
             await asyncio.sleep(AGAIN_S)
 
 
+def _passed_s() -> float:
+    return getattr(asyncio.get_running_loop(), "passed_s", 0.0)
+
+
 class _Member:
     def __init__(self, order: Order, on_done: Tell) -> None:
         self._order = order
         self._on_done = on_done
         self._dice = Random(f"member {order.seed}")
         self._past: list[MemberIdentity] = []
+        self._passed_s = _passed_s()
         self._proven = -1  # the newest epoch in which something was acknowledged to this process
         self._consumer: GroupConsumer[bytes, bytes] | None = None
         self._stopping = asyncio.Event()
@@ -127,7 +132,7 @@ class _Member:
     async def _probe(self) -> None:
         """Commit with the identity that this member had before its present epoch. This must be refused."""
         old = [who for who in self._past if who.epoch is not None and who.epoch < self._proven]
-        if not old:
+        if not old or self._passed_s != _passed_s():  # an expired group's epochs begin anew
             return
         who, partition = self._dice.choice(old), self._dice.randrange(4)
         value = {"p": partition, "epoch": who.epoch, "member": who.member_id, "now": self._proven}

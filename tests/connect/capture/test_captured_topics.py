@@ -27,7 +27,12 @@ from tests.connect.tasks.harness import Appending, client, dead, drain, name, of
 # ruff: noqa: F811
 
 DAY_MS = 86_400_000
-CLEANING = {"num_partitions": 1, "log_retention_check_interval_ms": 100, "log_cleaner_backoff_ms": 100}
+CLEANING = {
+    "num_partitions": 1,
+    "log_retention_check_interval_ms": 100,
+    "log_cleaner_backoff_ms": 100,
+    "clock_jump_grace_ms": 1,
+}
 USERS = "CREATE TABLE users (id integer PRIMARY KEY); INSERT INTO users VALUES (1), (2)"
 
 
