@@ -16,6 +16,7 @@ import sqlite3
 import subprocess
 import sys
 import tempfile
+import time
 from collections import Counter
 from contextlib import closing, contextmanager, suppress
 from datetime import UTC, date, datetime
@@ -31,7 +32,6 @@ import pyarrow.parquet as pq
 
 import ottla.client.sync as ottla
 from ottla.client.testing import cluster
-from ottla.common.clock import SystemClock
 from ottla.connect.configuration import read_file
 from ottla.connect.run import run
 from tests.connect.postgres_server import postgres
@@ -227,8 +227,8 @@ class Comparison(logging.Handler):
 
     @contextmanager
     def a_month_later(self):
-        now_ms = SystemClock.now_ms
-        with mock.patch.object(SystemClock, "now_ms", lambda clock: now_ms(clock) + MONTH_MS):
+        time_ns = time.time_ns
+        with mock.patch.object(time, "time_ns", lambda: time_ns() + MONTH_MS * 10**6):  # noqa: PT008
 
             def has_expired():
                 with suppress(ottla.OttlaError):  # retention has overtaken the read
@@ -254,7 +254,7 @@ def compared(file):
     with (
         tempfile.TemporaryDirectory() as directory,
         postgres() as url,
-        cluster(log_retention_check_interval_ms=500) as servers,
+        cluster(log_retention_check_interval_ms=500, clock_jump_grace_ms=1) as servers,
         ottla.connect(servers) as client,
     ):
         comparison = Comparison(file, Path(directory), servers, client, url)
