@@ -35,7 +35,8 @@ def fill(servers: str) -> None:
     from confluent_kafka.admin import AdminClient, NewTopic
 
     admin = AdminClient({"bootstrap.servers": servers})
-    configs = {"old.orders": {"retention.ms": "-1"}, "old.state": {"cleanup.policy": "compact"}}
+    compacted = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "1"}  # not before ``compact`` is called
+    configs = {"old.orders": {"retention.ms": "-1"}, "old.state": compacted}
     for made in admin.create_topics([NewTopic(name, 2, 1, config=config) for name, config in configs.items()]).values():
         made.result()
     producer = confluent.Producer({"bootstrap.servers": servers, "transactional.id": "t", "log_level": 0})
@@ -104,7 +105,10 @@ async def test_a_group_continues_with_its_next_record(kafka: str, ottla_cluster:
         for _ in range(2):  # the second run has nothing more to copy
             running = asyncio.create_task(run(read_file(file), next(iter(ottla_cluster))))
             found: dict[str, list[Any]] = {}
-            while sum(map(len, found.values())) < 2 * len(expected) and not running.done():
+            # The last record of each of the four partitions, because compaction may remove the others here.
+            while (
+                sum(int(r.value) in expected[-2:] for each in found.values() for r in each) < 4 and not running.done()
+            ):
                 for topic in await client.admin.list_topics(current=True):
                     if topic.name.startswith("old."):
                         async with client.consumer(topic.name) as consumer:
