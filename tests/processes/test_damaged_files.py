@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from ottla.client.client import connect
+from tests.helpers.polling import until
 from tests.simulation.damage.files import HARMS, REAL_KINDS, harmed, unknown_kinds
 
 from .harness import Cluster, NodeProcess
@@ -43,6 +44,7 @@ async def test_a_secured_node_replaces_its_other_files(tmp_path: Path, harm: str
             await client.admin.set_security_mode("trial")
             while not (await client.admin.describe_cluster()).nodes[0].details.tls.fingerprint:
                 await asyncio.sleep(0.02)
+        await until((node.directory / "last-time").exists)
         ca.write_bytes((node.directory / "tls" / "ca.pem").read_bytes())
         older = await secure(node, ca, plain_text=True)
         (node.directory / "tls" / "node.pem").unlink()  # so that the next one differs

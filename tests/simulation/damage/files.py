@@ -52,8 +52,8 @@ KINDS = (
 )
 """The kinds that simulated nodes have. P stands for a partition, ID for its topic's id, and N for a number."""
 
-REAL_KINDS = ("lock", "login-required", "tls/ca.pem", "tls/node.pem")
-"""The kinds that only real nodes have (tests/processes/test_damaged_files.py)."""
+REAL_KINDS = ("last-time", "lock", "login-required", "tls/ca.pem", "tls/node.pem")
+"""The kinds that only real or single nodes have (tests/processes/test_damaged_files.py)."""
 
 UNFINISHED = (".tmp", ".cleaned", ".swap")
 """Suffixes of files that are being written. The tests with power cuts cover them."""
