@@ -136,6 +136,12 @@ class Node:
     async def close(self) -> None:
         await self.stop()
         if self.runner is not None:
+            # asyncio leaks a connection that it has accepted, but not yet set up, when its server closes.
+            for site in self.runner.sites:
+                for listening in site._server.sockets:
+                    asyncio.get_running_loop().remove_reader(listening.fileno())
+            for _ in range(4):  # the turns in which it gets its transport and its handler
+                await asyncio.sleep(0)
             await self.runner.cleanup()
         self._executor.shutdown()
         self._clock.close()
