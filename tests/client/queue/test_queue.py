@@ -282,5 +282,5 @@ def test_a_blocking_worker_uses_threads_and_loops(servers):
 def end_when(over, queue):
     """End ``run`` from another thread, as Ctrl-C would."""
     assert over.wait(SECONDS_MAX)
-    for runner in queue._inner._runners:
+    for runner in list(queue._inner._runners):
         queue._background.call_soon(runner._task.cancel)
