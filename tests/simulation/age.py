@@ -23,6 +23,7 @@ from tests.helpers.fake_clock import DAY_S, HOUR_S
 from . import world
 from .invariants import transactions_ended
 from .network import host_of
+from .patches import EPOCH_S
 
 CHECK_S = 2
 SESSIONS_S = 25
@@ -59,7 +60,22 @@ def aging(name):
             stack.enter_context(mock.patch.object(cluster_clock, "RETRIES_S", CHECK_S))
             stack.enter_context(mock.patch.object(log_cleaner, "expired_count", _keeping(log_cleaner.expired_count)))
             stack.enter_context(mock.patch.object(manager, "Retention", _keeping(manager.Retention)))
+        elif name is not None:
+            stack.enter_context(mock.patch.object(log_cleaner, "expired_count", _checked(log_cleaner.expired_count)))
         yield
+
+
+def _checked(expired_count):
+    """A workload's checker does not miss a record that was deleted after everybody had read it."""
+
+    def not_early(*arguments, now_ms, **options):
+        latest_ms = int((EPOCH_S + asyncio.get_running_loop().time() + HOUR_S) * 1000)  # other faults skew by minutes
+        count = expired_count(*arguments, now_ms=now_ms, **options)
+        if count > expired_count(*arguments, now_ms=latest_ms, **options):
+            raise world.Violation("a wrong clock deletes records")
+        return count
+
+    return not_early
 
 
 def _keeping(retention):
