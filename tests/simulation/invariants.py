@@ -234,7 +234,8 @@ def check_equal_logs(cluster: SimulatedCluster, *, except_for: str = "") -> None
         reported = {host: _last_values(content) if compacted else content for host, content in contents.items()}
         if any(each != next(iter(reported.values())) for each in reported.values()):
             sizes = {host: len(content) for host, content in reported.items()}
-            raise Violation(f"{key}: replicas differ below {end}: {sizes}")
+            cleaned = {f"{host} {each.name}": each.log.first_dirty_offset for host, each in replicas.items()}
+            raise Violation(f"{key}: replicas differ below {end}: {sizes}; compacted up to {cleaned}")
 
 
 def check_no_strays(cluster: SimulatedCluster) -> None:
