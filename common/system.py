@@ -197,6 +197,8 @@ _LAST_SENT_AT, _LAST_SENT_MS = 44, struct.Struct("=I")
 _ACKED_AND_RECEIVED = struct.Struct("=QQ")
 _ACKED_AT = 120
 """The offset of ``tcpi_bytes_acked`` and ``tcpi_bytes_received`` in Linux's ``struct tcp_info``."""
+_ACTIVITY = struct.Struct("=I4xII60xQ16xI")
+"""``tcpi_last_data_sent``, ``last_data_recv``, ``last_ack_recv``, ``bytes_acked`` and ``notsent_bytes``."""
 
 
 def _send_copy(sock: int, descriptor: int, position: int, size: int) -> int:
@@ -216,6 +218,23 @@ def tcp_bytes(connection: socket.socket) -> tuple[int, int] | None:
     """Return a TCP connection's (bytes sent and acknowledged, bytes received), or None if they are unavailable."""
     found = _tcp_info(connection, _ACKED_AND_RECEIVED, _ACKED_AT)
     return None if found is None else (found[0], found[1])
+
+
+class TcpActivity(NamedTuple):
+    """The kernel's view of a TCP connection."""
+
+    acknowledged_bytes: int
+    unsent_bytes: int  # they wait for the congestion window or the peer's receive window
+    sent_ago_s: float  # since data was sent or an acknowledgement arrived, whichever is longer ago
+    received_ago_s: float
+
+
+def tcp_activity(connection: socket.socket) -> TcpActivity | None:
+    """Return the activity of a TCP connection, or None if it is unavailable."""
+    if (found := _tcp_info(connection, _ACTIVITY, _LAST_SENT_AT)) is None:
+        return None
+    sent_ms, received_ms, acknowledged_ms, acknowledged_bytes, unsent_bytes = found
+    return TcpActivity(acknowledged_bytes, unsent_bytes, max(sent_ms, acknowledged_ms) / 1000, received_ms / 1000)
 
 
 def backlog_wait_s(accepted: socket.socket) -> float:

@@ -30,6 +30,7 @@ from .frames import (
     small_frame,
     small_masked_frame,
 )
+from .progress import PROGRESS_PONG, TransferProgress
 from .tls import server_certificate
 from .zero_copy import MessagePart, PartWriter
 
@@ -42,15 +43,22 @@ class Keepalive:
 
     ``give_up`` returns False if the peer's response could not have been received; the peer then gets more time. Set
     ``received_at_s`` to the event loop's time whenever something is received; this costs only an assignment.
+    ``alive_at_s`` returns the time of other evidence, such as a moving transfer behind which a ping would wait.
     """
 
     def __init__(
-        self, interval_s: float, pong_wait_s: float, ping: Callable[[], None], give_up: Callable[[], bool]
+        self,
+        interval_s: float,
+        pong_wait_s: float,
+        ping: Callable[[], None],
+        give_up: Callable[[], bool],
+        alive_at_s: Callable[[], float],
     ) -> None:
         self._interval_s = interval_s
         self._pong_wait_s = pong_wait_s
         self._ping = ping
         self._give_up = give_up
+        self._alive_at_s = alive_at_s
         self._loop = asyncio.get_running_loop()
         self.received_at_s = self._loop.time()
         self._pinged_at_s: float | None = None
@@ -68,6 +76,7 @@ class Keepalive:
 
     def _check(self) -> None:
         now_s = self._loop.time()
+        self.received_at_s = max(self.received_at_s, self._alive_at_s())
         wait_s = self.received_at_s + self._interval_s - now_s
         if wait_s <= 0:
             if self._pinged_at_s is not None and self._pinged_at_s > self.received_at_s:
@@ -124,7 +133,7 @@ class WebSocketStream(ExtensionBase, asyncio.BufferedProtocol):
 
     A peer that was silent for ``ping_interval_s`` is pinged; if it does not respond within ``pong_wait_s``, the stream
     ends. ``mask`` is the source of masking keys on the client side; a server sends unmasked frames. ``on_lost`` is
-    called when the connection is lost.
+    called when the connection is lost. A peer is not silent while a slow transfer moves, which ``progress`` shows.
     """
 
     def __init__(
@@ -166,11 +175,14 @@ class WebSocketStream(ExtensionBase, asyncio.BufferedProtocol):
         self.server_certificate = server_certificate(transport)  # as this side sees it; b"" without TLS
         self.close_code: int | None = None
         self.reason = "the connection was lost"
+        self.progress = TransferProgress(transport)
         self._keepalive: Keepalive | None = None
         transport.set_write_buffer_limits(high=WRITE_BUFFER_BYTES)
         if ping_interval_s is not None:
             pong_wait_s = pong_wait_s or ping_interval_s / 2
-            self._keepalive = Keepalive(ping_interval_s, pong_wait_s, self._ping, self._give_up)
+            self._keepalive = Keepalive(
+                ping_interval_s, pong_wait_s, self._ping, self._give_up, self.progress.alive_at_s
+            )
 
     # --- state -------------------------------------------------------------------------------------------------------
 
@@ -319,13 +331,15 @@ class WebSocketStream(ExtensionBase, asyncio.BufferedProtocol):
         if self._keepalive is not None:
             self._keepalive.received_at_s = self._loop.time()
         reader = self._reader
-        if self._plain and reader.is_idle:  # the fast path, which needs none of the steps below
-            if (message := reader.whole_message(nbytes)) is not None:
-                assert self._on_message is not None
-                self._on_message(message)
-                return
-            if reader.begins_large(nbytes):
-                return
+        # The fast path, which needs none of the steps below.
+        if self._plain and reader.is_idle and (message := reader.whole_message(nbytes)) is not None:
+            assert self._on_message is not None
+            self._on_message(message)
+            return
+        if self.progress.note_read(not (reader.is_idle or reader.paused)):
+            self._pong(PROGRESS_PONG)
+        if self._plain and reader.begins_large(nbytes):
+            return
         if self._broken or reader.continues_large(nbytes):
             return
         self._guarded(reader.received, nbytes)
@@ -370,9 +384,10 @@ class WebSocketStream(ExtensionBase, asyncio.BufferedProtocol):
             self._take_message(payload)
         elif opcode == Opcode.TEXT:
             raise FrameError(CloseCode.UNSUPPORTED_DATA, "a stream carries binary frames only")
-        elif opcode == Opcode.PING and not self.closed and self.writable:
-            # A peer that does not read gets no pongs, because they would pile up.
-            self._write(Opcode.PONG, (payload,))
+        elif opcode == Opcode.PING:
+            self._pong(payload)
+        elif opcode == Opcode.PONG and payload == PROGRESS_PONG:
+            self.progress.note_progress_pong()
         elif opcode == Opcode.PONG and self._keepalive is not None:
             self._keepalive.pong_received()
         elif opcode == Opcode.CLOSE:
@@ -467,6 +482,11 @@ class WebSocketStream(ExtensionBase, asyncio.BufferedProtocol):
     def _ping(self) -> None:
         if not self.closed:
             self._write(Opcode.PING, (b"",))
+
+    def _pong(self, payload: Payload) -> None:
+        # A peer that does not read gets no pongs, because they would pile up.
+        if self.writable and not self.closed and not self._transport.is_closing():
+            self._write(Opcode.PONG, (payload,))
 
     def _give_up(self) -> bool:
         if self._reading_stopped:
