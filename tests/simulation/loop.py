@@ -15,10 +15,12 @@ import itertools
 import random
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any, TypeVar
 
 import aiohttp
 
+from .hardware import Disk, Pool, Processor
 from .network import Network, host_of
 from .trace import Trace
 
@@ -30,6 +32,7 @@ PROCESS: contextvars.ContextVar[str] = contextvars.ContextVar("process", default
 EXECUTOR_DELAY_S = (0.000_05, 0.003)
 SLOW_DISK_PROBABILITY = 0.01
 SLOW_DISK_S = 0.2
+DEFAULT_EXECUTOR_THREADS = 8
 CLOSE_ATTEMPTS_MAX = 20
 
 
@@ -51,7 +54,10 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         self.network = Network(self, random.Random(f"network {seed}"))
         self.slow_disks: dict[str, float] = {}  # host -> seconds more at most, for any call of an executor there
         self.slowed: Counter[str] = Counter()  # host -> executor calls that its slow disk held up
+        self.disks: dict[str, Disk] = {}  # of the hosts that have had a lasting fault of theirs
+        self.processors: dict[str, Processor] = {}  # of the hosts with too little CPU
         self.is_in_executor = False
+        self._disk_wait_s = 0.0  # of the call that is in an executor now
         self.problems: list[str] = []  # exceptions that nobody retrieved, of live processes
         self._rng = random.Random(f"loop {seed}")
         self._contexts: dict[str, contextvars.Context] = {}
@@ -105,6 +111,33 @@ class SimulatedLoop(asyncio.BaseEventLoop):
     def is_stopped(self, process: str) -> bool:
         return process in self._stopped
 
+    def wait_for_disk(self, host: str, operation: str) -> None:
+        """Let the running thread or event loop wait as long as ``operation`` takes on this host's disk."""
+        process, disk = PROCESS.get(), self.disks.get(host)
+        seconds = disk and disk.delays_s.get(operation)
+        if not seconds or host_of(process) != host:  # the checkers read disks, too
+            return
+        self.slowed[host] += 1
+        if self.is_in_executor:
+            self._disk_wait_s += seconds
+        elif not self.is_stopped(process):
+            self.trace.note(process, f"the event loop waits for a {operation}")
+            self.stop_process(process)
+            disk.wait(seconds, partial(self.continue_process, process))
+
+    def heal_hardware(self, host: str) -> None:
+        """End the lasting faults of a host's disk and CPU."""
+        if host in self.disks:
+            self.disks[host].heal()
+        self.set_processor(host, None)
+
+    def set_processor(self, host: str, processor: Processor | None) -> None:
+        if (old := self.processors.pop(host, None)) is not None:
+            self._ready.extendleft(reversed(old.waiting))
+            old.waiting.clear()
+        if processor is not None:
+            self.processors[host] = processor
+
     def every(self, seconds: float, check: Callable[[], None]) -> None:
         """Call ``check`` between callbacks, about each ``seconds``. An error in it ends the run."""
         self._check, self._check_every_s, self._next_check = check, seconds, self.now + seconds
@@ -132,7 +165,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         for _ in range(len(ready)):
             self._dispatch(ready.popleft())
 
-    def _dispatch(self, handle: asyncio.Handle) -> None:
+    def _dispatch(self, handle: asyncio.Handle, *, has_cpu: bool = False) -> None:
         if handle._cancelled:
             return
         process = handle._context.get(PROCESS, "")
@@ -140,6 +173,8 @@ class SimulatedLoop(asyncio.BaseEventLoop):
             self._graveyard.append(handle)
         elif process in self._stopped:
             self._stopped[process].append(handle)
+        elif self.processors and not has_cpu and host_of(process) in self.processors:
+            self.processors[host_of(process)].run(handle)
         else:
             self.steps += 1
             handle._run()
@@ -194,7 +229,8 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         key = (PROCESS.get(), number)
         begins_at = max(self.now, self._executor_free_at[key]) + begin_s
         self._executor_free_at[key] = begins_at + end_s
-        self.call_at(begins_at, self._run_blocking, future, end_s, call, arguments)
+        threads = getattr(executor, "_max_workers", DEFAULT_EXECUTOR_THREADS)
+        self.call_at(begins_at, self._run_blocking, future, end_s, partial(call, *arguments), key, threads)
         return future
 
     def backlog_s(self) -> float:
@@ -202,11 +238,14 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         return max(self.now, self.network.last_arrival_s(), *self._executor_free_at.values()) - self.now
 
     def _run_blocking(
-        self, future: "asyncio.Future[T]", end_s: float, call: Callable[..., T], arguments: tuple[Any, ...]
+        self, future: "asyncio.Future[T]", end_s: float, call: Callable[[], T], pool: Pool, threads: int
     ) -> None:
-        self.is_in_executor = True
+        disk = self.disks.get(host_of(pool[0]))
+        if disk and disk.queues(pool, threads, self._later(self._run_blocking, future, end_s, call, pool, threads)):
+            return
+        self.is_in_executor, self._disk_wait_s = True, 0.0
         try:
-            result, error = call(*arguments), None
+            result, error = call(), None
         except BaseException as raised:
             if self.is_dead(PROCESS.get()):
                 return  # the power failed within the call
@@ -215,7 +254,14 @@ class SimulatedLoop(asyncio.BaseEventLoop):
             result, error = None, raised
         finally:
             self.is_in_executor = False
-        self.call_later(end_s, _resolve, future, result, error)
+        if disk and self._disk_wait_s:
+            disk.keep_thread(pool, self._disk_wait_s, self._later(_resolve, future, result, error))
+        else:
+            self.call_later(end_s, _resolve, future, result, error)
+
+    def _later(self, call: Callable[..., None], *arguments: Any) -> Callable[[], Any]:
+        """Return a function that schedules ``call`` in the process that is running now."""
+        return partial(self.call_soon, call, *arguments, context=contextvars.copy_context())
 
     async def shutdown_default_executor(self, timeout: float | None = None) -> None:
         """Do nothing, because there is no such executor."""
@@ -252,6 +298,8 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         self._timers.clear()
         self._graveyard.clear()
         self._stopped.clear()
+        self.disks.clear()
+        self.processors.clear()
         self.network.dispose()
         self.close()
 

@@ -3,7 +3,7 @@
 A process lives on a host (``b2#3`` on ``b2``) and listens at the host's address. Bytes of one connection keep their
 order. Those of two do not, so data of an old connection may come after that of a new one. A cut direction keeps the
 sent data until it is healed, as a retransmitting sender would. The kernel of a killed process resets its connections. A
-host without power answers nothing, and after its return it resets unknown connections.
+host without power answers nothing, and after its return it resets unknown connections. links.py adds lasting faults.
 """
 
 import asyncio
@@ -18,6 +18,8 @@ from typing import TYPE_CHECKING, Any
 
 from ottla.wire.frames import KEY_BYTES, apply_mask
 
+from .links import RETRANSMISSION_S, Links
+
 if TYPE_CHECKING:
     from .loop import SimulatedLoop
 
@@ -26,7 +28,6 @@ Pair = tuple[str, str]  # hosts: from, to
 
 DELAY_S = (0.000_2, 0.002)
 LOSS = 0.002
-RETRANSMISSION_S = 0.2
 SYN_RETRY_S = 0.5
 CONNECT_TIMEOUT_S = 60.0
 SEND_BUFFER_BYTES = 256 << 10
@@ -121,6 +122,7 @@ class SimulatedTransport(asyncio.Transport):
         super().__init__()
         self.process, self.host = process, host_of(process)
         self.peer: SimulatedTransport | None = None
+        self.pair: Pair = (self.host, "")  # the direction of its data
         self.dead = False
         self.last_arrival_s = 0.0  # of this end's data: later bytes arrive later
         self.held: list[bytes | _Ended] = []  # sent into a cut
@@ -132,6 +134,7 @@ class SimulatedTransport(asyncio.Transport):
         self._closing = False
         self._sent_eof = False
         self._unacknowledged = 0
+        self._kernel_bytes = 0  # so many of them do not count for flow control, on a limited or long link
         self._high = SEND_BUFFER_BYTES
         self._low = SEND_BUFFER_BYTES // 4
         self._writing_paused = False
@@ -168,7 +171,10 @@ class SimulatedTransport(asyncio.Transport):
         self._low = self._high // 4 if low is None else low
 
     def get_write_buffer_size(self) -> int:
-        return max(0, self._unacknowledged - self._low)
+        return max(0, self._unacknowledged - (self._kernel_bytes or self._low))
+
+    def get_write_buffer_limits(self) -> tuple[int, int]:
+        return self._low, self._high
 
     def can_write_eof(self) -> bool:
         return True
@@ -179,7 +185,9 @@ class SimulatedTransport(asyncio.Transport):
         content = bytes(data)
         self._unacknowledged += len(content)
         self._network.send(self, content)
-        if self._unacknowledged > self._high and not self._writing_paused:
+        links = self._network.links
+        self._kernel_bytes = links.kernel_buffer_bytes(self.pair) if links.are_faulty else 0
+        if self._unacknowledged - self._kernel_bytes > self._high and not self._writing_paused:
             self._writing_paused = True
             assert self._protocol is not None
             self._protocol.pause_writing()
@@ -220,7 +228,7 @@ class SimulatedTransport(asyncio.Transport):
 
     def acknowledged(self, size: int) -> None:
         self._unacknowledged -= size
-        if self._writing_paused and self._unacknowledged <= self._low and not self.dead:
+        if self._writing_paused and self._unacknowledged - self._kernel_bytes <= self._low and not self.dead:
             self._writing_paused = False
             self._network.soon(self.process, self._resume_writing)
 
@@ -282,6 +290,8 @@ class Network:
         ] = {}  # probability that a WebSocket's binary frame comes twice, per direction
         self.stuck: tuple[bytes, float] | None = None  # the next message with these bytes is delayed by so many seconds
         self.effects: Counter[str] = Counter()  # the effects of faults on segments: stopped, slowed, resent, ...
+        self.carried: Counter[Pair] = Counter()  # bytes, per direction
+        self.links = Links(self, rng)
         self._rng = rng
         self._transports: dict[SimulatedTransport, None] = {}
         self._holding: dict[SimulatedTransport, None] = {}
@@ -302,13 +312,15 @@ class Network:
         """Connect like create_connection. Without a way to the host, it tries again until the time is up."""
         source, target = host_of(process), self.hosts[address[0]]
         deadline = self.loop.now + CONNECT_TIMEOUT_S
-        while self._blocked(source, target) or self._blocked(target, source):
+        while (
+            self.is_blocked(source, target) or self.is_blocked(target, source) or self.links.drops_syn((source, target))
+        ):
             await asyncio.sleep(SYN_RETRY_S)
             if self.loop.now >= deadline:
                 raise OSError(errno.ETIMEDOUT, "connect timed out")
         await asyncio.sleep(self._delay(source, target) + self._delay(target, source))
         listener = self.listeners.get(address)
-        if listener is None:
+        if listener is None or self.links.closed.get((source, target)):
             self.loop.trace.record("refused", process, address)
             raise ConnectionRefusedError(errno.ECONNREFUSED, f"connect to {address} refused")
         self.loop.trace.record("connected", process, listener.process)
@@ -316,6 +328,7 @@ class Network:
         near = SimulatedTransport(self, process, local, address)
         far = SimulatedTransport(self, listener.process, address, local)
         near.peer, far.peer = far, near
+        near.pair, far.pair = (near.host, far.host), (far.host, near.host)
         near.number = far.number = next(self._numbers)
         near.dialed = True
         self._transports[near] = self._transports[far] = None
@@ -325,19 +338,23 @@ class Network:
         return near, protocol
 
     def send(self, sender: SimulatedTransport, data: bytes | _Ended) -> None:
+        if not self.links.take(sender, data):
+            self._send_whole(sender, data)
+
+    def _send_whole(self, sender: SimulatedTransport, data: bytes | _Ended) -> None:
         assert sender.peer is not None
-        if sender.held or self._blocked(sender.host, sender.peer.host):
+        if sender.held or self.is_blocked(sender.host, sender.peer.host):
             sender.held.append(data)
             self._holding[sender] = None
             self.effects["stopped"] += 1
             return
         if self.stuck is not None and isinstance(data, bytes) and self._is_wanted(data, sender, self.stuck[0]):
             self._get_stuck(sender, self.stuck[1])
-        self._fly(sender, data)
+        self.fly(sender, data)
         again = self.duplicated.get((sender.host, sender.peer.host)) if self.duplicated else None
         if again and isinstance(data, bytes) and data[0] == BINARY_FRAME and self._rng.random() < again:
             self.effects["duplicated"] += 1
-            self._fly(sender, data)
+            self.fly(sender, data)
 
     @staticmethod
     def _is_wanted(data: bytes, sender: SimulatedTransport, content: bytes) -> bool:
@@ -355,9 +372,12 @@ class Network:
         sender.last_arrival_s = max(sender.last_arrival_s, self.loop.now + seconds)
         sender.arrived(_Ended(_reset()))
 
-    def _fly(self, sender: SimulatedTransport, data: bytes | _Ended) -> None:
+    def fly(self, sender: SimulatedTransport, data: bytes | _Ended, queue_s: float = 0.0) -> None:
+        """Put data on the wire."""
         assert sender.peer is not None
-        delay = self._delay(sender.host, sender.peer.host)
+        delay = self._delay(sender.host, sender.peer.host) + queue_s
+        if isinstance(data, bytes):
+            self.carried[sender.pair] += len(data)
         arrives_at = sender.last_arrival_s = max(sender.last_arrival_s + 1e-9, self.loop.now + delay)
         content = (len(data), zlib.crc32(data)) if isinstance(data, bytes) else repr(data.error)
         self.loop.trace.record("sent", sender.process, sender.peer.process, content)
@@ -366,7 +386,7 @@ class Network:
     def _arrive(self, sender: SimulatedTransport, data: bytes | _Ended) -> None:
         receiver = sender.peer
         assert receiver is not None
-        if self._blocked(sender.host, receiver.host):
+        if self.is_blocked(sender.host, receiver.host):
             sender.held.append(data)
             self._holding[sender] = None
             self.effects["stopped"] += 1
@@ -374,7 +394,7 @@ class Network:
             if isinstance(data, bytes) and data[0] == BINARY_FRAME:
                 self._note_order(sender.number, (sender.host, receiver.host))
             receiver.arrived(data)
-        elif isinstance(data, bytes) and not sender.dead and not self._blocked(receiver.host, sender.host):
+        elif isinstance(data, bytes) and not sender.dead and not self.is_blocked(receiver.host, sender.host):
             self.send(receiver, _Ended(_reset()))  # the host does not know this connection any more
 
     def _note_order(self, number: int, pair: Pair) -> None:
@@ -397,7 +417,7 @@ class Network:
         return max((transport.last_arrival_s for transport in self._transports), default=0.0)
 
     def _delay(self, source: str, target: str) -> float:
-        delay = self._rng.uniform(*DELAY_S)
+        delay = self._rng.uniform(*DELAY_S) + self.links.delays_s.get((source, target), 0.0)
         while self._rng.random() < self.loss:
             delay += RETRANSMISSION_S
             self.effects["resent"] += 1
@@ -407,7 +427,7 @@ class Network:
         self.effects["slowed"] += 1
         return delay + self._rng.uniform(0, slow)
 
-    def _blocked(self, source: str, target: str) -> bool:
+    def is_blocked(self, source: str, target: str) -> bool:
         return (source, target) in self.cuts or source in self.dark or target in self.dark
 
     # --- faults -------------------------------------------------------------------------------------------------------
@@ -422,6 +442,7 @@ class Network:
         self.slow.clear()
         self.duplicated.clear()
         self.loss = LOSS
+        self.links.heal()
         self._send_held()
 
     def _send_held(self) -> None:
@@ -429,7 +450,8 @@ class Network:
         for sender in holding:
             waiting, sender.held = sender.held, []
             for data in waiting:
-                self.send(sender, data)
+                self._send_whole(sender, data)
+        self.links.changed()
 
     def reset(self, first: str, second: str) -> int:
         """Break every connection between two hosts, and return their number."""
@@ -465,6 +487,7 @@ class Network:
                 self.send(transport, _Ended(_reset()))
             else:
                 transport.held.clear()
+                self.links.discard(transport)
             transport.vanish()
 
     def dispose(self) -> None:
@@ -472,6 +495,7 @@ class Network:
         self.listeners.clear()
         self._transports.clear()
         self._holding.clear()
+        self.links.dispose()
 
     def power_off(self, host: str) -> None:
         self.dark.add(host)

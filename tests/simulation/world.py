@@ -8,18 +8,18 @@
     outcome = simulate(seed, story)
 
 Known limits: a blocking call takes no virtual time but what the executor's delay gives it, and work on the event loop
-takes none at all, so a node that is slow because its processor is busy is not simulated; there is no TLS and no IPv6;
-a host is one process, and clients never die.
+takes none, except under ``limit_cpu``; there is no TLS and no IPv6; a host is one process, and clients never die.
 """
 
 import asyncio
 import contextlib
 import gc
 import logging
+import math
 import sys
 import traceback
 import warnings
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -34,6 +34,8 @@ from ottla.client.errors import OttlaError
 from ottla.client.testing import _forget_handlers
 
 from .crashing_storage import CrashingStorage, SeededRandomSource
+from .hardware import Disk, Processor
+from .links import Link
 from .loop import SimulatedLoop
 from .network import Pair, host_of
 from .patches import EPOCH_S, simulated_world
@@ -314,10 +316,12 @@ class SimulatedCluster:
         self.partition({(host, other) for other in others} | {(other, host) for other in others})
 
     def heal(self) -> None:
-        """Mend the network, the disks and the remote store."""
+        """Mend the network, the disks, the CPUs and the remote store."""
         self.loop.trace.record("heal", shown=True)
         self.loop.network.heal()
         self.loop.slow_disks.clear()
+        for host in [*self.loop.disks, *self.loop.processors]:
+            self.loop.heal_hardware(host)
         if self.store is not None:
             self.store.heal()
         for member in self.members.values():
@@ -384,6 +388,92 @@ class SimulatedCluster:
         for host in self.hosts:
             self.resume(host)
         self.start_all()
+
+    # --- lasting faults ----------------------------------------------------------------------------------------------
+    # They last until ``heal``, also through restarts. A host may be a client's: CLIENT for the tasks of
+    # ``loop.spawn(CLIENT, ...)``, and "" for the story itself. ``peers`` defaults to these two and all other nodes.
+
+    def limit_bandwidth(
+        self, host: str, bits_per_s: float, *, incoming: bool = True, outgoing: bool = True, queue_s: float = 0.02
+    ) -> None:
+        """Limit each direction of a host's link. While one is saturated, its queue adds ``queue_s`` to the delay."""
+        links = self.loop.network.links
+        if incoming:
+            links.incoming[host] = Link(bits_per_s / 8, queue_s)
+        if outgoing:
+            links.outgoing[host] = Link(bits_per_s / 8, queue_s)
+        self._lasting("bandwidth", host, bits_per_s)
+
+    def delay(self, host: str, round_trip_s: float, peers: Iterable[str] | None = None) -> None:
+        """Lengthen the round trips between a host and its peers."""
+        self.loop.network.links.delays_s.update(dict.fromkeys(self._directions(host, peers), round_trip_s / 2))
+        self._lasting("delay", host, round_trip_s)
+
+    def lose_packets(self, host: str, probability: float, peers: Iterable[str] | None = None) -> None:
+        """Lose packets from and to a host. Each loss stalls its connection for a retransmission timeout."""
+        self.loop.network.links.losses.update(dict.fromkeys(self._directions(host, peers), probability))
+        self._lasting("loss", host, probability)
+
+    def cut_link(self, first: str, second: str) -> None:
+        """Drop all packets between two hosts, without a reset."""
+        self.loop.network.links.cuts.update(self._directions(first, [second]))
+        self._lasting("cut link", first, second)
+
+    def close_port(self, host: str, peers: Iterable[str] | None = None, *, rejects: bool = False) -> None:
+        """Let a firewall drop or reject old and new connections to a host. Those that the host dials still work."""
+        for peer in self._peers(host, peers):
+            self.loop.network.links.closed[peer, host] = rejects
+            if rejects:
+                self.loop.network.strand(peer, host)
+        self._lasting("closed port", host, rejects)
+
+    def drop_large_packets(
+        self, host: str, peers: Iterable[str] | None = None, *, mtu: int = 1400, incoming: bool = False
+    ) -> None:
+        """Make an MTU black hole: a connection stalls at the host's first larger write, or also at its peer's."""
+        pairs = [pair for pair in self._directions(host, peers) if incoming or pair[0] == host]
+        self.loop.network.links.mtus.update(dict.fromkeys(pairs, mtu))
+        self._lasting("mtu", host, mtu)
+
+    def slow_syncs(self, host: str, seconds: float) -> None:
+        """Let each sync of a file or directory take so long."""
+        self._delay_disk(host, "sync", seconds)
+
+    def hang_syncs(self, host: str) -> None:
+        self._delay_disk(host, "sync", math.inf)
+
+    def hang_reads(self, host: str) -> None:
+        """Let reads of the disk hang. The page cache keeps only what is not synced."""
+        self.members[host].storage.evict()
+        self.members[host].storage.is_short_of_memory = True
+        self._delay_disk(host, "read", math.inf)
+
+    def limit_cpu(self, host: str, share: float, *, period_s: float = 0.25, step_s: float = 0.000_1) -> None:
+        """Let a host run only for ``share`` of each period, and each of its callbacks take ``step_s`` of that."""
+        self.loop.set_processor(host, Processor(self.loop, share, period_s, step_s))
+        self._lasting("cpu", host, share)
+
+    def bytes_carried(self, source: str | None = None, target: str | None = None) -> int:
+        """Return the bytes that the network has carried from one host to another. None stands for all hosts."""
+        carried = self.loop.network.carried
+        return sum(size for pair, size in carried.items() if source in (None, pair[0]) and target in (None, pair[1]))
+
+    def _delay_disk(self, host: str, operation: str, seconds: float) -> None:
+        loop = self.loop
+        loop.disks.setdefault(host, Disk(loop)).delays_s[operation] = seconds
+        self.members[host].storage.on_wait = lambda operation, path: loop.wait_for_disk(host, operation)
+        self._lasting(f"slow {operation}", host, seconds)
+
+    def _peers(self, host: str, peers: Iterable[str] | None) -> list[str]:
+        return [peer for peer in ([*self.hosts, CLIENT, ""] if peers is None else peers) if peer != host]
+
+    def _directions(self, host: str, peers: Iterable[str] | None) -> list[Pair]:
+        return [pair for peer in self._peers(host, peers) for pair in ((host, peer), (peer, host))]
+
+    def _lasting(self, *fault: Any) -> None:
+        self.loop.trace.record(*fault, shown=True)
+        self.loop.network.links.changed()
+        self.faults += 1
 
     # --- waiting -----------------------------------------------------------------------------------------------------
 
