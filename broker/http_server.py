@@ -25,7 +25,7 @@ from ottla.raft.membership.unsafe_recovery import RECOVERY_PATH, RecoveryHandler
 from .http.authentication import AuthMiddleware, current_caller, show_session
 from .http.console_pages import ConsolePages
 from .http.event_format import retry_reconnects
-from .http.external import external_response, is_external, mark_external
+from .http.external import external_response, is_external, live_addresses, mark_external
 from .http.memory import within_budget
 from .http.middleware import measuring, refuse_conditions, within_quota
 from .http.permissions import (
@@ -126,7 +126,9 @@ class HttpServer:
         self._worker_certificates = WorkerCertificates()
         self._quiet_until_s = 0.0
         self._logins = logins
-        self._auth_middleware = AuthMiddleware(logins, settings.handshake_timeout_ms / 1000, settings.http_hosts)
+        self._auth_middleware = AuthMiddleware(
+            logins, settings.handshake_timeout_ms / 1000, settings.http_hosts, self._live_addresses
+        )
         self._streams = SdkAcceptor(settings, metrics, budgets.memory, logins)
         self._app = self._make_app(handler, joining, recovery)
 
@@ -305,6 +307,9 @@ class HttpServer:
         return handle
 
     # --- Requests of clients ------------------------------------------------------------------------------------------
+
+    def _live_addresses(self) -> list[tuple[str, int]]:
+        return [] if self._node.components is None else live_addresses(self._node.components.manager.image)
 
     def _ready_components(self) -> Components | None:
         return self._node.components if self._node.ready else None

@@ -1,5 +1,6 @@
 """Command-line options that several commands share, their parsers, and the confirmation prompt."""
 
+import os
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -66,6 +67,9 @@ node_number.__name__ = size_in_bytes.__name__ = "integer"  # the types that type
 seconds.__name__ = interval.__name__ = "float"
 node_or_machine.__name__ = "text"
 
+Rack = Annotated[
+    str, typer.Option("--rack", envvar="OTTLA_CLIENT_RACK", help="Your rack. Records are read from a replica there.")
+]
 Servers = Annotated[
     str,
     typer.Option(
@@ -110,6 +114,14 @@ DevDirectory = Annotated[
     typer.Option("--data", metavar="DIR", help="Directory of the cluster. Default: ./ottla-dev", show_default=False),
 ]
 NodeNumber = Annotated[int, typer.Argument(metavar="NODE", parser=node_number, help="Number of the node: 2 or n2.")]
+
+
+def export_rack(rack: str) -> None:
+    """Make all clients of this process and of its child processes read from replicas in ``rack``."""
+    if rack:
+        os.environ["OTTLA_CLIENT_RACK"] = rack
+    else:
+        os.environ.pop("OTTLA_CLIENT_RACK", None)
 
 
 def examples(*commands: str) -> str:

@@ -1,6 +1,7 @@
 """The client: connects to a cluster, and creates producers and consumers that share its connections."""
 
 import asyncio
+import os
 import weakref
 from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache, partial
@@ -26,7 +27,7 @@ with without_collector():
     from .cluster.tasks import CLEANUP_S, awaited, despite_cancellation, name_of, named
     from .cluster.tls import scheme_of
     from .consume.arguments import chosen_functions, chosen_topics
-    from .consume.options import ConsumerOptions, check_name
+    from .consume.options import ConsumerOptions, check_name, check_rack
     from .consume.reader import Decoding, OnConsume, OnError
     from .consume.starts import Start
     from .consume.subscribed import Subscribed
@@ -106,6 +107,7 @@ def connect(
         raise ConfigError("chance is the former name of random_source.", hint="Give only random_source.")
     addresses = parse_servers(default_servers() if servers is DEFAULT_SERVERS else servers)
     credentials, tls = reach(addresses, user=user, password=password, token=token, ca=ca, cert=cert, key=key)
+    rack = check_rack(os.environ.get("OTTLA_CLIENT_RACK", ""))
 
     def cluster(clock: Clock | None = None, rng: RandomSource | None = None) -> Cluster:
         login = None if credentials is None else Login(credentials, scheme_of(tls))
@@ -113,6 +115,7 @@ def connect(
 
     def create() -> Client:
         client = Client(cluster(clock, chance if random_source is None else random_source))
+        client.cluster.rack = rack
         client._another_cluster = cluster
         client._another = create
         return client

@@ -78,6 +78,7 @@ class Consumer(BaseConsumer[K, V]):
         self._cluster.check_loop()
         if self._topic_id is not None:
             return self._topic_id
+        self._cluster.open_ahead("fetch")
         with advising_grants(to_consume([self.topic])):
             topic = await self._cluster.current_topic(self.topic, timeout_s=self._options.request_timeout_s)
         topic_id, count = topic.topic_id, len(topic.partitions)
@@ -180,10 +181,7 @@ class Consumer(BaseConsumer[K, V]):
                 if len(held) == len(self._fetcher.partitions):
                     return
                 self._reader.free_batch()
-                fetched = await self._fetcher.next(self._options.request_timeout_s)
-                if fetched is None:
-                    raise self._fetcher.stalled()
-                self._reader.open(fetched)
+                self._reader.open(await self._fetcher.next_expected())
                 self._end_handout(ends)
         finally:
             self._fetcher.fetch_until({})

@@ -104,6 +104,9 @@ class GroupConsumer(BaseConsumer[K, V]):
             raise consumer_closed()
         if self._started:
             return
+        if self._cluster.is_distant:
+            self._cluster.open_ahead("fetch")
+            self._assigned.find_coordinator_ahead()
         if self._subscribed.pattern is not None:
             await self._subscribed.refresh_matches()
         else:
@@ -119,6 +122,8 @@ class GroupConsumer(BaseConsumer[K, V]):
         if not self._started:
             self._started = True
             self._membership.start()
+            if self._cluster.is_distant:
+                self._tasks.begin(self._start.look_up_earliest(self._subscribed.topics))
             self._tasks.begin(self._assigned.commit_forever())
 
     def _continues_without(self, topic: str) -> bool:

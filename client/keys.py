@@ -19,7 +19,7 @@ from ottla.common.durations import Duration, seconds_from_zero, seconds_of
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.batch_format import SEQUENCE_COUNT
 from ottla.log.batch.compression import Compression
-from ottla.log.model import BrokerId, ProducerEpoch, ProducerId, TopicId
+from ottla.log.model import BrokerId, ProducerEpoch, ProducerId, TopicId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import MAX_FRAME_BYTES
 from ottla.protocol.key_hash import key_partition
@@ -39,6 +39,7 @@ from ottla.protocol.requests import ErrorResponse
 
 from .cluster.backoff import backoff_s
 from .cluster.connection import ConnectionLost
+from .cluster.leader_requests import ask_leader
 from .cluster.metadata import Cluster, Leader, is_unknown_request
 from .cluster.tasks import TaskSupervisor
 from .consume.arguments import check_limit
@@ -386,8 +387,17 @@ class KeyCalls:
         items = tuple(request.items)
         message = AppendIfRequest(topic_id, items) if wait_ms is None else ReadKeysRequest(topic_id, items, wait_ms)
         connection = await self._cluster.connection(broker, "fetch" if wait_ms else "main")
-        timeout_s = RESPONSE_TIMEOUT_S + (wait_ms or 0) / 1000
-        response = (await connection.request(message, request.batches, timeout_s=timeout_s)).message
+        targets = (TopicIdPartition(topic_id, item.partition) for item in items)
+        response, _ = await ask_leader(
+            self._cluster,
+            broker,
+            connection,
+            message,
+            targets,
+            request.batches,
+            wait_s=(wait_ms or 0) / 1000,
+            timeout_s=RESPONSE_TIMEOUT_S,
+        )
         if isinstance(response, ErrorResponse):
             if is_unknown_request(response):
                 raise error_for(ErrorCode.UNSUPPORTED_VERSION, "key indexes need nodes of release 0.4.0 or later")

@@ -152,10 +152,10 @@ class RecordMetadata(NamedTuple):
 
 
 class Backlog(NamedTuple):
-    """For the blocking SDK: whether a producer's buffer is full, and how many records were acknowledged so far."""
+    """For the blocking SDK: whether a producer's buffer is full, and a value that changes when delivery advances."""
 
     is_full: bool
-    acknowledged: int
+    progress: object
 
 
 RecordFuture = asyncio.Future[RecordMetadata]
@@ -521,6 +521,8 @@ class Producer(SendsColumns[K, V]):
     def _begin_topic(self, name: str) -> ProducerTopic:
         if not isinstance(name, str):
             raise TypeError(f"topic is {type(name).__name__}, not str.")
+        if self._cluster.is_distant:  # together with the topic's metadata
+            self._started().request_identity()
         begun = self._topics[name] = ProducerTopic(name, StickyChoice(self._cluster.rng.randbelow))
         return begun
 
@@ -625,7 +627,7 @@ class Producer(SendsColumns[K, V]):
 
     def _backlog(self) -> Backlog:
         """Return the state of the buffer. Any thread may call this."""
-        return Backlog(bool(self._held), self._tally.acknowledged)
+        return Backlog(bool(self._held), (self._tally.acknowledged, self._cluster.uploaded_at_s()))
 
     def _note_cancelled(self) -> None:
         """Called when a blocking send is cancelled. Only ``Transaction`` reacts to that, by becoming abort-only."""

@@ -152,7 +152,7 @@ class Transaction(SendsColumns[K, V]):
         consumed = self._consumed
         try:
             if opened.has_writes:
-                await self._id.commit(timeout_s=self._options.delivery_timeout_s)
+                await self._id.commit(opened.ends.keys(), timeout_s=self._options.delivery_timeout_s)
             else:  # also after a send of no records, for which the coordinator has begun no transaction
                 self._id.leave_empty()
         except (TransactionAborted, Fenced):
@@ -385,7 +385,7 @@ class Transaction(SendsColumns[K, V]):
 
     def _backlog(self) -> Backlog:
         producer = self._producer
-        return Backlog(is_full=False, acknowledged=0) if producer is None else producer._backlog()
+        return Backlog(is_full=False, progress=None) if producer is None else producer._backlog()
 
     def _note_cancelled(self) -> None:
         """Make the transaction abort-only after a blocking send was cancelled, since its record may still be sent."""

@@ -197,6 +197,7 @@ _LAST_SENT_AT, _LAST_SENT_MS = 44, struct.Struct("=I")
 _ACKED_AND_RECEIVED = struct.Struct("=QQ")
 _ACKED_AT = 120
 """The offset of ``tcpi_bytes_acked`` and ``tcpi_bytes_received`` in Linux's ``struct tcp_info``."""
+_MIN_RTT_AT, _MIN_RTT_US = 148, struct.Struct("=I")
 _ACTIVITY = struct.Struct("=I4xII60xQ16xI")
 """``tcpi_last_data_sent``, ``last_data_recv``, ``last_ack_recv``, ``bytes_acked`` and ``notsent_bytes``."""
 
@@ -235,6 +236,20 @@ def tcp_activity(connection: socket.socket) -> TcpActivity | None:
         return None
     sent_ms, received_ms, acknowledged_ms, acknowledged_bytes, unsent_bytes = found
     return TcpActivity(acknowledged_bytes, unsent_bytes, max(sent_ms, acknowledged_ms) / 1000, received_ms / 1000)
+
+
+def tcp_round_trip_s(connection: socket.socket) -> float | None:
+    """Return a TCP connection's shortest round-trip time, which busy processes do not affect, or None if unknown."""
+    found = _tcp_info(connection, _MIN_RTT_US, _MIN_RTT_AT)
+    return None if found is None or found[0] == 0xFFFFFFFF else found[0] / 1e6
+
+
+def probe_when_idle(connection: socket.socket) -> None:
+    """Make the kernel end an idle connection whose peer has been gone for a minute. Raises OSError."""
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in (("TCP_KEEPIDLE", 30), ("TCP_KEEPALIVE", 30), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 6)):
+        if (option := getattr(socket, name, None)) is not None:
+            connection.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
 def backlog_wait_s(accepted: socket.socket) -> float:

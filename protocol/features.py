@@ -110,5 +110,7 @@ PATTERN_IDENTITIES_LEVEL = 5
 
 # --- level 6 ---------------------------------------------------------------------------------------------------------
 
+KEPT_PARTITIONS_LEVEL = 6
+"""A transaction coordinator may keep the partitions of a committed transaction for the producer's next one."""
 LAST_TIME_LEVEL = 6
 """A node without another machine to compare its clock with stores its time for its next start."""

@@ -38,13 +38,17 @@ class AddToTransactionRequest(Message, tag="add_to_transaction"):
 
 
 class EndTransactionRequest(Message, tag="end_transaction"):
-    """Commit or abort the producer's transaction. ``version`` is as in AddToTransactionRequest."""
+    """Commit or abort the producer's transaction. ``version`` is as in AddToTransactionRequest.
+
+    With ``keeps_partitions``, a commit of version 2 may leave its partitions added for the next transaction.
+    """
 
     transactional_id: Name
     producer_id: ProducerId
     producer_epoch: int
     commits: bool
     version: int = 0
+    keeps_partitions: bool = False
 
 
 class TransactionResponse(Message, tag="transaction"):

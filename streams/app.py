@@ -244,10 +244,10 @@ class App(Queries):
 
         return add
 
-    def run(self, servers: str = "127.0.0.1:7080") -> None:
+    def run(self, servers: str = "127.0.0.1:7080", *, rack: str = "") -> None:
         """Run one worker in this process until Ctrl-C. `ottla streams run` starts several."""
         with contextlib.suppress(KeyboardInterrupt):
-            asyncio.run(self.serve(servers))
+            asyncio.run(self.serve(servers, rack=rack))
 
     async def serve(
         self,
@@ -258,6 +258,7 @@ class App(Queries):
         tls_cert: str | None = None,
         tls_key: str | None = None,
         tls_names: str | None = None,
+        rack: str = "",
     ) -> None:
         """Run one worker in a program's own event loop, until it is cancelled.
 
@@ -272,7 +273,9 @@ class App(Queries):
             raise ConfigError(
                 "the file runs its application while it is loaded.", hint='Put this behind: if __name__ == "__main__":'
             )
-        await ApplicationWorker(self, servers, http, data, tls=tls_options(tls_cert, tls_key, tls_names)).run()
+        await ApplicationWorker(
+            self, servers, http, data, tls=tls_options(tls_cert, tls_key, tls_names), rack=rack
+        ).run()
 
     def test(
         self,

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 
-from ottla.common.system import backlog_wait_s
+from ottla.common.system import backlog_wait_s, probe_when_idle
 
 from .tls import TlsTransport, handshake, linger
 from .traffic import traffic_of
@@ -362,6 +362,7 @@ class Port:
         loop = asyncio.get_running_loop()
         try:
             host = str(sock.getpeername()[0])
+            probe_when_idle(sock)
         except OSError:  # the client has left
             sock.close()
             return

@@ -36,6 +36,7 @@ class TransferProgress:
         self._kernel_received_at_s = -math.inf
         self._acknowledged_bytes = 0
         self._had_unsent = False
+        self.was_slow = False  # whether any of these times is set; reading it needs no system call
 
     def note_read(self, continues_message: bool) -> bool:
         """Note that bytes have arrived. Returns whether the peer is due a PROGRESS_PONG."""
@@ -48,11 +49,16 @@ class TransferProgress:
         if self._waited_s < WINDOW_S / 2:
             return False
         self._received_at_s = self._window_at_s = self._read_at_s
-        self._waited_s = 0.0
+        self._waited_s, self.was_slow = 0.0, True
         return True
 
     def note_progress_pong(self) -> None:
-        self._sent_at_s = self._time()
+        self._sent_at_s, self.was_slow = self._time(), True
+
+    @property
+    def known_sent_at_s(self) -> float:
+        """What ``sent_at_s`` returns, without asking the kernel again. Any thread may read it."""
+        return self._sent_at_s
 
     def sent_at_s(self) -> float:
         """Return when a slow transfer to the peer last moved. This costs a system call."""
@@ -61,6 +67,7 @@ class TransferProgress:
             now_s = self._time()
             if (tcp.unsent_bytes or self._had_unsent) and tcp.acknowledged_bytes > self._acknowledged_bytes:
                 self._sent_at_s = max(self._sent_at_s, now_s - tcp.sent_ago_s)
+                self.was_slow = True
             self._acknowledged_bytes, self._had_unsent = tcp.acknowledged_bytes, tcp.unsent_bytes > 0
             self._kernel_received_at_s = now_s - tcp.received_ago_s
         return self._sent_at_s

@@ -30,7 +30,7 @@ from .frames import (
     small_frame,
     small_masked_frame,
 )
-from .progress import PROGRESS_PONG, TransferProgress
+from .progress import PROGRESS_PONG, TransferProgress, stall_timeout
 from .tls import server_certificate
 from .zero_copy import MessagePart, PartWriter
 
@@ -421,10 +421,11 @@ class WebSocketStream(ExtensionBase, asyncio.BufferedProtocol):
             self._close_sent = True
             self._write(Opcode.CLOSE, (code.to_bytes(2, "big") + reason[:REASON_BYTES_MAX],))
 
-    async def close(self, code: int = CloseCode.OK, message: bytes = b"") -> None:
+    async def close(self, code: int = CloseCode.OK, message: bytes = b"", *, flush_s: float = 0.0) -> None:
         """Close the stream: send a close frame, wait up to CLOSE_WAIT_S for the peer's, then close the connection.
 
-        Waiting messages are dropped.
+        Waiting messages are dropped. With ``flush_s``, it waits for as long as the data that was sent keeps moving
+        within that many seconds.
         """
         if not self.closed:
             self.reason = "this side closed the stream"
@@ -433,7 +434,7 @@ class WebSocketStream(ExtensionBase, asyncio.BufferedProtocol):
         self._queue.clear()
         self._read_on()
         try:
-            async with asyncio.timeout(CLOSE_WAIT_S):
+            async with stall_timeout(flush_s, self.progress.sent_at_s) if flush_s else asyncio.timeout(CLOSE_WAIT_S):
                 await self._ended.wait()
         except TimeoutError:
             self.abort()

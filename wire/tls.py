@@ -99,7 +99,7 @@ HIGH_WATERMARK_BYTES = 64 << 10
 KERNEL_UNSENT_BYTES = 256 << 10
 """The limit of a socket's unsent bytes. Without it, each slow reader would cost megabytes of kernel memory."""
 FLUSH_S = 60.0
-"""How long a connection that this side closes may take to send its remaining data."""
+"""How long a connection that this side closes may go without sending any of its remaining data."""
 SHUTDOWN_TIMEOUT_S = 10.0
 """How long a connection that this side closes waits for the client to close too."""
 
@@ -374,9 +374,15 @@ class TlsTransport(asyncio.Transport):
         self._is_closing = True
         self.pause_reading()
         if self._unsent:
-            self._timer = self._loop.call_later(FLUSH_S, self.abort)
+            self._timer = self._loop.call_later(FLUSH_S, self._check_flush, self._unsent_bytes)
         else:
             self._shut_down()
+
+    def _check_flush(self, unsent_before: int) -> None:
+        if self._unsent_bytes < unsent_before:
+            self._timer = self._loop.call_later(FLUSH_S, self._check_flush, self._unsent_bytes)
+        else:
+            self.abort()
 
     def _shut_down(self) -> None:
         self._shutdown_task = self._loop.create_task(self._exchange_alerts())

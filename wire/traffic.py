@@ -3,7 +3,10 @@
 import asyncio
 from typing import NamedTuple
 
-from ottla.common.system import tcp_bytes
+from ottla.common.system import tcp_bytes, tcp_round_trip_s
+
+DISTANT_S = 0.005
+"""A peer with this round-trip time or more is distant: round trips to it cost more than the work of a request."""
 
 
 class SocketTraffic(NamedTuple):
@@ -20,6 +23,12 @@ def traffic_of(transport: asyncio.BaseTransport) -> SocketTraffic | None:
         return None
     counted = tcp_bytes(connection)
     return None if counted is None else SocketTraffic(received=counted[1], sent=counted[0])
+
+
+def round_trip_s(transport: asyncio.BaseTransport | None) -> float | None:
+    """Return the shortest round-trip time that the kernel has seen, or None if this is not known."""
+    connection = None if transport is None or transport.is_closing() else transport.get_extra_info("socket")
+    return None if connection is None else tcp_round_trip_s(connection)
 
 
 def sent_bytes(transport: asyncio.BaseTransport | None) -> int:

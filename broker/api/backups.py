@@ -247,12 +247,15 @@ class BackupApi:
     def _ending(self) -> tuple[ProducerId, ...] | None:
         """Return the producers of committed transactions whose markers have not reached all partitions.
 
-        Returns None if that is not known yet: a shard is still loading, or has decisions that are not replicated.
+        Returns None if that is not known yet: a shard is still loading, or has decisions that are not replicated. Also if
+        such a transaction has kept its partitions, since an open transaction there may already be the next one.
         """
         found: list[ProducerId] = []
         for shard in self._transactions.shards():
             if not shard.loaded or shard.replica.high_watermark < shard.end:
                 return None
             decided = shard.state.decided.values()
+            if any(each.kept for each in decided):
+                return None
             found += [each.producer_id for each in decided if each.state is TransactionState.PREPARE_COMMIT]
         return tuple(found)

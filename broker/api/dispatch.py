@@ -141,7 +141,7 @@ class Api:
         self._partitions = partitions
         self._directories = directories
         self._levels = levels
-        self._producer_ids = producer_ids
+        self.producer_ids = producer_ids
         self._groups = groups
         self.transactions = transactions
         self.kafka_metrics: Callable[[bool], Awaitable[KafkaMetricsResponse]]  # set once all components exist
@@ -269,7 +269,7 @@ class Api:
                 await self.new_partitions.wait_for_logs(request.partitions)
                 return await delete_records(self._manager, request)
             case InitProducerIdRequest():
-                return await self._producer_ids.init_producer_id(request)
+                return await self.producer_ids.init_producer_id(request)
             case CreateTopicRequest():
                 return await self.topics.create(request)
             case DeleteTopicRequest():

@@ -2,17 +2,21 @@
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
+
+from msgspec.structs import replace
 
 from ottla.common.cluster_clock import expiry_ms
 from ottla.common.scheduling import in_turns, map_in_turns
 from ottla.log.model import BrokerId, Offset, ProducerEpoch, ProducerId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import TRANSACTIONS_LEVEL
+from ottla.protocol.features import KEPT_PARTITIONS_LEVEL, TRANSACTIONS_LEVEL
 from ottla.protocol.group_admin import Coordinator
 from ottla.protocol.produce import InitProducerIdRequest, InitProducerIdResponse
 from ottla.protocol.transactions import (
     AbortHangingResponse,
     AddToTransactionRequest,
+    EndTransactionRequest,
     HangingRequest,
     HangingResponse,
     ListedTransaction,
@@ -30,8 +34,9 @@ from ..coordinator.group.coordinator import GroupCoordinator
 from ..coordinator.group.decision import INTERNAL_TOPIC, leaderless
 from ..coordinator.transaction.coordinator import TransactionCoordinator, find_transactions
 from ..coordinator.transaction.hanging import HangingTransactions
+from ..coordinator.transaction.kept_partitions import KeptPartitions
 from ..coordinator.transaction.markers import write_markers
-from ..coordinator.transaction.records import STATE_NAMES, TransactionMetadata
+from ..coordinator.transaction.records import STATE_NAMES, TransactionMetadata, TransactionState
 from ..errors import ApiError
 from ..peers.controller_channel import ControllerChannel, ControllerUnavailable
 from ..peers.coordinator_messages import (
@@ -66,6 +71,7 @@ class TransactionsApi:
         self._groups = groups
         self._send = send
         self._commit_timeout_s = commit_timeout_s
+        self.kept = KeptPartitions(manager, self._add)
         self.hanging = HangingTransactions(manager, coordinator, send, self._append, commit_timeout_s)
 
     async def handle(self, request: TransactionRequest) -> TransactionResponse:
@@ -74,6 +80,9 @@ class TransactionsApi:
             self._check_level()
         except ApiError as refused:
             return TransactionResponse(refused.error, message=str(refused))
+        is_keeping = isinstance(request, EndTransactionRequest) and request.keeps_partitions
+        if is_keeping and level_to_use(self._manager.image) < KEPT_PARTITIONS_LEVEL:
+            request = replace(request, keeps_partitions=False)
         return await self._coordinator.handle(request)
 
     async def list(self) -> ListTransactionsResponse:
@@ -110,7 +119,17 @@ class TransactionsApi:
     def _append(self, replica: Replica, requested: PartitionMarker) -> Offset:
         """Append a marker, and return the log end offset. For `__consumer_offsets` the group coordinator does it."""
         log = self._groups.context_at(requested.partition) if requested.topic == INTERNAL_TOPIC else replica
-        return log.append_marker(requested.marker, raises_epoch=requested.raises_epoch)
+        marker = requested.marker
+        if not requested.kept_for:
+            return log.append_marker(marker, raises_epoch=requested.raises_epoch)
+        replica.require_leader()
+        if replica.log.is_in_transaction(marker.producer_id, marker.producer_epoch):
+            return replica.log.log_end_offset  # a retry: the next transaction has begun behind this marker
+        markers = replica.log.markers_of(marker.producer_id)
+        end = log.append_marker(marker, raises_epoch=requested.raises_epoch)
+        if replica.log.markers_of(marker.producer_id) > markers:
+            self.kept.note_marker(replica, requested)
+        return end
 
     async def find(self, transactional_id: str) -> Coordinator:
         if not transactional_id:
@@ -125,6 +144,11 @@ class TransactionsApi:
 
     async def join(self, request: AddToTransactionRequest) -> TransactionResponse:
         """Ask the coordinator to add a partition that this broker leads to a transaction. Raises ApiError."""
+        if self.kept.use(request):
+            return TransactionResponse(ErrorCode.NONE, request.producer_id, request.producer_epoch)
+        return await self._add(request)
+
+    async def _add(self, request: AddToTransactionRequest) -> TransactionResponse:
         leader = await self._leader(request.transactional_id)
         response = await send_or_refuse(
             self._send, leader, AddPartitionsRequest(request), ErrorCode.COORDINATOR_NOT_AVAILABLE
@@ -156,6 +180,7 @@ class TransactionsApi:
 
 
 def _listed(name: str, transaction: TransactionMetadata) -> ListedTransaction:
+    partitions = () if transaction.state is TransactionState.COMPLETE_COMMIT else sorted(transaction.partitions)
     return ListedTransaction(
         transactional_id=name,
         state=STATE_NAMES[transaction.state],
@@ -164,7 +189,7 @@ def _listed(name: str, transaction: TransactionMetadata) -> ListedTransaction:
         timeout_ms=transaction.timeout_ms,
         started_ms=transaction.started_ms if transaction.started_ms >= 0 else None,
         updated_ms=transaction.updated_ms,
-        partitions=tuple((each.topic, each.partition) for each in sorted(transaction.partitions)),
+        partitions=tuple((each.topic, each.partition) for each in partitions),
     )
 
 
@@ -196,6 +221,13 @@ class ProducerIdManager:
             raise ApiError(
                 ErrorCode.REQUEST_TIMED_OUT, "the metadata quorum allocated no producer ids in time; try again"
             ) from None
+
+    async def allocate_ahead(self) -> None:
+        """Get a block of ids if none is left, so that the next request does not wait for the quorum."""
+        if self._next == self._end and not self._refill.locked():
+            with suppress(ApiError):  # that request tries again
+                async with self._refill:
+                    await self._allocate()
 
     async def _allocate(self) -> None:
         try:

@@ -160,11 +160,19 @@ class _Open(NamedTuple):
 class AuthMiddleware:
     """Middleware that authenticates and authorizes HTTP requests.
 
-    The body of a login must arrive within ``login_s``. ``hosts`` are the node's advertised names.
+    The body of a login must arrive within ``login_s``. ``hosts`` are the node's advertised names. ``nodes`` returns
+    the addresses of the live nodes, to which a distant client connects as soon as it has logged in.
     """
 
-    def __init__(self, logins: HttpLogins, login_s: float, hosts: Sequence[str]) -> None:
+    def __init__(
+        self,
+        logins: HttpLogins,
+        login_s: float,
+        hosts: Sequence[str],
+        nodes: Callable[[], Sequence[tuple[str, int]]] = tuple,
+    ) -> None:
         self._logins = logins
+        self._nodes = nodes
         self._hosts = hosts
         self._login_s = login_s
         self._open: dict[int, _Open] = {}  # by the request's id
@@ -300,7 +308,7 @@ class AuthMiddleware:
         try:
             if sent.last:
                 proved = await self._logins.prove(sent.first, sent.made_ms, sent.last, request.remote or "")
-                reply: dict[str, str | int] = {"last": proved.text, "token": proved.token}
+                reply: dict[str, object] = {"last": proved.text, "token": proved.token, "nodes": self._nodes()}
             else:
                 challenge = self._logins.challenge(sent.first)
                 reply = {"first": challenge.text, "made_ms": challenge.made_ms}

@@ -35,7 +35,7 @@ cdef class KafkaConnection(ExtensionBase):
     cdef public MemoryBudget _memory
     cdef public ArrivingMessage _arriving
     cdef public list _queue
-    cdef public i64 requests, _begun, _queued_bytes, _held, _requests_max, _bytes_max
+    cdef public i64 requests, _begun, _queued_bytes, _held, _arrived_bytes, _requests_max, _bytes_max
     cdef public double opened_s, deadline_s, log_in_by_s, _idle_s
     cdef public bint _is_beginning, _paused, _finishing, _is_output_closed, _closing, _is_orphaned, _has_dropped
     cdef public object caller, _server, _limits, _loop, _metrics, _now_s, _unsent, _transport

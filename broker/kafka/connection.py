@@ -50,7 +50,7 @@ from ottla.wire.zero_copy import PartWriter, copied_bytes
 
 from ..metrics.request_metrics import RequestMetrics
 from ..metrics.request_timing import RequestTiming
-from ..resources.idle_timer import LazyTimeout
+from ..resources.idle_timer import PROGRESS_MIN, LazyTimeout
 from ..resources.memory_budget import ArrivingMessage, MemoryBudget
 from ..security.accounts import certified_login
 from .apis.produce import KafkaProduce, acks_and_timeout, is_unacknowledged
@@ -232,6 +232,7 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
         self._metrics, self._now_s = server.request_metrics.kafka, server.request_metrics.now_s
         self._unsent: RequestTiming | None = None  # of the response that the client has not read yet
         self._held = 0
+        self._arrived_bytes = 0  # of an incomplete request, since ``deadline_s`` was set
         self._queue: list[_Request] = []
         self._begun = 0  # the number of requests in the queue that are begun or done
         self._queued_bytes = 0
@@ -303,12 +304,16 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
             self._advance()  # the requests before it are valid, and those with acks=0 are never sent again
             self._close_for(error)
             return
-        # A request that has begun to arrive must be complete in time, even if bytes of it keep arriving.
+        # A request that has begun to arrive gets more time for each PROGRESS_MIN bytes, but not for a trickle.
         if frames:
             limit_s = self._idle_s if reader.between_requests else self._limits.frame_timeout_s
-            self.deadline_s = self._loop.time() + limit_s
-        elif was_between and not reader.between_requests:
-            self.deadline_s = min(self.deadline_s, self._loop.time() + self._limits.frame_timeout_s)
+            self.deadline_s, self._arrived_bytes = self._loop.time() + limit_s, 0
+        else:
+            self._arrived_bytes += nbytes
+            if self._arrived_bytes >= PROGRESS_MIN:
+                self.deadline_s, self._arrived_bytes = self._loop.time() + self._limits.frame_timeout_s, 0
+            elif was_between and not reader.between_requests:
+                self.deadline_s = min(self.deadline_s, self._loop.time() + self._limits.frame_timeout_s)
         self._advance()
 
     def _memory_granted(self) -> None:

@@ -53,7 +53,7 @@ from ottla.protocol.requests import ErrorResponse, Response
 from ottla.raft.metadata.image import REQUESTS
 from ottla.wire.frames import CloseCode, Payload
 from ottla.wire.stream import StreamEnded, WebSocketStream
-from ottla.wire.traffic import sent_bytes
+from ottla.wire.traffic import sent_bytes, traffic_of
 from ottla.wire.zero_copy import MessagePart, copied_bytes
 
 from ..api.batch_validator import BatchSource
@@ -573,6 +573,10 @@ class SdkConnection:
         return True
 
     def _stuck(self) -> None:
+        idle_s = asyncio.get_running_loop().time() - self._stream.progress.sent_at_s()
+        if idle_s < self._send_s and traffic_of(self._transport) is None:  # only the client's reports show progress
+            self._watchdog.guard()
+            return
         log.warning("stream.stuck", seconds=self._send_s)
         self._stream.abort()
 

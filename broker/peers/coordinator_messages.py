@@ -221,12 +221,16 @@ FIND_MAX = 10_000
 
 
 class PartitionMarker(msgspec.Struct, frozen=True, array_like=True):
-    """A commit or abort marker for one partition. For ``raises_epoch``, see ``ProducerStateManager.check_marker``."""
+    """A commit or abort marker for one partition. For ``raises_epoch``, see ``ProducerStateManager.check_marker``.
+
+    ``kept_for`` is the transactional id, if the partition stays added for its next transaction.
+    """
 
     topic: str
     partition: int
     marker: Marker
     raises_epoch: bool
+    kept_for: str = ""
 
 
 class WriteMarkersRequest(msgspec.Struct, frozen=True, tag="markers"):
@@ -281,6 +285,7 @@ class KnownTransaction(msgspec.Struct, frozen=True, array_like=True):
     transactional_id: str
     is_committed: bool
     is_decided: bool = False
+    awaits_timeout: bool = False  # the coordinator has no timer for it yet, so the leader must ask again
 
 
 class FindTransactionsResponse(msgspec.Struct, frozen=True, tag="found"):

@@ -171,7 +171,9 @@ class TransactionComponents:
             send=peers.send,
             commit_timeout_s=timeout_s,
         )
-        self.watch = HangingTransactionMonitor(manager, self.api.hanging, settings.transaction_max_timeout_ms / 1000)
+        self.watch = HangingTransactionMonitor(
+            manager, self.api.hanging, settings.transaction_max_timeout_ms / 1000, self.api.kept.is_unreported
+        )
 
     async def _create_topic(self) -> None:
         factor = self._settings.transaction_state_log_replication_factor or _default_factor(self._manager, self._voters)
@@ -200,6 +202,7 @@ class TransactionComponents:
     async def stop(self) -> None:
         await self.coordinator.stop()
         await self._sender.stop()
+        await self.api.kept.stop()
 
 
 # --- share partitions -------------------------------------------------------------------------------------------------

@@ -364,7 +364,7 @@ async def _documents(client: "Client", interval_s: float, *, at_once: bool) -> A
     """Yield an update for `ottla top` every ``interval_s``. With ``at_once``, first yield one without rates."""
     import aiohttp
 
-    timeout = aiohttp.ClientTimeout(total=SCRAPE_TIMEOUT_S)
+    timeout = aiohttp.ClientTimeout(connect=SCRAPE_TIMEOUT_S, sock_read=SCRAPE_TIMEOUT_S)
     connector = aiohttp.TCPConnector(ssl=client.cluster.tls or True)
     async with aiohttp.ClientSession(timeout=timeout, connector=connector) as session:
         before = await _take_sample(client, session)

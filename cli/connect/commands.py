@@ -6,7 +6,20 @@ from typing import Annotated
 import typer
 
 from ..help import command_group
-from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, TlsCert, TlsKey, TlsNames, Watch, Yes, examples
+from ..options import (
+    DEFAULT_SERVERS,
+    DryRun,
+    OutputOption,
+    Rack,
+    Servers,
+    TlsCert,
+    TlsKey,
+    TlsNames,
+    Watch,
+    Yes,
+    examples,
+    export_rack,
+)
 from ..output import Output
 
 # --- commands for workers and their connectors ------------------------------------------------------------------------
@@ -69,12 +82,14 @@ def _start(
     tls_cert: TlsCert = None,
     tls_key: TlsKey = None,
     tls_names: TlsNames = None,
+    rack: Rack = "",
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from ottla.client.cluster.worker_port import tls_options
 
     from .start import start
 
+    export_rack(rack)
     start(servers, group, http, secret_file, allow or [], tls_options(tls_cert, tls_key, tls_names))
 
 
@@ -214,9 +229,11 @@ def _run(
     group: Annotated[  # without the variable of the other commands, which would change where positions are looked for
         str, typer.Option("--group", metavar="GROUP", help="The group of workers with which positions are shared.")
     ] = DEFAULT_GROUP,
+    rack: Rack = "",
 ) -> None:
     from .run import run
 
+    export_rack(rack)
     run(file, servers, metrics, group)
 
 

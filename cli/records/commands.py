@@ -8,7 +8,7 @@ import typer
 from ottla.common.command_errors import UsageProblem
 
 from ..help import command_group
-from ..options import DEFAULT_SERVERS, OutputOption, Servers, Topic, examples, size_in_bytes
+from ..options import DEFAULT_SERVERS, OutputOption, Rack, Servers, Topic, examples, size_in_bytes
 from ..output import Output
 
 SENT_AT_BYTES = 8
@@ -136,10 +136,7 @@ def consume_command(
         typer.Option("--to", metavar="start|end|OFFSET|@TIME", help="Stop before this record. Default: end"),
     ] = None,
     shape: ShapeOption = "value",
-    rack: Annotated[
-        str,
-        typer.Option("--rack", envvar="OTTLA_CLIENT_RACK", help="Your rack. Records are read from a replica there."),
-    ] = "",
+    rack: Rack = "",
     group: Annotated[
         str | None,
         typer.Option(

@@ -5,7 +5,20 @@ from typing import Annotated
 import typer
 
 from ..help import command_group
-from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, TlsCert, TlsKey, TlsNames, Watch, Yes, examples
+from ..options import (
+    DEFAULT_SERVERS,
+    DryRun,
+    OutputOption,
+    Rack,
+    Servers,
+    TlsCert,
+    TlsKey,
+    TlsNames,
+    Watch,
+    Yes,
+    examples,
+    export_rack,
+)
 from ..output import Output
 
 WORKERS_MAX = 256
@@ -74,12 +87,14 @@ def _run(
     tls_cert: TlsCert = None,
     tls_key: TlsKey = None,
     tls_names: TlsNames = None,
+    rack: Rack = "",
     servers: Servers = DEFAULT_SERVERS,
 ) -> int:
     from ottla.client.cluster.worker_port import tls_options
 
     from .run import run
 
+    export_rack(rack)
     return run(program, workers, http, data, servers, tls_options(tls_cert, tls_key, tls_names))
 
 

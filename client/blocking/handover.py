@@ -55,7 +55,7 @@ class Handover:
         self._due = background.due
         self._take = self._take_all  # one object, since each access would create a new bound method
         self._is_awaited = False
-        self._progress = -1, 0.0  # the number of acknowledged records, and since when it is known
+        self._progress: tuple[object, float] = -1, 0.0  # ``Backlog.progress``, and since when it is known
         self._untaken_bytes = 0  # approximately, of the large values in ``_records``
         self._unchecked_bytes = 0
         self._excess_bytes = 0  # accepted since the buffer last had space
@@ -166,13 +166,14 @@ class Handover:
     def _wait_for_space(self) -> bool:
         """Block until the buffer has space, and return True.
 
-        Gives up and returns False after STALLED_S without an acknowledgement. In the event loop it never waits.
+        Gives up and returns False after STALLED_S without an acknowledgement or a moving upload.
+        In the event loop it never waits.
         """
         while True:
-            is_full, acknowledged = self._inner._backlog()
+            is_full, progress = self._inner._backlog()
             now_s, unresolved = _monotonic(), self.sent - self.resolved
-            if acknowledged != self._progress[0] or not unresolved:
-                self._progress = acknowledged, now_s
+            if progress != self._progress[0] or not unresolved:
+                self._progress = progress, now_s
             if not is_full and self._untaken_bytes < 2 * CHECK_INTERVAL_BYTES and unresolved < UNRESOLVED_MAX:
                 return True
             if now_s - self._progress[1] >= STALLED_S or self._background.is_caller():

@@ -3,11 +3,13 @@
 import asyncio
 import errno
 import logging
+import math
 import re
 import ssl
 import sys
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import PurePath
 from typing import Literal, NamedTuple
 
@@ -31,11 +33,13 @@ from ottla.protocol.frames import (
 from ottla.protocol.requests import ErrorResponse, Request, Response
 from ottla.wire.deadlines import Deadlines
 from ottla.wire.frames import CloseCode, Payload
+from ottla.wire.progress import stall_timeout
 from ottla.wire.stream import StreamEnded, WebSocketStream
 from ottla.wire.upgrade import UpgradeRefused, open_stream
 
 from ..errors import AuthenticationFailed, ConfigError, ConnectFailed, OttlaError
 from ..version import VERSION
+from .distance import MeasuringConnector
 from .login import Login, LoginTimeout, cause_of
 from .reachability import NO_SUCH_HOST
 from .tls import scheme_of, tls_problem
@@ -68,6 +72,10 @@ PROGRAM = program(sys.argv)
 
 
 CONNECT_TIMEOUT_S = 2.0
+CONGESTED_CONNECT_TIMEOUT_S = 10.0
+"""The timeout of a handshake that shares a slow link with this client's transfers."""
+TRANSFER_GAP_S = 5.0
+"""A slow transfer counts as moving for this long after its last progress, since retransmissions make it pause."""
 PING_INTERVAL_S = PONG_WAIT_S = 5.0
 """After 5 s of silence the SDK pings a node, and gives the connection up after another 5 s. A host that lost power
 resets no connection, and some requests may take a minute, so the request timeout alone would notice too late."""
@@ -109,6 +117,8 @@ class ReceivedResponse(NamedTuple):
 
 OnResponse = Callable[[Response | ConnectionLost], None]
 """The callback of a request. It must not raise."""
+Watch = tuple[float, Callable[[], Awaitable[None]]]
+"""Seconds, and a coroutine function that runs from then on until a request has its response."""
 
 
 class Connection:
@@ -125,6 +135,7 @@ class Connection:
         self._has_capacity = asyncio.Event()
         self._lost: ConnectionLost | None = None
         self._is_dropped = False
+        self._needs_flush = False  # requests without a response may be on their way
         self._deadlines = Deadlines()
         stream.deliver(self._take, self._ended)
 
@@ -138,6 +149,7 @@ class Connection:
         login: Login | None = None,
         dial: Dial | None = None,
         scheme: str = "http",
+        timeout_s: float | None = None,
     ) -> "Connection":
         """Connect to a node. Raises ConnectionLost, or its subclass LoginRefused if the login fails.
 
@@ -148,7 +160,8 @@ class Connection:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 stream = None if dial is None else await dial(address)
             if stream is None:
-                stream = await _open_stream(session, f"{scheme}://{address}{STREAM_PATH}", address, rng, login)
+                url = f"{scheme}://{address}{STREAM_PATH}"
+                stream = await _open_stream(session, url, address, rng, login, timeout_s or CONNECT_TIMEOUT_S)
         except AuthenticationFailed as failed:
             raise LoginRefused(str(failed.args[0]), hint=failed.hint) from failed
         except LoginTimeout as error:
@@ -171,12 +184,30 @@ class Connection:
 
     @property
     def idle(self) -> bool:
-        return not self._waiting
+        return not self._waiting and not self._needs_flush
 
     @property
     def can_send(self) -> bool:
         """Whether a request can be written without waiting."""
         return self._lost is None and self._stream.writable and len(self._waiting) < IN_FLIGHT_MAX
+
+    def moved_at_s(self) -> float:
+        """Return the event loop's time at which a slow transfer in either direction last moved."""
+        return self._stream.progress.moved_at_s()
+
+    @property
+    def uploaded_at_s(self) -> float:
+        """When a slow transfer to the node was last seen to move. Any thread may read this."""
+        return self._stream.progress.known_sent_at_s
+
+    @property
+    def is_transferring(self) -> bool:
+        return self._loop.time() - self.moved_at_s() < TRANSFER_GAP_S
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether a request would wait behind others."""
+        return not self._stream.writable or (self._stream.progress.was_slow and self.is_transferring)
 
     async def until_can_send(self) -> None:
         """Wait until the node has read earlier requests, and there is capacity for another. Raises ConnectionLost."""
@@ -199,21 +230,20 @@ class Connection:
             self._release_capacity(number)
             raise
 
-    async def request(self, message: Request, batches: Sequence[Buffer] = (), *, timeout_s: float) -> ReceivedResponse:
+    async def request(
+        self, message: Request, batches: Sequence[Buffer] = (), *, timeout_s: float, watch: Watch | None = None
+    ) -> ReceivedResponse:
         """Send a request and return its response, which may be an ErrorResponse.
 
-        Raises ConnectionLost, also if no response arrives within ``timeout_s``.
+        Raises ConnectionLost, also after ``timeout_s`` in which no response arrives and no slow transfer moves.
         """
         if self._blocked or len(self._waiting) >= IN_FLIGHT_MAX or not self._stream.writable:
-            try:
-                async with asyncio.timeout(timeout_s):  # sending blocks if the node does not read
-                    return await (await self.send(message, batches))
-            except TimeoutError:
-                raise self._timeout_error(timeout_s) from None
+            return await self._request_later(message, batches, timeout_s, watch)
         number, future = self._expect()
-        deadline = self._deadlines.add(
-            timeout_s, lambda: None if future.done() else future.set_exception(self._timeout_error(timeout_s))
-        )
+        if watch is None or watch[0] >= timeout_s:
+            deadline = self._deadlines.add(timeout_s, partial(self._expire, future, timeout_s))
+        else:
+            deadline = self._deadlines.add(watch[0], partial(self._begin_watch, future, timeout_s, watch))
         try:
             if self._lost is None:
                 self._put(number, message, batches)
@@ -221,6 +251,37 @@ class Connection:
         finally:
             self._deadlines.discard(deadline)
             self._release_capacity(number)
+
+    async def _request_later(
+        self, message: Request, batches: Sequence[Buffer], timeout_s: float, watch: Watch | None
+    ) -> ReceivedResponse:
+        watching = None if watch is None else asyncio.create_task(_delayed(*watch))
+        try:
+            async with stall_timeout(timeout_s, self.moved_at_s):  # sending blocks if the node does not read
+                return await (await self.send(message, batches))
+        except TimeoutError:
+            raise self._timeout_error(timeout_s) from None
+        finally:
+            if watching is not None:
+                watching.cancel()
+
+    def _begin_watch(self, future: "asyncio.Future[ReceivedResponse]", timeout_s: float, watch: Watch) -> None:
+        if not future.done():
+            watching = asyncio.ensure_future(watch[1]())
+            future.add_done_callback(lambda _: watching.cancel())
+            self._expire_after(timeout_s - watch[0], future, timeout_s)
+
+    def _expire_after(self, wait_s: float, future: "asyncio.Future[ReceivedResponse]", timeout_s: float) -> None:
+        deadline = self._deadlines.add(max(wait_s, 0.001), partial(self._expire, future, timeout_s))
+        future.add_done_callback(lambda _: self._deadlines.discard(deadline))
+
+    def _expire(self, future: "asyncio.Future[ReceivedResponse]", timeout_s: float) -> None:
+        if future.done():
+            return
+        if (left_s := self.moved_at_s() + max(timeout_s, TRANSFER_GAP_S) - self._loop.time()) > 0:
+            self._expire_after(left_s, future, timeout_s)
+        else:
+            future.set_exception(self._timeout_error(timeout_s))
 
     def _timeout_error(self, timeout_s: float) -> ConnectionLost:
         return ConnectionLost(f"{self.address} did not answer within {timeout_s:g} s.")
@@ -273,6 +334,7 @@ class Connection:
         if self._lost is not None:
             raise self._lost
         self._number += 1
+        self._needs_flush = True
         await self._write(self._number, message, batches)
         if self._lost is not None:
             raise self._lost
@@ -339,15 +401,15 @@ class Connection:
             elif not waiter.done():
                 waiter.set_exception(self._lost)
 
-    def close_soon(self) -> "asyncio.Task[None]":
+    def close_soon(self, reason: str = "closed") -> "asyncio.Task[None]":
         """Start ``close``. From now on the connection is not ``usable``."""
-        self._is_dropped = True
-        return asyncio.create_task(self.close())
+        self._is_dropped, self._needs_flush = True, False
+        return asyncio.create_task(self.close(reason))
 
-    async def close(self) -> None:
-        """Close the stream. Requests without a response fail with ConnectionLost."""
-        self._lose("closed")
-        await self._stream.close()
+    async def close(self, reason: str = "closed") -> None:
+        """Close the stream. Requests that await a response fail with ConnectionLost; those with acks=0 are flushed."""
+        self._lose(reason)
+        await self._stream.close(flush_s=TRANSFER_GAP_S if self._needs_flush else 0.0)
 
     def abort(self) -> None:
         """Close the connection without waiting for the node."""
@@ -355,15 +417,20 @@ class Connection:
         self._stream.abort()
 
 
+async def _delayed(wait_s: float, work: Callable[[], Awaitable[None]]) -> None:
+    await asyncio.sleep(wait_s)
+    await work()
+
+
 async def _open_stream(
-    session: aiohttp.ClientSession, url: str, address: Address, rng: RandomSource, login: Login | None
+    session: aiohttp.ClientSession, url: str, address: Address, rng: RandomSource, login: Login | None, timeout_s: float
 ) -> WebSocketStream:
     """Open a WebSocket stream, logging in first if there are credentials. An expired token is renewed once."""
     for is_last in (False, True):
         token = "" if login is None else await login.token(session, address, rng)
         headers = {SDK_HEADER: PROGRAM, **({"Authorization": f"Bearer {token}"} if token else {})}
         try:
-            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            async with asyncio.timeout(timeout_s):
                 return await open_stream(
                     session,
                     url,
@@ -405,7 +472,12 @@ def _short(error: BaseException) -> str:
 FAILURE_REMEMBERED_S = 10.0
 """For this long after a failure, a node is tried only after all others."""
 
-ConnectionPurpose = Literal["main", "fetch"]
+OPEN_AHEAD_MAX = 9
+"""A distant client connects to all nodes before it needs them, unless there are more than this."""
+
+ConnectionPurpose = Literal["main", "fetch", "control"]
+"""``main`` is for produce requests and lookups, ``fetch`` for long polls and bulk data. ``control`` is for heartbeats,
+commits and metadata, which must not wait behind records. They use ``main`` unless that is congested."""
 
 
 class ConnectionPool:
@@ -436,6 +508,29 @@ class ConnectionPool:
         self._closing: set[asyncio.Task[None]] = set()
         self._failed_s: dict[Address, float] = {}
         self._closed = False
+        self._connector: MeasuringConnector | None = None
+        if login is not None:
+            login.on_nodes = self.open_ahead
+
+    @property
+    def is_distant(self) -> bool:
+        return self._connector is not None and self._connector.is_distant
+
+    def moved_at_s(self, purpose: ConnectionPurpose) -> float:
+        """Return the event loop's time at which a slow transfer on any connection for this purpose last moved."""
+        times_s = (each.moved_at_s() for key, each in self._connections.items() if key[1] == purpose)
+        return max(times_s, default=-math.inf)
+
+    def uploaded_at_s(self) -> float:
+        """Return when a slow transfer to any node was last seen to move. Any thread may call this."""
+        return max((each.uploaded_at_s for each in self._connections.copy().values()), default=-math.inf)
+
+    def open_ahead(self, addresses: Collection[Address], purpose: ConnectionPurpose = "main") -> None:
+        """Begin to open these connections if the cluster is distant, so that their handshakes overlap other work."""
+        if self.is_distant and len(addresses) <= OPEN_AHEAD_MAX and not self._closed:
+            for address in addresses:
+                if self.find(address, purpose) is None:
+                    self._begin_open((address, purpose))
 
     def is_open(self, address: Address) -> bool:
         return self.find(address, "main") is not None
@@ -456,28 +551,37 @@ class ConnectionPool:
         """Return the connection, opened if necessary. Concurrent calls share one attempt. Raises ConnectionLost."""
         if (connection := self.find(address, purpose)) is not None:
             return connection
-        key = (address, purpose)
+        if purpose == "control":
+            if (main := self.find(address, "main")) is None:
+                purpose = "main"
+            elif not main.is_congested:
+                return main
         if self._closed:
             raise ConnectionLost("the client is closed.")
+        return await asyncio.shield(self._begin_open((address, purpose)))
+
+    def _begin_open(self, key: tuple[Address, ConnectionPurpose]) -> "asyncio.Task[Connection]":
         task = self._opening.get(key)
         if task is None:
-            task = asyncio.create_task(self._open(key), name=f"open-{address}")
+            task = asyncio.create_task(self._open(key), name=f"open-{key[0]}")
             self._opening[key] = task
             task.add_done_callback(retrieve_exception)
             task.add_done_callback(lambda _: self._opening.pop(key, None))
-        return await asyncio.shield(task)
+        return task
 
     async def _open(self, key: tuple[Address, ConnectionPurpose]) -> Connection:
         address, _ = key
         if self._session is None:
-            connector = aiohttp.TCPConnector(limit=0, ssl=True if self._tls is None else self._tls)
-            self._session = aiohttp.ClientSession(connector=connector, trust_env=False)
+            self._connector = MeasuringConnector(limit=0, ssl=True if self._tls is None else self._tls)
+            self._session = aiohttp.ClientSession(connector=self._connector, trust_env=False)
         old = self._connections.pop(key, None)
         if old is not None:
             await old.close()
+        is_congested = any(each.is_transferring for each in self._connections.values())
+        timeout_s = CONGESTED_CONNECT_TIMEOUT_S if is_congested else CONNECT_TIMEOUT_S
         try:
             connection = await Connection.open(
-                self._session, *address, self._rng, self._login, self._dial, scheme_of(self._tls)
+                self._session, *address, self._rng, self._login, self._dial, scheme_of(self._tls), timeout_s
             )
         except ConnectionLost:
             self.failed(address)
@@ -502,12 +606,12 @@ class ConnectionPool:
             if connection is not None and connection.idle:
                 self.drop(connection)
 
-    def drop(self, connection: Connection) -> None:
+    def drop(self, connection: Connection, reason: str = "closed") -> None:
         """Close a connection. Its open requests fail with ConnectionLost."""
         for key, held in list(self._connections.items()):
             if held is connection:
                 del self._connections[key]
-                task = connection.close_soon()
+                task = connection.close_soon(reason)
                 self._closing.add(task)
                 task.add_done_callback(self._closing.discard)
 

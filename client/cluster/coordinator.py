@@ -1,21 +1,26 @@
 """Requests to the coordinator of a group or transactional id, which is looked up and followed when it moves."""
 
 import asyncio
+from contextlib import suppress
+from functools import partial
 from typing import TypeVar
 
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorResponse
 from ottla.protocol.groups import GroupRequest
+from ottla.protocol.metadata import BrokerEndpoint
 from ottla.protocol.requests import ErrorResponse
 from ottla.protocol.transactions import TransactionRequest
 
 from ..errors import OttlaError, error_for
 from .backoff import backoff_s
-from .connection import ConnectionLost
+from .connection import Connection, ConnectionLost
 from .metadata import Cluster
 
 FIND_TIMEOUT_S = 5.0
+RECHECK_S = 5.0
+"""While a request waits, as a JoinGroup may for minutes, other nodes are asked so often who the coordinator is."""
 _MOVED = frozenset({ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE})
 _NOT_NOW = _MOVED | {ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}
 
@@ -29,6 +34,8 @@ class CoordinatorConnection:
         self.cluster = cluster
         self._find_request = find
         self._broker: BrokerId | None = None
+        self._endpoint: BrokerEndpoint | None = None  # the broker's state when it was found
+        self._found_ahead: asyncio.Event | None = None  # while ``find_ahead`` runs
         self.last_failure = ""  # why the latest call of ``retry_forever`` last had to try again
 
     async def ask(
@@ -39,10 +46,13 @@ class CoordinatorConnection:
         Raises ConnectionLost or another retriable OttlaError if the coordinator is unknown, has moved or is loading,
         and other OttlaErrors if a broker refuses the request as a whole.
         """
+        if self._found_ahead is not None:
+            await self._found_ahead.wait()
         broker = await self._find()
         try:
-            connection = await self.cluster.connection(broker, "main")
-            response = (await connection.request(request, timeout_s=timeout_s)).message
+            connection = await self.cluster.connection(broker, "control")
+            watch = (RECHECK_S, partial(self._watch, broker, connection)) if timeout_s > RECHECK_S else None
+            response = (await connection.request(request, timeout_s=timeout_s, watch=watch)).message
         except ConnectionLost:
             self.cluster.suspect(broker)
             self._broker = None
@@ -74,20 +84,45 @@ class CoordinatorConnection:
             await asyncio.sleep(backoff_s(attempt, self.cluster.rng))
             attempt += 1
 
+    async def find_ahead(self) -> None:
+        """Look up the coordinator before the first request, which waits for this lookup and repeats a failed one."""
+        self._found_ahead = found = asyncio.Event()
+        try:
+            with suppress(OttlaError):
+                await self._find()
+        finally:
+            self._found_ahead = None
+            found.set()
+
+    async def _watch(self, broker: BrokerId, connection: Connection) -> None:
+        while True:
+            self.cluster.suspect(broker)
+            with suppress(OttlaError):
+                if await self._look_up() != broker and not connection.is_transferring:
+                    self.cluster.drop(connection, "it does not answer, and another node is the coordinator now")
+                    return
+            await asyncio.sleep(RECHECK_S)
+
     def forget(self) -> None:
         """Look up the coordinator again before the next request."""
         self._broker = None
 
     def _refusal(self, error: ErrorCode, message: str) -> OttlaError:
-        if error in _MOVED:
+        if error in _MOVED and self._broker is not None:
+            self.cluster.suspect(self._broker)  # if it is cut off from the quorum, it would name itself again
             self._broker = None
         return error_for(error, message)
 
     async def _find(self) -> BrokerId:
         if self.cluster.is_replaced:  # as a member of its group, this client would own partitions that it cannot read
             await self.cluster.refresh()
-        if self._broker is not None and self._is_there(self._broker):
-            return self._broker
+        broker = self._broker
+        if broker is None or not self._is_there(broker) or self.cluster.brokers[broker] != self._endpoint:
+            broker = self._broker = await self._look_up()
+            self._endpoint = self.cluster.brokers.get(broker)
+        return broker
+
+    async def _look_up(self) -> BrokerId:
         pending = await self.cluster.ask_any(self._find_request, timeout_s=FIND_TIMEOUT_S)
         response = pending.response
         if isinstance(response, ErrorResponse):
@@ -99,7 +134,6 @@ class CoordinatorConnection:
             raise error_for(found.error or ErrorCode.COORDINATOR_NOT_AVAILABLE, found.message)
         if not self._is_there(found.node_id):
             await self.cluster.refresh()
-        self._broker = found.node_id
         return found.node_id
 
     def _is_there(self, broker: BrokerId) -> bool:

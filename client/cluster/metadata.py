@@ -4,9 +4,9 @@ import asyncio
 import itertools
 import ssl
 import weakref
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 import msgspec
 
@@ -194,6 +194,8 @@ REQUEST_TIMEOUT_S = 5.0
 
 It is longer than a controller failover, but short enough to give up a node that lost power.
 """
+CROSS_CHECK_S = 5.0
+"""How often a client that gets no records asks another node whether the metadata has changed."""
 CLOSING_S = 5.0
 """How long ``close`` waits for the consumers and queues that other tasks are closing."""
 NOT_FOUND_TIMEOUT_S = 1.0
@@ -251,6 +253,7 @@ class Cluster:
         tls: ssl.SSLContext | None = None,
     ) -> None:
         self.tls = tls
+        self.rack = ""  # of consumers that name none
         self.clock: Clock = clock or SystemClock()
         self.time = ClusterTime(self.clock, self.refresh_brokers)
         self.rng: RandomSource = rng or SystemRandomSource()
@@ -272,7 +275,10 @@ class Cluster:
         self._reachability = Reachability(self.clock)
         self._is_of_node = dial is not None
         self._streams = ConnectionPool(self.clock, self.rng, self._connected, login, dial, tls)
+        self.moved_at_s, self.uploaded_at_s = self._streams.moved_at_s, self._streams.uploaded_at_s
         self._refreshing: _Refresh | None = None
+        self._cross_checking: asyncio.Task[None] | None = None
+        self._last_source: Address | None = None  # of the last metadata response
         self._following_time: asyncio.Task[None] | None = None
         self._moving: asyncio.Task[None] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None  # the first to use the client; it owns all streams
@@ -349,6 +355,18 @@ class Cluster:
         """Note the metadata index of a change, so that all later requests reflect that change."""
         self.metadata_index = max(self.metadata_index, metadata_index)
 
+    def is_out_of_service(self, broker: BrokerId) -> bool:
+        """Return whether the cluster keeps leaderships away from this broker."""
+        known = self.brokers.get(broker)
+        return known is None or known.fenced or known.drained
+
+    def may_read_from(self, broker: BrokerId, target: TopicIdPartition) -> bool:
+        """Return whether a follower is in service and in the partition's ISR."""
+        known = self._topics.find(self.topic_name(target.topic_id))
+        if known is None or target.partition >= len(known.partitions) or self.is_out_of_service(broker):
+            return False
+        return broker in known.partitions[target.partition].isr
+
     # --- refreshing ---------------------------------------------------------------------------------------------------
 
     async def topic(self, name: str, *, auto_create: bool = False, timeout_s: float = 30.0) -> TopicMetadata:
@@ -418,6 +436,21 @@ class Cluster:
         self.check_loop()
         await self._refresh(frozenset(), auto_create=False)
 
+    def cross_check(self) -> None:
+        """Soon ask another node than the last one whether the metadata has changed. Repeated calls are cheap.
+
+        A node that cannot follow the quorum keeps naming itself as the leader, and its partitions merely seem idle.
+        """
+        if len(self.brokers) > 1 and (self._cross_checking is None or self._cross_checking.done()):
+            self._cross_checking = asyncio.create_task(self._cross_check(), name="cross-check-metadata")
+
+    async def _cross_check(self) -> None:
+        await asyncio.sleep(CROSS_CHECK_S)
+        with suppress(OttlaError):  # the next one tries again
+            await self._refresh_piece((), auto_create=False, avoided=self._last_source)
+            if names := self._topics.older_than(self.metadata_index):
+                await self._refresh(names, auto_create=False)
+
     async def matching(self, pattern: str) -> tuple[str, ...]:
         """Return the names of all topics that match a regular expression, and cache their metadata.
 
@@ -443,12 +476,12 @@ class Cluster:
         for some in list(pieces(sorted(names), PIECE)) or [()]:
             await self._refresh_piece(some, auto_create)
 
-    async def _refresh_piece(self, names: tuple[str, ...], auto_create: bool) -> None:
+    async def _refresh_piece(self, names: tuple[str, ...], auto_create: bool, avoided: Address | None = None) -> None:
         request = MetadataRequest(names, auto_create, self.metadata_index)
         timeout_s = CREATE_TIMEOUT_S if auto_create else METADATA_TIMEOUT_S
         attempts: list[tuple[str, str]] = []
         foreign: set[Address] = set()
-        for address in self._addresses():
+        for address in self._addresses(avoided):
             try:
                 if self._refresh_failed and request.min_metadata_index:
                     # A new cluster may never reach that index, and would then not respond with its id.
@@ -462,12 +495,15 @@ class Cluster:
                     foreign.add(address)
                 continue
             if isinstance(response, MetadataResponse):
-                first = self.latest is None
+                first, self._last_source = self.latest is None, address
                 self._apply(response)
-                if first:
+                if first and self.is_distant:
+                    self.open_ahead("main")
+                elif first:
                     self._leave_for_any(address)
                 return
             assert isinstance(response, ErrorResponse)
+            self._streams.failed(address)  # it is behind the other nodes
             attempts.append((str(address), response.message))
         self._refresh_failed = True
         if self.brokers and {Address(broker.host, broker.port) for broker in self.brokers.values()} <= foreign:
@@ -571,7 +607,7 @@ class Cluster:
 
     async def _send_to_address(self, address: Address, request: Request, timeout_s: float) -> Response:
         try:
-            connection = await self._streams.connect(address, "main")
+            connection = await self._streams.connect(address, "control")
         except LoginRefused:
             raise
         except ConnectionLost as lost:
@@ -607,8 +643,8 @@ class Cluster:
             log.warning("%s", problem)
         raise _OtherCluster(problem)
 
-    def _addresses(self) -> list[Address]:
-        """Return all addresses to try: nodes with an open connection first, nodes that failed recently last."""
+    def _addresses(self, avoided: Address | None = None) -> list[Address]:
+        """Return all addresses to try: open connections first, nodes that failed or are out of service last."""
         candidates = [Address(b.host, b.port) for b in self.brokers.values() if not b.fenced]
         candidates += [Address(b.host, b.port) for b in self.brokers.values() if b.fenced]
         candidates += self._servers
@@ -616,18 +652,23 @@ class Cluster:
         for index in range(len(unique) - 1, 0, -1):  # spread clients over nodes
             other = self.rng.randbelow(index + 1)
             unique[index], unique[other] = unique[other], unique[index]
-        return sorted(unique, key=self._reluctance)
-
-    def _reluctance(self, address: Address) -> tuple[bool, bool]:
-        return self._streams.failed_lately(address), not self._streams.is_open(address)
+        unfit = {Address(b.host, b.port) for b in self.brokers.values() if self.is_out_of_service(b.broker_id)}
+        pool = self._streams
+        return sorted(unique, key=lambda it: (pool.failed_lately(it), it in unfit, it == avoided, not pool.is_open(it)))
 
     # --- streams -----------------------------------------------------------------------------------------------------
 
-    async def connection(self, broker: BrokerId, purpose: ConnectionPurpose) -> Connection:
-        """Return the connection to a broker, opened if necessary.
+    @property
+    def is_distant(self) -> bool:
+        """Whether a node is so far away that saving round trips is worth connections and memory."""
+        return self._streams.is_distant
 
-        ``main`` is for produce and metadata requests, ``fetch`` for long polls and bulk data. Raises ConnectionLost.
-        """
+    def open_ahead(self, purpose: ConnectionPurpose) -> None:
+        """Begin to connect to all live brokers, if the cluster is distant."""
+        self._streams.open_ahead([Address(b.host, b.port) for b in self.brokers.values() if not b.fenced], purpose)
+
+    async def connection(self, broker: BrokerId, purpose: ConnectionPurpose) -> Connection:
+        """Return the connection to a broker, opened if necessary. Raises ConnectionLost."""
         self.check_loop()
         endpoint = self.brokers.get(broker)
         if endpoint is None:
@@ -657,9 +698,9 @@ class Cluster:
         if endpoint is not None:
             self._streams.failed(Address(endpoint.host, endpoint.port))
 
-    def drop(self, connection: Connection) -> None:
+    def drop(self, connection: Connection, reason: str = "closed") -> None:
         """Close a connection that does not respond. Its open requests fail with ConnectionLost at once."""
-        self._streams.drop(connection)
+        self._streams.drop(connection, reason)
 
     def note_commit(self, ends: dict[TopicIdPartition, int]) -> None:
         """Note a committed transaction's end offsets, so that ``read_committed`` offset lookups wait for them."""
@@ -689,7 +730,7 @@ class Cluster:
     async def _disconnect(self) -> None:
         try:
             refreshing = None if self._refreshing is None else self._refreshing.task
-            await cancel_and_wait(self._moving, self._following_time, self._checking, refreshing)
+            await cancel_and_wait(self._moving, self._following_time, self._checking, self._cross_checking, refreshing)
         finally:
             await self._streams.close()
 
@@ -726,56 +767,3 @@ def is_unknown_request(response: ErrorResponse) -> bool:
 
 def _is_worth_retrying(error: ErrorCode) -> bool:
     return error.retriable and error not in (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID)
-
-
-# --- leader timeout ---------------------------------------------------------------------------------------------------
-# Waits for a partition leader's response, but only while that broker still leads the partition.
-
-STALL_S = 1.5
-"""If a response is overdue by this long, the client refreshes its metadata to see whether the leader has changed."""
-RECHECK_S = 0.5
-"""The interval of further checks. It is short, since a failover is likely by then and no records are stored
-meanwhile."""
-
-T = TypeVar("T")
-
-
-async def response_from_leader(
-    cluster: Cluster,
-    broker: BrokerId,
-    connection: Connection,
-    response: "asyncio.Future[T]",
-    targets: Sequence[TopicIdPartition],
-    *,
-    overdue_s: float,
-    timeout_s: float,
-) -> T:
-    """Await ``response`` and return it. After ``overdue_s``, check whether the broker still leads ``targets``.
-
-    Raises ConnectionLost after ``timeout_s``, or as soon as the silent broker leads none of them any more. The
-    connection is then closed, so that all other requests on it fail at once, too.
-    """
-    clock = cluster.clock
-    deadline_s = clock.monotonic() + timeout_s
-    try:
-        while (left_s := deadline_s - clock.monotonic()) > 0:
-            await asyncio.wait([response], timeout=min(overdue_s, left_s))
-            if response.done() or await _has_moved(cluster, broker, targets):
-                break
-            overdue_s = RECHECK_S
-        if response.done():
-            return response.result()
-    finally:
-        response.cancel()
-    cluster.drop(connection)
-    raise ConnectionLost(f"{connection.address} does not answer.")
-
-
-async def _has_moved(cluster: Cluster, broker: BrokerId, targets: Sequence[TopicIdPartition]) -> bool:
-    cluster.suspect(broker)
-    try:
-        await cluster.refresh()
-    except OttlaError:
-        return False
-    leaders = [cluster.leader(*target) for target in targets]
-    return all(leader is not None and leader.broker != broker for leader in leaders)

@@ -22,9 +22,10 @@ from ottla.protocol.frames import split_batches
 from ottla.protocol.offsets import EARLIEST
 
 from ..cluster.connection import Connection, ConnectionLost, ReceivedResponse
-from ..cluster.metadata import STALL_S, Cluster, response_from_leader
+from ..cluster.leader_requests import ask_leader
+from ..cluster.metadata import Cluster
 from ..errors import CorruptBatchError, OttlaError, error_for
-from .options import ConsumerOptions, FetchedBatch, FetchFailure, LogTruncated, PartitionState
+from .options import PARTITION_BYTES, ConsumerOptions, FetchedBatch, FetchFailure, LogTruncated, PartitionState
 
 # --- fetch buffer -----------------------------------------------------------------------------------------------------
 # The fetched batches that a consumer has not read yet.
@@ -147,6 +148,7 @@ def _size(item: PrefetchItem) -> int:
 
 METADATA_AGE_S = 30.0
 BEYOND_END_PAUSE_S = 0.5
+DISTANT_PARTITION_BYTES = 4 << 20
 OUT_OF_RANGE_HINT = (
     "Seek to another offset, set auto_offset_reset, or move the group's offsets: ottla group seek. "
     "The start reads all records that are left, and the end skips all that are unread."
@@ -223,6 +225,12 @@ class FetchExchange:
         self._fetch_order = 0
         self.last_problem: OttlaError | None = None
 
+    @property
+    def partition_bytes(self) -> int:
+        """What a partition gets in one round trip at most. Its default grows if the cluster is distant."""
+        size = self._options.partition_bytes
+        return DISTANT_PARTITION_BYTES if size == PARTITION_BYTES and self._cluster.is_distant else size
+
     async def send(self, source: FetchTarget, requested: RequestedPartitions, max_bytes: int) -> FetchReply:
         """Send one Fetch request and return the response. Raises ConnectionLost.
 
@@ -259,9 +267,9 @@ class FetchExchange:
         return generation, partition.fetch_offset, None if leader is None else leader.epoch, partition.last_epoch
 
     def _request(self, source: FetchTarget, positions: dict[PartitionState, Position], max_bytes: int) -> FetchRequest:
-        options = self._options
+        options, partition_bytes = self._options, self.partition_bytes
         partitions = [
-            FetchPartition(*partition.target, offset or 0, leader_epoch, last_epoch, options.partition_bytes)
+            FetchPartition(*partition.target, offset or 0, leader_epoch, last_epoch, partition_bytes)
             for partition, (_, offset, leader_epoch, last_epoch) in positions.items()
         ]
         return FetchRequest(options.max_wait_ms, 1, max_bytes, tuple(partitions), source.rack, options.committed)
@@ -269,19 +277,25 @@ class FetchExchange:
     async def _exchange(
         self, source: FetchTarget, connection: Connection, request: FetchRequest, partitions: Iterable[PartitionState]
     ) -> ReceivedResponse:
-        async def exchange() -> ReceivedResponse:
-            return await (await connection.send(request))
-
-        wait_s = self._options.max_wait_ms / 1000
-        return await response_from_leader(
-            self._cluster,
-            source.broker,
-            connection,
-            asyncio.create_task(exchange()),
-            [partition.target for partition in partitions],
-            overdue_s=wait_s + STALL_S,
-            timeout_s=wait_s + self._options.request_timeout_s,
-        )
+        targets = (partition.target for partition in partitions)
+        wait_s, timeout_s = self._options.max_wait_ms / 1000, self._options.request_timeout_s
+        try:
+            received = await ask_leader(
+                self._cluster,
+                source.broker,
+                connection,
+                request,
+                targets,
+                wait_s=wait_s,
+                timeout_s=timeout_s,
+                accepts_follower=bool(source.rack),
+            )
+        except ConnectionLost:
+            self._cluster.drop(connection)
+            raise
+        if source.rack or not received.body:
+            self._cluster.cross_check()
+        return received
 
     def lost(self, source: FetchTarget, requested: RequestedPartitions) -> None:
         """Handle a request that got no response: fall back to the leader if it went to a follower, or else back off."""

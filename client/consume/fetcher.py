@@ -40,7 +40,7 @@ from ottla.protocol.offsets import EARLIEST, OffsetResult
 
 from ..cluster.backoff import LONGEST_S, backoff_s
 from ..cluster.connection import ConnectionLost
-from ..cluster.metadata import Cluster, ClusterReplaced
+from ..cluster.metadata import CROSS_CHECK_S, Cluster, ClusterReplaced
 from ..cluster.tasks import TaskSupervisor
 from ..errors import AuthenticationFailed, NotAuthorized, OttlaError, TopicNotFound
 from ..grants import Need, advise_grants, to_consume
@@ -78,6 +78,7 @@ class Fetcher:
     def __init__(self, cluster: Cluster, options: ConsumerOptions) -> None:
         self._cluster = cluster
         self._options = options
+        self._rack = options.rack or cluster.rack
         self.skips_unreadable = options.skip_unreadable
         self.partitions: dict[TopicPartition, PartitionState] = {}
         self.growing: dict[str, TopicId] = {}
@@ -156,6 +157,14 @@ class Fetcher:
                     await self.read_ahead.wait()
         except TimeoutError:
             return None
+
+    async def next_expected(self) -> FetchedBatch:
+        """Return a batch that is known to exist. Raises OttlaError if nothing arrives for ``request_timeout_s``."""
+        timeout_s = self._options.request_timeout_s
+        while (fetched := await self.next(timeout_s)) is None:
+            if asyncio.get_running_loop().time() - self._cluster.moved_at_s("fetch") >= timeout_s:
+                raise self.stalled()
+        return fetched
 
     def _continues_batch(self) -> bool:
         item = self.read_ahead.peek()
@@ -318,6 +327,7 @@ class Fetcher:
             now_s = self._cluster.clock.monotonic()
             by_source: dict[FetchTarget, list[PartitionState]] = {}
             wants_lookup = leaderless = False
+            partition_bytes = self._exchange.partition_bytes
             for index, partition in enumerate(self.partitions.values()):
                 if not self._is_fetchable(partition, now_s):
                     continue
@@ -327,7 +337,7 @@ class Fetcher:
                 leader = self._cluster.leader(*partition.target)
                 if leader is None or leader.broker not in self._cluster.brokers:
                     leaderless = True
-                elif partition.buffered_bytes < self._options.partition_bytes:
+                elif partition.buffered_bytes < partition_bytes:
                     source = self._source(partition, leader.broker, index // SHARD_PARTITIONS, now_s)
                     by_source.setdefault(source, []).append(partition)
             if wants_lookup:
@@ -349,9 +359,12 @@ class Fetcher:
         follower = partition.replica
         if follower is not None and (now_s >= partition.replica_until_s or follower == leader):
             partition.replica = follower = None
-        if follower is not None and follower in self._cluster.brokers:
-            return FetchTarget(follower, self._options.rack, shard)
-        return FetchTarget(leader, self._options.rack if now_s >= partition.replica_banned_until_s else "", shard)
+        if follower is not None:
+            if self._cluster.may_read_from(follower, partition.target):
+                return FetchTarget(follower, self._rack, shard)
+            partition.back_to_leader(now_s + CROSS_CHECK_S)
+            self._cluster.cross_check()  # the leader may know a newer ISR
+        return FetchTarget(leader, self._rack if now_s >= partition.replica_banned_until_s else "", shard)
 
     @staticmethod
     def _is_fetchable(partition: PartitionState, now_s: float) -> bool:
@@ -468,7 +481,7 @@ class Fetcher:
         # A long poll must leave buffer space for the other brokers and shards.
         shards = math.ceil(len(self.partitions) / SHARD_PARTITIONS)
         share = max(1, options.prefetch_bytes // max(1, shards * len(self._cluster.brokers)))
-        max_bytes = min(options.fetch_bytes, len(partitions) * options.partition_bytes, share, free_bytes)
+        max_bytes = min(options.fetch_bytes, len(partitions) * self._exchange.partition_bytes, share, free_bytes)
         if max_bytes <= 0:
             return
         self._requests = self._last_request[source] = self._requests + 1

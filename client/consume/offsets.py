@@ -265,10 +265,11 @@ async def _send(
 ) -> Results[OffsetResult]:
     targets = (TopicIdPartition(query.topic_id, query.partition) for query in queries)
     try:
-        connection = await cluster.connection(broker, "main")
+        connection = await cluster.connection(broker, "control")
         request = ListOffsetsRequest(tuple(queries), committed)
         response = (await connection.request(request, timeout_s=REQUEST_TIMEOUT_S)).message
     except ConnectionLost as lost:
+        cluster.suspect(broker)
         return dict.fromkeys(targets, lost)
     if isinstance(response, ListOffsetsResponse):
         return {TopicIdPartition(each.topic_id, each.partition): _checked(each) for each in response.partitions}

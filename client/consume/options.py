@@ -71,6 +71,8 @@ class ReadEpochs:
 
 # --- options ----------------------------------------------------------------------------------------------------------
 
+PARTITION_BYTES = 1 << 20
+
 
 class LogTruncated(OttlaError):
     """Records that the consumer has read are no longer in the log, after an unclean leader election (KIP-320).
@@ -102,11 +104,13 @@ class ConsumerOptions:
     * ``auto_offset_reset``: "error", "earliest" or "latest", for an offset that is not in the log. With the latter two
       the consumer also continues after a truncation, from the offset where the log diverges.
     * ``max_wait_ms``: the duration of a long poll.
-    * ``fetch_bytes``, ``partition_bytes``: soft limits of one response, in total and for each partition.
+    * ``fetch_bytes``, ``partition_bytes``: soft limits of one response, in total and for each partition. With the
+      default ``partition_bytes``, a partition of a distant cluster gets 4 MiB.
     * ``prefetch_bytes``: the limit of all buffered records.
     * ``request_timeout_s``: how long to retry a lookup, or to wait for a fetch. Fetches are retried without a limit.
     * ``check_crc``: verify every batch.
     * ``rack``: this consumer's rack. It reads from an in-sync follower there instead of the leader (KIP-392).
+      The default is the environment variable OTTLA_CLIENT_RACK.
     * ``isolation``: "read_committed" returns no records of open or aborted transactions, and waits at the first record
       of an open one. "read_uncommitted" returns all records at once.
     * ``skip_unreadable``: log, count and skip a batch whose CRC is right but whose records cannot be decoded, instead
@@ -116,7 +120,7 @@ class ConsumerOptions:
     auto_offset_reset: str = "error"
     max_wait_ms: int = 500
     fetch_bytes: int = 4 << 20
-    partition_bytes: int = 1 << 20
+    partition_bytes: int = PARTITION_BYTES
     prefetch_bytes: int = 16 << 20
     request_timeout_s: float = 30
     check_crc: bool = True
@@ -149,12 +153,18 @@ class ConsumerOptions:
         for name in ("max_wait_ms", "fetch_bytes", "partition_bytes"):
             if getattr(self, name) >= 2**31:
                 raise ConfigError(f"{name} is {getattr(self, name)}.", hint="The maximum is 2147483647.")
-        check_name("rack", self.rack, 255)
+        check_rack(self.rack)
 
 
 def consumer_closed() -> OttlaError:
     """Build the error that every call of a closed consumer raises."""
     return OttlaError("the consumer is closed.", code="OTTLA-CLOSED", hint="Create a new one with Client.consumer.")
+
+
+def check_rack(rack: str) -> str:
+    """Return the name of a client's rack. Raises ConfigError."""
+    check_name("rack", rack, 255)
+    return rack
 
 
 def check_name(what: str, name: str, length_max: int) -> None:

@@ -4,10 +4,12 @@
 record that is sent afterwards is skipped. Partitions that are created later are read from their beginning.
 """
 
+import asyncio
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 from ottla.log.model import Offset, TopicId, TopicIdPartition, TopicPartition
+from ottla.protocol.message import PIECE
 from ottla.protocol.offsets import EARLIEST, LATEST, OffsetResult
 
 from ..cluster.metadata import Cluster
@@ -32,6 +34,7 @@ class StartOffsets:
         if isinstance(self._start, dict) and not has_one_topic and any(isinstance(key, int) for key in self._start):
             raise ConfigError("start has a partition without its topic.", hint='Give pairs: {("orders", 0): 42}.')
         self._found: dict[TopicIdPartition, str | int] = {}
+        self._earliest: dict[TopicIdPartition, Offset | None] = {}
 
     async def look_up(self, topics: Collection[str], numbers: Collection[int] | None = None) -> None:
         """Resolve ``start`` to an offset for each partition of these topics, or only for ``numbers``.
@@ -60,6 +63,23 @@ class StartOffsets:
             await self._look_up_ends(targets)
         else:
             self._found = dict.fromkeys(targets.values(), start)
+
+    async def look_up_earliest(self, topics: Collection[str]) -> None:
+        """Look up the log start offsets while the member joins, and keep them briefly for ``apply_earliest``."""
+        if self._start != EARLIEST:
+            return
+        known = filter(None, map(self._cluster.known_topic, topics))
+        targets = [TopicIdPartition(it.topic_id, p.partition) for it in known if it.topic_id for p in it.partitions]
+        found = await list_offsets_of(self._cluster, targets[:PIECE], EARLIEST, timeout_s=0.0)
+        self._earliest = {target: it.offset for target, it in found.items() if isinstance(it, OffsetResult)}
+        await asyncio.sleep(LOOKUP_TIMEOUT_S)
+        self._earliest = {}
+
+    def apply_earliest(self, partitions: Iterable[PartitionState]) -> None:
+        """Spare these partitions their own lookup of "earliest", where its result is known."""
+        for partition in partitions:
+            if partition.lookup == EARLIEST and (offset := self._earliest.get(partition.target)) is not None:
+                partition.looked_up(offset)
 
     async def check_offsets(self, *, in_group: bool) -> None:
         """Warn of start offsets beyond the end of their partitions.

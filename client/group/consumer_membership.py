@@ -171,8 +171,10 @@ class ConsumerMembership:
 
     async def _named(self, partitions: PartitionSet) -> dict[TopicPartition, TopicIdPartition]:
         if any(target.topic_id not in self._names for target in partitions):
-            with contextlib.suppress(OttlaError):
-                await self._subscribed.refresh_matches()
+            names = {self._cluster.topic_name(target.topic_id) for target in partitions}
+            if not names.issubset(self._subscribed.topics):
+                with contextlib.suppress(OttlaError):
+                    await self._subscribed.refresh_matches()
             needed = {target.topic_id for target in self._member.owned | partitions}
             self._names = {topic_id: name for topic_id, name in self._names.items() if topic_id in needed}
             for name in self._subscribed.topics:

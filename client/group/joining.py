@@ -29,7 +29,7 @@ def create_membership(
             pattern=subscribed.pattern,
             rebalance_timeout_ms=rebalance_timeout_ms,
             instance_id=group_options.instance_id,
-            rack=options.rack or None,
+            rack=options.rack or coordinator.cluster.rack or None,
             assignor=group_options.assignor,
             client_id=CLIENT_ID,
         )

@@ -181,6 +181,10 @@ class GroupPartitions:
         self._slow = False  # whether the handler exceeds max_poll_interval_s, so that all partitions are held back
         self._in_transit: set[TopicPartition] = set()  # being assigned or revoked, and held back until that is done
 
+    def find_coordinator_ahead(self) -> None:
+        if self._in_group:
+            self.tasks.begin(self._coordinator.find_ahead())
+
     # --- the handler -------------------------------------------------------------------------------------------------
 
     def _resume_after_slow_handler(self) -> None:
@@ -319,6 +323,7 @@ class GroupPartitions:
             begun.append(partition)
         self._warn_of_expiry(begun, committed)
         self._check_new_partitions(begun, committed)
+        self._start.apply_earliest(begun)
         started = frozenset(partition.key for partition in begun)
         self._in_transit |= started
         self.fetcher.add(begun)

@@ -61,7 +61,7 @@ from .waiters import Waiter
 class BatchLimits:
     """The producer's limits for batches. ``linger_s`` is the longest time that a batch waits for more records.
 
-    With ``grows``, the size limit of a batch doubles for each batch of its partition that is in flight.
+    With ``grows``, the size limit of a batch doubles for each batch of its partition that is ahead of it.
     """
 
     batch_bytes: int
@@ -206,10 +206,11 @@ class Accumulator:
     def _batch_bytes(self, queue: PartitionQueue) -> int:
         """Return the size at which the partition's open batch is full.
 
-        With ``grows``, the size doubles for each batch in flight, since the open batch must wait for those anyway.
+        With ``grows``, the size doubles for each batch in flight or queued, since the open one waits for those anyway.
         """
         size = self.limits.batch_bytes
-        return min(size << queue.in_flight, GROWN_BYTES_MAX) if self.limits.grows else size
+        ahead = queue.in_flight + (len(queue.waiting) or 1) - 1
+        return min(size << ahead, GROWN_BYTES_MAX) if self.limits.grows else size
 
     def batch_bytes(self, target: TopicIdPartition, batch_bytes_max: int) -> int:
         queue = self._queues.get(target)

@@ -31,7 +31,7 @@ class ProducerOptions:
     * ``linger_ms``: the longest time that a batch waits for more records. If a caller waits for the batch, as ``send``
       does, it lingers only behind other requests.
     * ``batch_size``, ``buffer_bytes``: limits in bytes, for a batch and for all unacknowledged records. With the
-      default ``batch_size``, 64 KiB, batches grow to 1 MiB while others are in flight, which costs the brokers less.
+      default ``batch_size``, 64 KiB, batches grow to 1 MiB while they wait for others, which costs the brokers less.
     * ``max_in_flight``: requests per broker, 1 to 5. To keep order without idempotence, a partition has only one batch
       in flight, unless acks is 0.
     * ``delivery_timeout_s``: the time after which a record's future fails with DeliveryTimeout.

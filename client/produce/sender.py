@@ -41,10 +41,12 @@ from ottla.protocol.produce import (
     ProduceResult,
 )
 from ottla.protocol.requests import ErrorResponse, Response
+from ottla.wire.progress import stall_timeout
 
 from ..cluster.backoff import LONGEST_S, backoff_s
 from ..cluster.connection import Connection, ConnectionLost
-from ..cluster.metadata import STALL_S, Cluster, response_from_leader
+from ..cluster.leader_requests import STALL_S, watch_leader
+from ..cluster.metadata import Cluster
 from ..cluster.tasks import TaskSupervisor
 from ..errors import AuthenticationFailed, DeliveryTimeout, NotAuthorized, OttlaError, TopicNotFound, error_for
 from .accumulator import Accumulator
@@ -59,6 +61,8 @@ TIMEOUT_S = 5.0
 MANY_CALLERS = 32
 """With this many waiting callers, batches linger while any broker has a request in flight. Callers that another broker
 is about to acknowledge usually send again at once, and not waiting for them would double the number of requests."""
+SUSPECT_FAILURES = 5
+"""After so many refusals in a row, metadata comes from other nodes, since the broker may not know its successor."""
 GRACE_S = 2.0
 """How long to wait for a response after the broker's own timeout has passed."""
 METADATA_AGE_S = 30.0
@@ -85,9 +89,8 @@ class InFlightRequest:
     broker: BrokerId
     connection: Connection
     batches: list[PendingBatch]
-    sent_s: float
     overdue_s: float  # when a task starts to watch it; infinity if none is needed, or one does
-    finished: asyncio.Future[None] | None = None  # what that task waits for
+    watching: asyncio.Task[None] | None = None  # that task
 
 
 class Sender:
@@ -235,6 +238,12 @@ class Sender:
             self._refreshed_s = self._cluster.clock.monotonic()
         return True
 
+    def request_identity(self) -> None:
+        """Request a producer id before any batch needs it."""
+        limits = self._accumulator.limits
+        if limits.idempotent and not limits.transactional and self._accumulator.identity is None:
+            self._jobs.start_once("identity", self._get_identity)
+
     async def _get_identity(self) -> None:
         try:
             response, _ = await self._cluster.ask_any(InitProducerIdRequest(), timeout_s=self._request_timeout_s)
@@ -271,7 +280,7 @@ class Sender:
             batches = self._accumulator.drain(now_s, REQUEST_BYTES_MAX, targets, is_idle=not (requests or is_busy))
             if not batches:
                 return
-            self._write(InFlightRequest(broker, connection, batches, now_s, now_s + STALL_S))
+            self._write(InFlightRequest(broker, connection, batches, now_s + STALL_S))
 
     async def _connect(self, broker: BrokerId) -> None:
         try:
@@ -285,7 +294,7 @@ class Sender:
     async def _in_time(self, connection: Connection, writing: Awaitable[None]) -> None:
         """Await a write, and drop the connection if the broker does not read. Raises ConnectionLost."""
         try:
-            async with asyncio.timeout(self._request_timeout_s):
+            async with stall_timeout(self._request_timeout_s, connection.moved_at_s):
                 await writing
         except TimeoutError:
             self._cluster.drop(connection)
@@ -346,36 +355,29 @@ class Sender:
         for requests in self._requests.values():
             for request in requests:
                 if request.overdue_s <= now_s:
-                    request.overdue_s, request.finished = math.inf, self._loop.create_future()
-                    self._jobs.start("watch", self._watch(request, request.finished))
+                    request.overdue_s, request.watching = math.inf, self._jobs.start("watch", self._watch(request))
                 elif request.overdue_s < next_s:
                     next_s = request.overdue_s
         return next_s
 
-    async def _watch(self, request: InFlightRequest, finished: "asyncio.Future[None]") -> None:
-        deadline_s = request.sent_s + self._request_timeout_s + GRACE_S
+    async def _watch(self, request: InFlightRequest) -> None:
+        """Close the connection of an overdue request, and so fail it, if its leader changes or its time is up."""
+        connection = request.connection
         try:
-            await response_from_leader(
-                self._cluster,
-                request.broker,
-                request.connection,
-                finished,
-                [batch.target for batch in request.batches],
-                overdue_s=0.0,
-                timeout_s=deadline_s - self._cluster.clock.monotonic(),
-            )
-        except ConnectionLost as lost:
-            self._on_response(request, lost)
+            async with stall_timeout(self._request_timeout_s + GRACE_S - STALL_S, connection.moved_at_s):
+                await watch_leader(self._cluster, request.broker, connection, [each.target for each in request.batches])
+        except TimeoutError:
+            self._cluster.drop(connection, "it does not answer")
 
     # --- outcomes ----------------------------------------------------------------------------------------------------
 
     def _on_response(self, request: InFlightRequest, response: Response | ConnectionLost) -> None:
         requests, batches = self._requests[request.broker], request.batches
-        if self._closed or request not in requests:  # ``_watch`` has given it up
+        if self._closed:
             return
         requests.remove(request)
-        if request.finished is not None and not request.finished.done():
-            request.finished.set_result(None)
+        if request.watching is not None:
+            request.watching.cancel()
         try:
             if isinstance(response, ProduceResponse) and len(response.partitions) == len(batches):
                 self._handle_results(request.broker, batches, response.partitions)
@@ -409,6 +411,8 @@ class Sender:
             stale = stale or (not hinted and result.error not in _GAP)
             self._failed_one(batch, result.error, result.message, hinted=hinted)
         if stale:
+            if any(self._accumulator.failures(batch.target) >= SUSPECT_FAILURES for batch in batches):
+                self._cluster.suspect(broker)
             self._jobs.start("check", self._check_metadata(batches))
 
     async def _check_metadata(self, batches: list[PendingBatch]) -> None:

@@ -8,7 +8,7 @@ import asyncio
 import itertools
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Set
 
 from msgspec.structs import replace
 
@@ -74,6 +74,7 @@ class TransactionalId:
         self._unfinished: EndTransactionRequest | None = None
         self._is_unsure = False  # whether an attempt of the last request may have been applied unnoticed
         self._is_fenced = False
+        self._last_partitions: Set[TopicIdPartition] = frozenset()
         self._refused_s = self._logged_s = -math.inf
 
     @property
@@ -126,10 +127,15 @@ class TransactionalId:
         """Note that nothing was sent in the transaction, so that it needs no commit or abort."""
         self._unfinished = None
 
-    async def commit(self, *, timeout_s: float) -> None:
-        """Commit the transaction. Raises TransactionAborted, Fenced, or CommitUnknown after ``timeout_s``."""
+    async def commit(self, partitions: Set[TopicIdPartition] = frozenset(), *, timeout_s: float) -> None:
+        """Commit the transaction. Raises TransactionAborted, Fenced, or CommitUnknown after ``timeout_s``.
+
+        A distant cluster is asked to keep its ``partitions`` for the next one, unless some of the last are unused.
+        """
+        keeps = self._cluster.is_distant and partitions >= self._last_partitions
+        self._last_partitions = partitions
         try:
-            response = await self._end(commits=True, timeout_s=timeout_s)
+            response = await self._end(commits=True, timeout_s=timeout_s, keeps_partitions=keeps)
             if response.error in (ErrorCode.NONE, ErrorCode.PRODUCER_FENCED):
                 self._accept(response)
                 return
@@ -184,9 +190,9 @@ class TransactionalId:
             hint="Run it again, or raise timeout_s.",
         )
 
-    async def _end(self, *, commits: bool, timeout_s: float) -> TransactionResponse:
+    async def _end(self, *, commits: bool, timeout_s: float, keeps_partitions: bool = False) -> TransactionResponse:
         assert self._identity is not None
-        request = EndTransactionRequest(self.name, *self._identity, commits, RAISES_EPOCH)
+        request = EndTransactionRequest(self.name, *self._identity, commits, RAISES_EPOCH, keeps_partitions)
         self._unfinished = request
         return await self._request(request, timeout_s)
 

@@ -31,7 +31,7 @@ from functools import partial
 from typing import NamedTuple
 
 from ottla.log.errors import CorruptBatch
-from ottla.log.model import BrokerId, Offset, TopicId
+from ottla.log.model import BrokerId, Offset, TopicId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import BadFrame, split_batches
 from ottla.protocol.jobs import (
@@ -49,6 +49,7 @@ from ottla.protocol.requests import ErrorResponse
 
 from ..cluster.backoff import LONGEST_S, backoff_s
 from ..cluster.connection import ConnectionLost
+from ..cluster.leader_requests import ask_leader
 from ..cluster.metadata import Cluster, ClusterReplaced
 from ..cluster.tasks import TaskSupervisor
 from ..errors import LockLost, OttlaError, error_for
@@ -250,8 +251,11 @@ class AcknowledgementSender:
             self._group, self._topic.topic_id, tuple(ack_range.item for ack_range in ack_ranges)
         )
         try:
-            connection = await self._cluster.connection(broker, "main")
-            response = (await connection.request(request, timeout_s=REQUEST_TIMEOUT_S)).message
+            connection = await self._cluster.connection(broker, "control")
+            targets = (TopicIdPartition(request.topic_id, each.item.partition) for each in ack_ranges)
+            response, _ = await ask_leader(
+                self._cluster, broker, connection, request, targets, timeout_s=REQUEST_TIMEOUT_S
+            )
         except ConnectionLost:
             self._cluster.suspect(broker)
             self.retry_later(ack_ranges)
@@ -597,7 +601,13 @@ class JobFetcher:
 
     async def _request(self, broker: BrokerId, request: TakeJobsRequest) -> tuple[TakeJobsResponse, memoryview]:
         connection = await self._cluster.connection(broker, "fetch")
-        response = await connection.request(request, timeout_s=request.max_wait_ms / 1000 + RESPONSE_TIMEOUT_S)
+        targets, wait_s = (
+            (TopicIdPartition(request.topic_id, n) for n in request.partitions),
+            request.max_wait_ms / 1000,
+        )
+        response = await ask_leader(
+            self._cluster, broker, connection, request, targets, wait_s=wait_s, timeout_s=RESPONSE_TIMEOUT_S
+        )
         if isinstance(response.message, ErrorResponse):
             raise error_for(response.message.error, response.message.message)
         if not isinstance(response.message, TakeJobsResponse):
@@ -608,7 +618,7 @@ class JobFetcher:
         if not error.retriable:
             self._failed(error)
             return
-        if isinstance(error, ConnectionLost):
+        if isinstance(error, ConnectionLost) or leader.failures:
             self._cluster.suspect(leader.source.broker)
         now_s = self._cluster.clock.monotonic()
         pause_s = backoff_s(leader.failures, self._cluster.rng)

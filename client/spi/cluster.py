@@ -4,6 +4,7 @@ from ..administration.group_admin import group_if_any
 from ..administration.permissions import Need, check_permission, require_all
 from ..cluster.metadata import matching
 from ..consume.offsets import partition_offset
+from ..consume.options import check_rack
 from ..grants import grants_hint, refused_need
 from ..group.assignors import TopicPartition
 from ..group.commits import fetch_group_commits, partitions_with_offsets
@@ -30,6 +31,7 @@ __all__ = [
     "Need",
     "TopicPartition",
     "check_permission",
+    "check_rack",
     "commit_with_metadata",
     "fetch_commits",
     "fetch_group_commits",

@@ -179,11 +179,8 @@ def _empty(state: PartitionState) -> RecordColumns[bytes, bytes]:
 
 async def _next_batch(fetcher: Fetcher) -> FetchedBatch:
     try:
-        fetched = await fetcher.next(_OPTIONS.request_timeout_s)
+        return await fetcher.next_expected()
     except OttlaError as error:
         if error.code == ErrorCode.OFFSET_OUT_OF_RANGE.stable_code:
             error.hint = "Records were deleted after the table was made. Make a new one, perhaps with a later `since`."
         raise
-    if fetched is None:
-        raise fetcher.stalled()
-    return fetched

@@ -15,7 +15,7 @@ from typing import Any
 from aiohttp import ClientSession, web
 
 from ottla.client import Client, ConfigError, GroupConsumer, NotAuthorized, OttlaError, TransactionAborted, connect
-from ottla.client.spi.cluster import resume_expired_offsets, send_heartbeat
+from ottla.client.spi.cluster import check_rack, resume_expired_offsets, send_heartbeat
 from ottla.client.spi.http import HttpAuthenticator, TlsOptions, WorkerTls
 from ottla.client.spi.records import TopicPartitionKey
 
@@ -125,6 +125,7 @@ class ApplicationWorker:
         data: str = DEFAULT_DIRECTORY,
         identity: str | None = None,
         tls: TlsOptions | None = None,
+        rack: str = "",
     ) -> None:
         if not app.graph.sources:
             raise ConfigError(NO_INPUT, hint='Begin with app.stream("topic").')
@@ -132,6 +133,7 @@ class ApplicationWorker:
         self._servers = servers
         self._http = http
         self._tls = tls
+        self._rack = check_rack(rack)
         self._data = Path(data)
         self._identity = identity
         self._name = identity or f"{app.name}-{uuid.uuid4().hex}"
@@ -152,6 +154,7 @@ class ApplicationWorker:
         async with AsyncExitStack() as opened:
             await open_resources(app.resources, opened)
             client = await opened.enter_async_context(connect(self._servers))
+            client.cluster.rack = self._rack or client.cluster.rack
             client.cluster.use_cluster_time()
             self._registry.progress.reached_ms = client.cluster.time.reached_ms
             while True:

@@ -34,6 +34,7 @@ from ..eviction import EvictionQueue
 from ..runtime import RETRY_S, SWEEP_RECORDS, BackupHold, CoordinatorContext, CoordinatorRuntime, read_records
 from ..state_machine import EncodedRecord, ResponseHandle
 from .records import (
+    Kept,
     TransactionMetadata,
     TransactionRecord,
     TransactionState,
@@ -48,6 +49,7 @@ from .shard import (
     TransactionResult,
     TransactionShard,
     identity_before,
+    identity_of,
 )
 
 log = structlog.get_logger(__name__)
@@ -302,6 +304,13 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
         await self._confirm()
         return [self.context_at(number).state for number in numbers]
 
+    async def note_open(self, name: str, found: OpenInPartition) -> None:
+        """Call ``TransactionShard.note_open``, and wait until the id's state is committed. Raises ApiError."""
+        shard, request = self.context(name), AddToTransactionRequest(name, found.producer_id, found.producer_epoch, ())
+        decide = partial(shard.state.note_open, request, self.clock.monotonic(), self.clock.now_ms())
+        if (response := await shard.handle(request, decide)).error:
+            raise ApiError(response.error, response.message)
+
     async def _give_spare(self, shard: TransactionCoordinatorContext) -> None:
         if shard.state.spare_id is None:
             spare = await self._new_id()
@@ -364,6 +373,7 @@ async def find_transactions(
     for number, queried in enumerate(request.transactions):
         wanted[queried.producer_id].append(number)
     results: list[KnownTransaction | None] = [None] * len(request.transactions)
+    unreported: dict[str, OpenInPartition] = {}
     for shard in shards:
         for name, transaction in shard.transactions.items():
             if transaction.producer_id not in wanted and transaction.previous_producer_id not in wanted:
@@ -371,10 +381,30 @@ async def find_transactions(
             for producer_id in {transaction.producer_id, transaction.previous_producer_id} & wanted.keys():
                 for number in wanted[producer_id]:
                     results[number] = _status_of(name, transaction, request.transactions[number]) or results[number]
+                    if _is_unreported(transaction, request.transactions[number]):
+                        unreported[name] = request.transactions[number]
+    try:
+        await asyncio.gather(*(coordinator.note_open(*each) for each in unreported.items()))
+    except ApiError as declined:
+        return FindTransactionsResponse(declined.error, message=str(declined))
     return FindTransactionsResponse(ErrorCode.NONE, tuple(results))
 
 
+def _is_unreported(transaction: TransactionMetadata, request: OpenInPartition) -> bool:
+    """Return whether ``request`` is the transaction after this committed one, and has begun in a kept partition."""
+    return (
+        bool(transaction.kept)
+        and transaction.state is not TransactionState.ONGOING
+        and identity_of(transaction) == (request.producer_id, request.producer_epoch)
+        and TopicPartition(request.topic, request.partition) in transaction.partitions
+    )
+
+
 def _status_of(name: str, transaction: TransactionMetadata, request: OpenInPartition) -> KnownTransaction | None:
+    if _is_unreported(transaction, request):
+        # After its timeout the leader aborts it, since the coordinator's markers wait for those of the commit.
+        timed_out = transaction.kept is Kept.TIMED_OUT
+        return None if timed_out else KnownTransaction(name, is_committed=False, awaits_timeout=True)
     is_open = transaction.state is TransactionState.ONGOING or transaction.state.is_decided
     if is_open and transaction.producer_id == request.producer_id:
         there = TopicPartition(request.topic, request.partition) in transaction.partitions

@@ -7,7 +7,7 @@ that is open in the partition both before and after the query, that transaction 
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 import structlog
@@ -210,12 +210,20 @@ class HangingTransactionMonitor:
     """Detects hanging transactions in the partitions that this broker leads, by asking coordinators about old ones.
 
     A new leader at once checks the transactions that began under an earlier leader, because an unclean election may
-    have lost their markers. ``timeout_max_s`` is the longest timeout that a producer may request.
+    have lost their markers. ``timeout_max_s`` is the longest timeout that a producer may request. Transactions for
+    which ``is_unreported`` is true are checked each time; see kept_partitions.py.
     """
 
-    def __init__(self, manager: ReplicaManager, hanging: HangingTransactions, timeout_max_s: float) -> None:
+    def __init__(
+        self,
+        manager: ReplicaManager,
+        hanging: HangingTransactions,
+        timeout_max_s: float,
+        is_unreported: Callable[[Replica, OpenTransaction], bool] = lambda replica, transaction: False,
+    ) -> None:
         self._manager = manager
         self._hanging = hanging
+        self._is_unreported = is_unreported
         self._timeout_s = timeout_max_s + GRACE_S
         self._check_at_s: dict[_Key, float] = {}
 
@@ -239,7 +247,7 @@ class HangingTransactionMonitor:
         found = list(zip(due, await self._hanging.known(due), strict=True))
         recheck_at_s = self._manager.clock.monotonic() + self._timeout_s
         for each, known in found:
-            if known is not None and not known.is_committed:
+            if known is not None and not known.is_committed and not known.awaits_timeout:
                 self._check_at_s[_key(each)] = recheck_at_s
         await asyncio.gather(
             *(
@@ -259,7 +267,7 @@ class HangingTransactionMonitor:
                 at_s = self._check_at_s[key] = before.get(
                     key, now_s if _is_inherited(each) else now_s + self._timeout_s
                 )
-                if at_s <= now_s:
+                if at_s <= now_s or self._is_unreported(each.replica, each.transaction):
                     due.append(each)
         return due
 

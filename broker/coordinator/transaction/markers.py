@@ -66,7 +66,7 @@ class MarkerSender:
                 await asyncio.sleep(backoff.next_s())
             if not leads():
                 return False
-            errors = await self._write(sorted(left), marker, raises)
+            errors = await self._write(sorted(left), marker, raises, name if transaction.kept else "")
             # A partition has a marker of a later coordinator, which has loaded this decision and completes it.
             if ErrorCode.TRANSACTION_COORDINATOR_FENCED in errors.values():
                 return False
@@ -80,7 +80,7 @@ class MarkerSender:
         return leads()
 
     async def _write(
-        self, partitions: Iterable[TopicPartition], marker: Marker, raises: bool
+        self, partitions: Iterable[TopicPartition], marker: Marker, raises: bool, kept_for: str
     ) -> dict[TopicPartition, ErrorCode]:
         errors: dict[TopicPartition, ErrorCode] = {}
         written: dict[TopicPartition, Written] = {}
@@ -90,7 +90,7 @@ class MarkerSender:
             if leader is None:
                 errors[partition] = ErrorCode.LEADER_NOT_AVAILABLE
                 continue
-            written[partition] = self._post(leader, PartitionMarker(*partition, marker, raises))
+            written[partition] = self._post(leader, PartitionMarker(*partition, marker, raises, kept_for))
         for partition, result in written.items():
             errors[partition] = await result
         return errors

@@ -5,9 +5,9 @@
               topics: compact array or null of | name | partitions: compact array of i32 | tags | |
               last update ms: i64 | start ms: i64 (-1: none) |
               tags: 0 previous producer id: i64, 1 next producer id: i64, 2 version of the client's transaction: i16,
-                    1000 last epoch: i16 |
+                    1000 last epoch: i16, 1001 kept partitions: i8 |
 
-A tag with its default value is left out. Kafka has no tag 1000, and ignores it.
+A tag with its default value is left out. Kafka has no tags from 1000 on, and ignores them.
 """
 
 from collections.abc import Mapping
@@ -35,7 +35,7 @@ NO_EPOCH = -1
 EPOCH_MAX = 32_766
 """The highest epoch of a client. The end of its transaction has 32767, and then the client gets a new producer id."""
 KEY_VERSION, VALUE_VERSION = 0, 1
-_PREVIOUS, _NEXT, _VERSION, _LAST_EPOCH = 0, 1, 2, 1000
+_PREVIOUS, _NEXT, _VERSION, _LAST_EPOCH, _KEPT = 0, 1, 2, 1000, 1001
 
 
 class TransactionState(IntEnum):
@@ -65,6 +65,14 @@ STATE_NAMES: Mapping[TransactionState, str] = {
 """Kafka's names of the states."""
 
 
+class Kept(IntEnum):
+    """Whether a commit's partitions stay added for the transaction of the current epoch."""
+
+    NO = 0
+    YES = 1
+    TIMED_OUT = 2  # yes, but that transaction has timed out before the commit was complete, and can only abort
+
+
 class TransactionMetadata(NamedTuple):
     """The current transaction of one transactional id, or the last one.
 
@@ -84,6 +92,7 @@ class TransactionMetadata(NamedTuple):
     previous_producer_id: ProducerId = NO_PRODUCER
     next_producer_id: ProducerId = NO_PRODUCER
     last_epoch: int = NO_EPOCH
+    kept: Kept = Kept.NO
 
 
 class TransactionRecord(NamedTuple):
@@ -105,6 +114,7 @@ def encode_value(transaction: TransactionMetadata) -> bytes:
         _NEXT: (transaction.next_producer_id, NO_PRODUCER, i64),
         _VERSION: (transaction.version, 0, i16),
         _LAST_EPOCH: (transaction.last_epoch, NO_EPOCH, i16),
+        _KEPT: (transaction.kept, Kept.NO, i8),
     }
     return b"".join(
         (
@@ -160,6 +170,8 @@ def _decode_value(value: bytes) -> TransactionMetadata:
     def number(tag: int, default: int) -> int:
         return int.from_bytes(tagged[tag], "big", signed=True) if tag in tagged else default
 
+    if (kept := number(_KEPT, Kept.NO)) not in set(Kept):
+        raise Malformed(f"a transaction has the unknown value {kept} for its kept partitions")
     return TransactionMetadata(
         producer_id,
         epoch,
@@ -172,4 +184,5 @@ def _decode_value(value: bytes) -> TransactionMetadata:
         ProducerId(number(_PREVIOUS, NO_PRODUCER)),
         ProducerId(number(_NEXT, NO_PRODUCER)),
         number(_LAST_EPOCH, NO_EPOCH),
+        Kept(kept),
     )

@@ -18,13 +18,17 @@ and then writes the COMPLETE record.
 With version 2 (KIP-890), every commit and abort raises the epoch too. When the epochs are used up, the transactional id
 gets a new producer id.
 
+A commit of version 2 may *keep* its partitions: they stay in COMPLETE_COMMIT, and their leaders take the next epoch's
+records without asking (kept_partitions.py). So that state may hide an open transaction, and a commit, abort or init
+treats it as ONGOING. It has no timeout until a leader reports a record.
+
 An id expires after ``transactional.id.expiration.ms`` without use. Unlike in Kafka, that only hides it from listings
 and makes it subject to ``eviction``. Until then its producer can continue, and former producers stay fenced.
 
 Invariants:
 
 * A decision is final: a PREPARE state leads only to its COMPLETE state, also after a failover. The producer's next
-  transaction cannot begin before that.
+  transaction cannot end before that, and can begin only in kept partitions.
 * Only the current producer id and epoch change a transaction. Older ones are fenced, except that a retry after a lost
   response gets that response again. An init without a producer id and epoch takes the transactional id over.
 """
@@ -35,6 +39,7 @@ from typing import NamedTuple, NoReturn
 from ottla.log.model import ProducerId, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.transactions import (
+    AddToTransactionRequest,
     EndTransactionRequest,
     InitTransactionsRequest,
     TransactionRequest,
@@ -44,7 +49,7 @@ from ottla.protocol.transactions import (
 from ...errors import ApiError
 from .. import state_machine
 from ..state_machine import ResponseHandle, Timers
-from .records import EPOCH_MAX, NO_EPOCH, NO_PRODUCER, TransactionMetadata, TransactionRecord, TransactionState
+from .records import EPOCH_MAX, NO_EPOCH, NO_PRODUCER, Kept, TransactionMetadata, TransactionRecord, TransactionState
 
 # --- transitions of one transactional id ------------------------------------------------------------------------------
 # ``new_id`` is an unused producer id, or None while there is none. The decisions follow Kafka's, except where a comment
@@ -103,10 +108,15 @@ def init(
         if current.state is not TransactionState.ONGOING and _had(current, requester):
             return Transition(None, identity_of(current))  # it did not get the response
         _fenced(current, requester)
-    if current.state is TransactionState.ONGOING:
+    if _may_be_open(current):
         # If the request is the current producer's, it must be recognised when it is decided again.
         had = current.epoch if is_current else NO_EPOCH
-        return Transition(aborted(current, new_id, now_ms)._replace(last_epoch=had), None)
+        return Transition(
+            aborted(current, new_id, now_ms)._replace(
+                last_epoch=had, timeout_ms=timeout_ms if current.kept else current.timeout_ms
+            ),
+            None,
+        )
     raised = _with_next_epoch(current, new_id)._replace(
         timeout_ms=timeout_ms,
         state=TransactionState.EMPTY,
@@ -135,7 +145,7 @@ def add(
         )
     begun = current._replace(
         state=TransactionState.ONGOING,
-        partitions=frozenset(partitions),
+        partitions=current.partitions.union(partitions) if current.kept else frozenset(partitions),
         updated_ms=now_ms,
         started_ms=now_ms,
         version=version,
@@ -161,11 +171,14 @@ def end(
     version: int,
     new_id: ProducerId | None,
     now_ms: int,
+    keeps: bool = False,
 ) -> Transition:
     """Commit or abort the transaction, as its producer requests."""
     if version == RAISES_EPOCH:
-        return _end_and_raise(current, requester, commits=commits, new_id=new_id, now_ms=now_ms)
+        return _end_and_raise(current, requester, commits=commits, new_id=new_id, now_ms=now_ms, keeps=keeps)
     current = _checked(current, requester)
+    if current.kept:
+        raise ApiError(ErrorCode.INVALID_TXN_STATE, "a transaction with kept partitions must raise the epoch")
     wanted = TransactionState.PREPARE_COMMIT if commits else TransactionState.PREPARE_ABORT
     if current.state is TransactionState.ONGOING:
         return Transition(current._replace(state=wanted, updated_ms=now_ms, version=version), requester)
@@ -183,12 +196,17 @@ def _end_and_raise(
     commits: bool,
     new_id: ProducerId | None,
     now_ms: int,
+    keeps: bool,
 ) -> Transition:
     if current is not None and _is_retry(current, requester):
         return Transition(None, _identity_after(current, commits))
     current = _checked(current, requester)
-    if current.state is TransactionState.ONGOING and commits:
+    if current.kept is Kept.TIMED_OUT and commits:
+        raise ApiError(ErrorCode.TRANSACTION_ABORTABLE, "the transaction has timed out; abort it, then go on")
+    if _may_be_open(current) and commits:
         ended = _ending(current, TransactionState.PREPARE_COMMIT, new_id, now_ms)
+        if keeps and ended.next_producer_id == NO_PRODUCER:
+            ended = ended._replace(kept=Kept.YES)
     elif not commits:  # also without a transaction, because the producer cannot know whether one was begun
         ended = aborted(current, new_id, now_ms)
     else:
@@ -223,7 +241,9 @@ def completed(current: TransactionMetadata, now_ms: int) -> TransactionMetadata:
         if current.state is TransactionState.PREPARE_COMMIT
         else TransactionState.COMPLETE_ABORT
     )
-    ended = current._replace(state=done, partitions=frozenset(), updated_ms=now_ms)
+    ended = current._replace(
+        state=done, partitions=current.partitions if current.kept else frozenset(), updated_ms=now_ms
+    )
     if current.next_producer_id == NO_PRODUCER:
         return ended
     return ended._replace(
@@ -232,6 +252,19 @@ def completed(current: TransactionMetadata, now_ms: int) -> TransactionMetadata:
         previous_producer_id=current.producer_id,
         next_producer_id=NO_PRODUCER,
     )
+
+
+def found_open(current: TransactionMetadata, now_ms: int) -> TransactionMetadata | None:
+    """Return the new state, if any, after a leader has found records of the current epoch in a kept partition."""
+    if current.state is TransactionState.COMPLETE_COMMIT:
+        return add(current, identity_of(current), (), RAISES_EPOCH, now_ms).transaction
+    if current.kept is Kept.YES and current.state.is_decided and now_ms - current.updated_ms > current.timeout_ms:
+        return current._replace(kept=Kept.TIMED_OUT)
+    return None
+
+
+def _may_be_open(current: TransactionMetadata) -> bool:
+    return current.state is TransactionState.ONGOING or (bool(current.kept) and not current.state.is_decided)
 
 
 def identity_of(current: TransactionMetadata) -> ProducerIdentity:
@@ -261,7 +294,7 @@ def _ending(
     # The markers must have the producer id of the records. So a new id is only reserved here, and ``completed``
     # switches to it.
     next_id = _needed(new_id) if current.epoch >= EPOCH_MAX else NO_PRODUCER
-    partitions = current.partitions if current.state is TransactionState.ONGOING else frozenset()
+    partitions = current.partitions if _may_be_open(current) else frozenset()
     return current._replace(
         epoch=current.epoch + 1,
         state=state,
@@ -269,6 +302,8 @@ def _ending(
         updated_ms=now_ms,
         version=RAISES_EPOCH,
         next_producer_id=next_id,
+        kept=Kept.NO,
+        started_ms=now_ms if current.kept and current.state is not TransactionState.ONGOING else current.started_ms,
         last_epoch=NO_EPOCH,
     )
 
@@ -422,6 +457,16 @@ class TransactionShard:
             replies.append((waiter, response))
         return self._outcome(name, current, replies, now_s, now_ms)
 
+    def note_open(
+        self, request: AddToTransactionRequest, now_s: float, now_ms: int, waiter: ResponseHandle
+    ) -> TransactionResult:
+        """Handle records in a kept partition that their leader could not report, so that their timeout applies."""
+        name, changed = request.transactional_id, None
+        current = self.transactions.get(name)
+        if current and current.kept and identity_of(current) == (request.producer_id, request.producer_epoch):
+            changed = found_open(current, now_ms)
+        return self._outcome(name, changed, [(waiter, TransactionResponse(ErrorCode.NONE))], now_s, now_ms)
+
     def has_later_epoch(self, request: TransactionRequest) -> bool:
         """Return whether the request's producer epoch is older than the stored epoch of the same producer id."""
         current = self.transactions.get(request.transactional_id)
@@ -456,9 +501,17 @@ class TransactionShard:
             return _with_response(self._init(current, request, now_ms))
         requester = ProducerIdentity(request.producer_id, request.producer_epoch)
         if isinstance(request, EndTransactionRequest):
-            commits, version = request.commits, request.version
+            commits, version, keeps = request.commits, request.version, request.keeps_partitions
             return _with_response(
-                end(current, requester, commits=commits, version=version, new_id=self.spare_id, now_ms=now_ms)
+                end(
+                    current,
+                    requester,
+                    commits=commits,
+                    version=version,
+                    new_id=self.spare_id,
+                    now_ms=now_ms,
+                    keeps=keeps,
+                )
             )
         partitions = [TopicPartition(*named) for named in request.partitions]
         if request.verifies:

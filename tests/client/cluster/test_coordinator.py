@@ -27,7 +27,7 @@ class FakeCluster:
     async def connection(self, broker: BrokerId, purpose: str) -> Any:
         self.asked.append(broker)
 
-        async def request(message: Any, *, timeout_s: float) -> Any:
+        async def request(message: Any, *, timeout_s: float, watch: Any) -> Any:
             return SimpleNamespace(message=HeartbeatResponse(ErrorCode.NONE))
 
         return SimpleNamespace(request=request)
