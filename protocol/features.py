@@ -110,5 +110,7 @@ PATTERN_IDENTITIES_LEVEL = 5
 
 # --- level 6 ---------------------------------------------------------------------------------------------------------
 
+REPLICA_PUSH_LEVEL = 6
+"""Leaders push backlogs to their followers, which confirm them with receipts."""
 LAST_TIME_LEVEL = 6
 """A node without another machine to compare its clock with stores its time for its next start."""

@@ -74,6 +74,7 @@ class ReplicaFetchRequest(Message, tag="replica_fetch"):
     changed: Annotated[tuple[FetchPartition, ...], Many] = ()
     forgotten: Annotated[tuple[tuple[TopicId, int], ...], Many] = ()
     short: bool = False  # the follower also supports the short binary encoding of fetches (frames.py)
+    pushes: bool = False  # the follower accepts records that it has not fetched yet
 
 
 class DivergingEpoch(Message):

@@ -26,6 +26,7 @@ from ottla.wire.stream import StreamEnded, WebSocketStream
 
 from ..metrics.node_metrics import Metrics
 from ..peers import controller_channel as control, coordinator_messages as messages
+from ..peers.node_streams import UNHEARD_S
 from ..replication.replica_manager import ReplicaManager
 from ..replication.replica_session import FollowerStream, ReplicaSession
 
@@ -238,7 +239,7 @@ class InternalStreams:
     async def _accept(
         self, request: web.Request, purpose: StreamPurpose, message_bytes_max: int = CONTROL_FRAME_MAX
     ) -> tuple[web.StreamResponse, WebSocketStream, PeerIdentity | None]:
-        response, stream = await accept_stream(request, message_bytes_max=message_bytes_max)
+        response, stream = await accept_stream(request, message_bytes_max=message_bytes_max, ping_interval_s=UNHEARD_S)
         self._metrics.connections.labels(kind=purpose).inc()
         try:
             peer = await accept(

@@ -127,6 +127,10 @@ PATHS: Mapping[StreamPurpose, str] = {
     "client": CLIENT_PATH,
 }
 CONNECT_TIMEOUT_S = 2.0
+PING_S = 2.75
+"""The dialling end pings after this much silence, which also keeps a NAT from forgetting an idle stream."""
+UNHEARD_S = 2 * PING_S
+"""The accepting end pings only if the other end's pings are missing."""
 
 
 class Dialer:
@@ -145,11 +149,11 @@ class Dialer:
         self._local = local
         self._secret = secret
         self._rng = rng
-        self._frame_max = frame_max
+        self.frame_max = frame_max
         self._cluster_level = cluster_level
 
     async def dial(
-        self, host: str, port: int, node_id: int | None, purpose: StreamPurpose, *, ping_s: float | None = None
+        self, host: str, port: int, node_id: int | None, purpose: StreamPurpose, *, ping_s: float = PING_S
     ) -> WebSocketStream:
         """Return an authenticated stream to ``node_id``, or to any node if that is None.
 
@@ -163,7 +167,7 @@ class Dialer:
                     self._session,
                     url,
                     self._rng,
-                    message_bytes_max=self._frame_max,
+                    message_bytes_max=self.frame_max,
                     ping_interval_s=ping_s,
                     pong_wait_s=ping_s,
                 )

@@ -16,6 +16,11 @@ A fetch acknowledges the data received before, so it is sent in the same step th
 may be sent while one waits at the leader. The leader then completes the waiting one at once, so that a new partition
 does not wait for a long poll.
 
+The leader also pushes backlogs without a fetch (push_sender.py). Each push gets a receipt, and then a fetch.
+
+While a log directory is at its limit of unsynced bytes, messages wait here as if they were still on the network. They
+get no fetch and no receipt, so the leader sends no more.
+
 Invariants:
 
 * At most two requests are outstanding, and responses come in order.
@@ -25,15 +30,18 @@ Invariants:
 """
 
 import asyncio
+import math
+from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import islice
-from typing import Any
+from typing import Any, Protocol, TypeAlias
 
 import structlog
 
 from ottla.common.backoff import Backoff
 from ottla.common.clock import Clock
+from ottla.common.tasks import wait_at_most
 from ottla.log.environment.page_cache import ReadPending
 from ottla.log.errors import CorruptBatch, LogError, StorageFailed, UnexpectedOffset
 from ottla.log.model import BrokerId, Buffer, LeaderEpoch, Offset, TopicIdPartition
@@ -58,12 +66,13 @@ from ottla.wire.stream import StreamEnded, WebSocketStream
 
 from ..peers.controller_channel import LinkLost
 from ..resources.background_tasks import BackgroundTasks, OnBug
-from ..resources.idle_timer import LazyTimeout
 from .absent_replicas import AbsentReplicas, may_keep
+from .push_messages import PIECE, Push, PushDecoder, Receipt, encode_receipt
+from .push_windows import ActiveSenders
 from .replica import Replica
 from .replica_roles import FollowerStep, PartitionFollower
-from .replica_session import HELD_BACK_S_MAX, RESPONSE_BYTES_MAX
-from .throttle import TokenBucket
+from .replica_session import RESPONSE_BYTES_MAX
+from .throttle import HELD_BACK_S_MAX, TokenBucket
 from .truncation_guard import TruncationGuard, committed_above
 
 log = structlog.get_logger(__name__)
@@ -79,7 +88,19 @@ DAMAGED_RETRY_S = 1.0
 meanwhile."""
 RECONNECT_S = (0.02, 0.5)
 RESPONSE_SLACK_S = 5.0
-"""A leader that is silent for its longest wait and this much more is considered gone, whatever the socket says."""
+"""A leader that sends nothing for its longest wait and this much more is considered gone, even if it answers pings."""
+UNREACHABLE_S, WARN_EVERY_S = 5.0, 60.0
+"""A leader is reported once its streams have failed for this long. By then, a dead one has lost its leaderships."""
+
+LeaderMessage: TypeAlias = ResponseFrame | ShortResponse | Push
+
+
+class DiskBackpressure(Protocol):
+    """The limit on the unsynced bytes of this node's log directories."""
+
+    def capacity_check(self) -> Callable[[], bool]: ...
+
+    async def wait_for_capacity(self) -> None: ...
 
 
 class ReplicaLink:
@@ -88,19 +109,23 @@ class ReplicaLink:
     ``short`` is true if both ends may use the compact encoding of fetches in protocol/frames.py.
     """
 
-    def __init__(self, stream: WebSocketStream, *, short: bool = False) -> None:
+    def __init__(self, stream: WebSocketStream, message_bytes_max: int, *, short: bool = False) -> None:
         self.short = short
+        self._pushes = PushDecoder(message_bytes_max)
         self._stream = stream
         self._number = 0
 
-    def deliver(
-        self, on_response: Callable[[ResponseFrame | ShortResponse], None], on_end: Callable[[str], None]
-    ) -> None:
+    def deliver(self, on_response: Callable[[LeaderMessage], None], on_end: Callable[[str], None]) -> None:
         """Call ``on_response`` with each response, and ``on_end`` once with the reason when no more will come."""
 
         def take(frame: Payload) -> None:
+            kind = frame[0] if frame else 0
+            response: LeaderMessage
             try:
-                response = decode_short_response(frame) if frame and frame[0] >= SHORT else decode_response(frame)
+                if kind >= PIECE:
+                    response = self._pushes.decode(frame)
+                else:
+                    response = decode_short_response(frame) if kind >= SHORT else decode_response(frame)
             except BadFrame as error:
                 self._stream.reason = str(error)
                 self._stream.abort()
@@ -117,6 +142,14 @@ class ReplicaLink:
     def send_short(self, positions: list[ShortPosition]) -> None:
         """Send a fetch in the short form, which has only partition numbers and offsets. Raises LinkLost."""
         self._send(encode_short_request(positions))
+
+    def send_receipt(self, receipt: Receipt) -> None:
+        """Raises LinkLost."""
+        self._send(encode_receipt(receipt))
+
+    def moved_at_s(self) -> float:
+        """Return the event loop's time at which a slow transfer last moved."""
+        return self._stream.progress.moved_at_s()
 
     def _send(self, message: bytes) -> None:
         try:
@@ -136,6 +169,7 @@ class ReplicaFetcher:
     """Fetches from one leader. ``connect`` opens a stream to it, and raises LinkLost.
 
     ``on_bug`` is called if fetching ends because of a bug, since the node would silently fall behind.
+    ``accepts_pushes`` returns whether the cluster's level has pushes. All fetchers of a node share ``senders``.
     """
 
     def __init__(
@@ -150,8 +184,21 @@ class ReplicaFetcher:
         follower_throttle: TokenBucket | None = None,
         absent: AbsentReplicas | None = None,
         guard: TruncationGuard | None = None,
+        disk: DiskBackpressure | None = None,
+        accepts_pushes: Callable[[], bool] | None = None,
+        senders: ActiveSenders | None = None,
     ) -> None:
         self.leader = leader
+        self._disk = disk
+        self._has_capacity = None if disk is None else disk.capacity_check()
+        self._held: deque[LeaderMessage] = deque()  # they wait for the disk
+        self._accepts_pushes = accepts_pushes
+        self._gets_pushes = False  # on the current stream
+        self._senders = ActiveSenders() if senders is None else senders
+        # The throttled partitions that have reached the high watermark on this stream; True once that is acknowledged.
+        self._caught_up: dict[TopicIdPartition, bool] = {}
+        self._failing_since_s: float | None = None
+        self._warned_s = -math.inf
         self._clock = clock
         self._absent = absent
         self._guard = guard
@@ -170,10 +217,10 @@ class ReplicaFetcher:
         self._link: ReplicaLink | None = None
         self._outstanding = 0  # requests without a response on the current stream; at most 2
         self._got_response = False  # on the current stream
-        self._watchdog: LazyTimeout | None = None
+        self._is_silent = False  # no message has arrived since the last check
         self._send_scheduled = False  # a call of _send_changes is scheduled
         self._lost: asyncio.Future[LinkLost] | None = None  # resolves when the current stream ends
-        self._retries: set[asyncio.TimerHandle] = set()
+        self._retries: dict[TopicIdPartition, asyncio.TimerHandle] = {}
         self._tasks = BackgroundTasks(on_bug)
         self._tasks.begin(self._run(), f"fetch-from-{leader}")
 
@@ -192,14 +239,17 @@ class ReplicaFetcher:
             self._to_fetch.pop(key, None)
             self._named.pop(self._numbers.get(key), None)
             self._damaged.discard(key)
+            self._caught_up.pop(key, None)
             self._forget[key] = None
+            if (retry := self._retries.pop(key, None)) is not None:
+                retry.cancel()
 
     def durable(self, key: TopicIdPartition) -> None:
         """Resume fetching a partition after its log has been synced."""
         self._name(key)
 
     async def stop(self) -> None:
-        for handle in self._retries:
+        for handle in self._retries.values():
             handle.cancel()
         await self._tasks.stop()
 
@@ -215,11 +265,11 @@ class ReplicaFetcher:
         backoff = Backoff(*RECONNECT_S)
         while True:
             try:
-                self._link = await self._connect()
                 self._got_response = False
+                self._link = await self._connect()
                 await self._exchange(self._link)
             except LinkLost as lost:
-                log.debug("replica.stream.lost", leader=self.leader, problem=str(lost))
+                self._log_loss(lost)
             except Exception:
                 log.exception("replica.stream.failed", leader=self.leader)
             finally:
@@ -229,8 +279,21 @@ class ReplicaFetcher:
                 backoff.reset()
             await asyncio.sleep(backoff.next_s())
 
+    def _log_loss(self, lost: LinkLost) -> None:
+        now_s = self._clock.monotonic()
+        if self._got_response or self._failing_since_s is None:
+            self._failing_since_s = now_s
+        failing_s = now_s - self._failing_since_s
+        if failing_s >= UNREACHABLE_S and now_s - self._warned_s >= WARN_EVERY_S:
+            self._warned_s = now_s
+            log.warning("replica.leader.unreachable", leader=self.leader, seconds=round(failing_s), problem=str(lost))
+        else:
+            log.debug("replica.stream.lost", leader=self.leader, problem=str(lost))
+
     async def _hang_up(self) -> None:
         link, self._link = self._link, None
+        self._held, self._gets_pushes = deque(), False
+        self._caught_up.clear()
         self._outstanding = 0
         self._forget.clear()
         self._named.clear()
@@ -243,30 +306,65 @@ class ReplicaFetcher:
     async def _exchange(self, link: ReplicaLink) -> None:
         """Send fetches until the stream is lost, then raise LinkLost. A callback handles the responses."""
         lost = self._lost = asyncio.get_running_loop().create_future()
-        self._watchdog = LazyTimeout(self._wait_ms_max / 1000 + RESPONSE_SLACK_S, link.abort)
         link.deliver(self._on_response, lambda reason: self._end(LinkLost(reason)))
+        limit_s = self._wait_ms_max / 1000 + RESPONSE_SLACK_S
         try:
             self._send(link)
-            raise await lost
+            while not lost.done():
+                self._is_silent, since_s = not self._held, lost.get_loop().time()
+                await asyncio.wait([lost], timeout=limit_s)
+                if self._is_silent and link.moved_at_s() < since_s:
+                    self._end(LinkLost(f"no response within {limit_s:g} s"))
+                    link.abort()
+            raise lost.result()
         finally:
-            self._watchdog.stop()
             self._lost = None
 
-    def _on_response(self, frame: ResponseFrame | ShortResponse) -> None:
+    def _on_response(self, frame: LeaderMessage) -> None:
+        self._got_response, self._is_silent = True, False
+        if not self._held and (self._has_capacity is None or self._has_capacity()):
+            self._handle(frame)
+        elif self._lost is not None:
+            self._held.append(frame)
+            if len(self._held) == 1:
+                self._tasks.begin(self._handle_held(self._held), f"wait-for-disk-{self.leader}")
+
+    async def _handle_held(self, held: deque[LeaderMessage]) -> None:
+        """Handle the messages of one stream as the disk permits."""
+        while held and held is self._held:
+            try:
+                await wait_at_most(self._wait_ms_max / 1000, self._handle_oldest(held))
+                if held and self._gets_pushes and self._link is not None:  # idle partitions are still in sync
+                    self._link.send_receipt(Receipt(1, 0.0, confirms=False))
+            except (LinkLost, StorageFailed) as error:
+                self._end(LinkLost(str(error)))
+                return
+            if held:
+                await asyncio.sleep(0)
+
+    async def _handle_oldest(self, held: deque[LeaderMessage]) -> None:
+        assert self._disk is not None
+        await self._disk.wait_for_capacity()
+        if held is self._held:
+            self._handle(held.popleft())
+
+    def _handle(self, frame: LeaderMessage) -> None:
         link = self._link
         if self._lost is None or self._lost.done() or link is None:
             return
         try:
-            self._outstanding -= 1
-            self._got_response = True
             if isinstance(frame, list):
+                self._outstanding -= 1
                 self._apply_short(frame)
+            elif isinstance(frame, Push):
+                self._apply_push(frame, link)
             elif isinstance(frame.message, FetchResponse):
+                self._outstanding -= 1
                 self._apply(frame.message, frame.body)
             else:
                 raise LinkLost(f"the leader responded with {frame.message}")
-            # The leader sends data only in response, so one request must always wait there. A second one is needed only
-            # to report new positions.
+            # New records come only in a response, so one request must always wait at the leader. A second one is needed
+            # only to report new positions.
             if self._outstanding == 0 or (self._outstanding == 1 and self._to_fetch):
                 self._send(link)
         except LinkLost as lost:
@@ -302,8 +400,6 @@ class ReplicaFetcher:
                 self._fail_stream(error)
 
     def _send(self, link: ReplicaLink) -> None:
-        if self._watchdog is not None:
-            self._watchdog.guard()
         positions = self._continued() if link.short and not self._forget else None
         if positions is None:
             self._send_long(link)
@@ -353,7 +449,8 @@ class ReplicaFetcher:
             self._acknowledge(key, self._replicas[key])
         self._outstanding += 1
         request = (self._wait_ms_max, RESPONSE_BYTES_MAX, tuple(changed), tuple(forgotten), link.short)
-        link.send(ReplicaFetchRequest(*request))
+        self._gets_pushes = self._gets_pushes or (self._accepts_pushes is not None and self._accepts_pushes())
+        link.send(ReplicaFetchRequest(*request, self._gets_pushes))
 
     def _request(self, key: TopicIdPartition, replica: Replica, follower: PartitionFollower) -> FetchPartition:
         log = replica.log
@@ -390,6 +487,20 @@ class ReplicaFetcher:
             if named is not None and epoch == named.follower.leader_epoch and named.key not in self._to_fetch:
                 self._replicate(named, batches, high_watermark, log_start, now_ms)
 
+    def _apply_push(self, push: Push, link: ReplicaLink) -> None:
+        """Append the pushed batches that continue their logs, and send the receipt. Raises LinkLost."""
+        for offset, (number, epoch, batches, committed, log_start) in zip(push.offsets, push.results, strict=True):
+            named = self._named.get(number)
+            if named is None or epoch != named.follower.leader_epoch:
+                continue
+            # The log would accept a gap, as compaction leaves them.
+            if offset == named.replica.log.log_end_offset:
+                self._replicate(named, batches, committed, log_start, None)
+            else:
+                self._later(named.key)
+        pause_s = 0.0 if self._follower_throttle is None else self._follower_throttle.wait_s()
+        link.send_receipt(Receipt(self._senders.note(self.leader, self._clock.monotonic()), pause_s))
+
     def _replicate(
         self, named: "_Named", batches: Buffer, high_watermark: Offset, log_start: Offset | None, now_ms: int | None
     ) -> None:
@@ -412,6 +523,8 @@ class ReplicaFetcher:
             self._damaged.discard(named.key)
         if batches or follower.reported_log_start != own.durable_log_start():  # the leader must learn what changed
             if replica.is_throttled or own.may_need_syncs:
+                if replica.is_throttled and own.log_end_offset >= high_watermark:
+                    self._caught_up.setdefault(named.key, False)
                 self._continue_fetching(named.key, replica, len(batches))
             else:
                 self._to_fetch[named.key] = named
@@ -560,26 +673,29 @@ class ReplicaFetcher:
 
     def _continue_fetching(self, key: TopicIdPartition, replica: Replica, size: int) -> None:
         """Schedule a partition's next fetch after ``size`` bytes were received. A throttle may delay it."""
-        if self._follower_throttle is not None and replica.is_throttled:
+        if self._follower_throttle is not None and replica.is_throttled and not self._caught_up.get(key):
             self._follower_throttle.take(size)
             if (wait_s := self._follower_throttle.wait_s()) > 0:
                 self._later(key, min(wait_s, HELD_BACK_S_MAX))
                 return
+            if key in self._caught_up:
+                self._caught_up[key] = True
         self._acknowledge(key, replica)
 
     def _later(self, key: TopicIdPartition, wait_s: float | None = None) -> None:
+        if key in self._retries:
+            return
         if wait_s is None:
             wait_s = min(max(RETRY_S, len(self._retries) / RETRIES_PER_S), RETRY_S_MAX)
 
         def again() -> None:
-            self._retries.discard(handle)
+            del self._retries[key]
             try:
                 self._retry(key)
             except Exception as error:
                 self._fail_stream(error)
 
-        handle = asyncio.get_running_loop().call_later(wait_s, again)
-        self._retries.add(handle)
+        self._retries[key] = asyncio.get_running_loop().call_later(wait_s, again)
 
     def _retry(self, key: TopicIdPartition) -> None:
         replica = self._replicas.get(key)

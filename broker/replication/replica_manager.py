@@ -480,7 +480,7 @@ class ReplicaManager:
                 self.fail(replica, error)
         elif replica.leader is not None:
             replica.isr_committed(state, min_insync, self.clock.monotonic())
-        self._throttle(replica, topic, state)
+        self._throttle(replica, topic, state, min_insync)
 
     def _config_of(self, topic: Topic) -> LogConfig:
         """Return the effective configs of the topic's logs. Topics with equal settings share one ``LogConfig``."""
@@ -496,15 +496,17 @@ class ReplicaManager:
             config = self._configs[settings] = log_config(self.image, topic, self.local)
         return config
 
-    def _throttle(self, replica: Replica, topic: Topic, state: Partition) -> None:
+    def _throttle(self, replica: Replica, topic: Topic, state: Partition, min_insync: int) -> None:
         """Set a replica's follower and leader throttles (KIP-73). Replication to an ISR member is never throttled.
 
         The topic's ``*.replication.throttled.replicas`` lists decide. Without a list, a reassignment's new replicas are
-        throttled. Those of an automatic move are throttled even if a list omits them, since it may predate the move.
+        throttled, and those that return to an ISR with its minimum. Those of an automatic move are throttled even if a
+        list omits them, since it may predate the move.
         """
         follower_list = throttled_partitions(topic.configs, FOLLOWER_REPLICAS, self.local)
         is_listed = follower_list is not None and replica.partition in follower_list
         chosen = is_listed or (self.local in state.adding and (follower_list is None or bool(state.move)))
+        chosen = chosen or (follower_list is None and len(state.isr) >= min_insync)
         replica.is_throttled = chosen and self.local not in state.isr
         if replica.leader is not None:
             leader_list = throttled_partitions(topic.configs, LEADER_REPLICAS, self.local)

@@ -93,7 +93,7 @@ class FollowerState:
         self.log_end: Offset | None = None  # it has everything below; None until its first fetch of this epoch
         self.log_start = Offset(0)  # start offset of its log
         self.session: SessionClock | None = None  # of its last fetch
-        # The leader's log end at that fetch, and its time. Under constant load a healthy follower may never fetch at
+        # The leader's log end at a fetch, and its time. Under constant load a healthy follower may never fetch at
         # the current log end. So it counts as caught up as of this time once it reaches this offset.
         self.seen_log_end = Offset(0)
         self.seen_at_s = caught_up_at_s
@@ -139,7 +139,7 @@ class PartitionLeader:
         # Every follower gets a full lag period from the start of the epoch before it counts as slow.
         self.followers = {replica: FollowerState(now_s) for replica in replicas if replica != local}
         self.adding = frozenset(adding)  # replicas that a reassignment adds
-        self.throttles: bool | None = None  # the topic's choice for all replicas not in sync; None: for adding ones
+        self.throttles: bool | None = None  # the topic's choice for all replicas not in sync; None: no choice
         self._lag_s_max = lag_s_max
         self._advance()
 
@@ -184,9 +184,10 @@ class PartitionLeader:
             if now_s > follower.caught_up_at_s:
                 follower.caught_up_at_s = now_s
         elif offset >= follower.seen_log_end:
-            # It now has everything that the leader had at the time of the previous fetch.
+            # It now has everything that the leader had at the time of an earlier fetch.
             follower.caught_up_at_s = max(follower.caught_up_at_s, follower.seen_at_s)
-        follower.seen_log_end, follower.seen_at_s = log_end, now_s
+        if offset >= follower.seen_log_end:  # with pushes in flight, that takes several fetches
+            follower.seen_log_end, follower.seen_at_s = log_end, now_s
         follower.log_end, follower.session = offset, session
         return self._advance()
 
@@ -224,9 +225,9 @@ class PartitionLeader:
         """Return whether replication to ``replica`` is throttled (KIP-73).
 
         A replica in the ISR never is. For others, ``throttles`` (from the topic's config) decides. If that is None, the
-        replicas that a reassignment adds are throttled.
+        replicas that a reassignment adds are throttled, and so are all others unless writes wait for their return.
         """
-        chosen = replica in self.adding if self.throttles is None else self.throttles
+        chosen = (replica in self.adding or self.enough_replicas()) if self.throttles is None else self.throttles
         return chosen and replica not in self.isr.committed
 
     def isr_resolved(self) -> bool:
@@ -256,6 +257,8 @@ class PartitionLeader:
         committed = self.isr.committed
         leaving = {r for r in committed if r != self.local and now_s - self.caught_up_at_s(r) > self._lag_s_max}
         joining = {r for r in self.followers if r not in committed and self._has_caught_up(r) and eligible(r)}
+        # The high watermark of an ISR below its minimum stands still, so a follower that receives nothing is at it.
+        joining = {r for r in joining if now_s - self.caught_up_at_s(r) <= self._lag_s_max}
         proposed = (committed - leaving) | joining
         return proposed if proposed != committed else None
 

@@ -15,11 +15,12 @@ cdef class CachedPartition:
     cdef public ReplicaSession session
     cdef public Replica replica
     cdef public PartitionLeader leader
-    cdef public object fetch, number
-    cdef public i64 sent_high_watermark, sent_log_start
-    cdef public bint sent
+    cdef public object fetch, number, backlog
+    cdef public i64 sent_high_watermark, sent_log_start, refused_offset
+    cdef public bint sent, has_caught_up
 
-    cdef tuple result(self, i64 size)
+    cpdef bint is_in_sync(self)
+    cpdef tuple result(self, i64 size)
     cpdef readable(self, replica)
     cpdef advanced(self, replica)
 
@@ -28,8 +29,9 @@ cdef class CachedPartition:
 cdef class ReplicaSession:
     cdef public SessionClock clock
     cdef public dict ready, advanced, errors, _entries, _held_back
-    cdef public object follower, on_ready
-    cdef object _find, _time, _absent, _leader_throttle, _let_go, _numbers
+    cdef public object follower, on_ready, pushes, throttle
+    cdef i64 _out_of_sync_bytes
+    cdef object _find, _time, _absent, _let_go, _numbers
 
     @cython.locals(entry=CachedPartition)
     cpdef receive_short(self, list positions)
@@ -38,6 +40,8 @@ cdef class ReplicaSession:
     @cython.locals(entry=CachedPartition, size=i64)
     cpdef tuple collect_short(self, i64 budget)
     cdef _read(self, CachedPartition entry, i64 budget, bint is_first)
+    cdef _read_fitting(self, CachedPartition entry, i64 size, i64 budget, bint is_first)
+    cpdef read(self, CachedPartition entry, fetch, i64 size)
 
 
 @cython.final

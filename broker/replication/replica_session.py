@@ -6,6 +6,7 @@ response contains only partitions with new data, offsets or errors. So idle part
     idle    the follower has the whole log; an append makes the partition ready
     ready   the next response reads it
     sent    its batches are in flight; the follower's next fetch offset acknowledges them, and makes it idle or ready
+    pushed  it has a backlog, which push_sender.py sends; a fetch after the last push makes it idle or ready
 
 A new high watermark makes no partition ready. It is sent with the next response, even one for another partition. An
 error removes the partition from the session, and the follower names it again.
@@ -18,6 +19,7 @@ import math
 from collections.abc import Callable
 
 import structlog
+from msgspec.structs import replace
 
 from ottla.common.clock import Clock
 from ottla.log.environment.file_region import Content
@@ -40,10 +42,13 @@ from ottla.protocol.frames import (
 from ottla.raft.consensus.transport import BAD_FRAME
 from ottla.wire.frames import CloseCode, Payload
 from ottla.wire.stream import StreamEnded, WebSocketStream
+from ottla.wire.zero_copy import MessagePart
 
 from ..errors import ApiError
 from ..metrics.node_metrics import Metrics
 from .absent_replicas import AbsentReplicas
+from .push_messages import RECEIPT, Receipt, decode_receipt
+from .push_sender import Backlog, PushSender
 from .replica import (
     Replica,
     check_epoch,
@@ -55,12 +60,10 @@ from .replica import (
     response_of,
 )
 from .replica_roles import PartitionLeader, SessionClock
-from .throttle import TokenBucket
+from .throttle import HELD_BACK_S_MAX, TokenBucket
 
 log = structlog.get_logger(__name__)
 
-HELD_BACK_S_MAX = 1.0
-"""Throttled partitions are checked again after this long: the follower may be in sync by then, and not throttled."""
 RESPONSE_BYTES_MAX = 4 << 20
 """Limit of one response; a single larger batch may exceed it."""
 RESPONSE_PARTITIONS_MAX = 500
@@ -70,7 +73,19 @@ RESPONSE_PARTITIONS_MAX = 500
 class CachedPartition:
     """One partition of a fetch session, in one leader epoch. ``leader`` is the ``PartitionLeader`` of this epoch."""
 
-    __slots__ = ("fetch", "leader", "number", "replica", "sent", "sent_high_watermark", "sent_log_start", "session")
+    __slots__ = (
+        "backlog",
+        "fetch",
+        "has_caught_up",
+        "leader",
+        "number",
+        "refused_offset",
+        "replica",
+        "sent",
+        "sent_high_watermark",
+        "sent_log_start",
+        "session",
+    )
 
     def __init__(
         self, session: "ReplicaSession", replica: Replica, leader: PartitionLeader, fetch: FetchPartition, number: int
@@ -82,6 +97,21 @@ class CachedPartition:
         self.fetch = fetch
         self.sent = False  # data was sent for this fetch; no more until the follower names its next offset
         self.sent_high_watermark = self.sent_log_start = -1
+        self.backlog: Backlog | None = None  # while it is pushed
+        self.refused_offset = -1  # the follower has not appended a push at this offset
+        self.has_caught_up = False  # a throttled read has reached the log's end
+
+    def is_in_sync(self) -> bool:
+        """Return whether the high watermark waits for the follower."""
+        isr, follower = self.leader.isr, self.session.follower
+        return follower in isr.committed or (isr.pending is not None and follower in isr.pending)
+
+    def is_throttled(self) -> bool:
+        return not self.has_caught_up and self.leader.is_throttled(self.session.follower)
+
+    def end_of(self, offset: Offset, data: Content) -> Offset:
+        """Return the offset after the batches just read at ``offset``. Raises LogError, OSError and ReadPending."""
+        return self.replica.loader.attempt(self.replica.log.end_of_read, offset, data)
 
     def result(self, size: int) -> ShortResult:
         """Return the partition's part of a response with ``size`` bytes of batches, and note the offsets as sent."""
@@ -123,7 +153,9 @@ class ReplicaSession:
         self._find = find
         self._time = clock
         self._absent = absent
-        self._leader_throttle = leader_throttle if leader_throttle is not None else TokenBucket(lambda: None, clock)
+        self.pushes: PushSender | None = None  # if the follower accepts them
+        self._out_of_sync_bytes = 0  # in the response that is being built
+        self.throttle = leader_throttle if leader_throttle is not None else TokenBucket(lambda: None, clock)
         self._held_back: dict[CachedPartition, None] = {}  # ready, but throttled
         self._let_go: asyncio.TimerHandle | None = None
         self._entries: dict[int, CachedPartition] = {}  # by number
@@ -158,6 +190,14 @@ class ReplicaSession:
                 self._acknowledge(entry, offset, None)
             else:
                 self._name(fetch)
+
+    def receive_receipt(self, receipt: Receipt) -> None:
+        """Raises BadFrame."""
+        if self.pushes is None:
+            raise BadFrame("a receipt comes from a follower that accepts no pushes")
+        self.clock.heard_at_s = self._time.monotonic()
+        if receipt.confirms:
+            self.pushes.confirm(receipt)
 
     def _name(self, fetch: FetchPartition) -> None:
         """Add a fetched partition to the session or update it, or queue an error if the fetch is invalid."""
@@ -195,9 +235,10 @@ class ReplicaSession:
 
     def _acknowledge(self, entry: CachedPartition, offset: Offset, log_start: Offset | None) -> None:
         """Apply a fetch: the follower has everything below ``offset``."""
-        entry.sent = False
+        backlog = entry.backlog
+        entry.sent = backlog is not None and self.pushes is not None and self.pushes.continues(backlog, offset)
         entry.replica.follower_fetched(self.follower, offset, self.clock, log_start)
-        if offset < entry.leader.log_end:
+        if offset < entry.leader.log_end and not entry.sent:
             self.ready[entry] = None
         elif self.ready:
             self.ready.pop(entry, None)
@@ -214,12 +255,16 @@ class ReplicaSession:
             for entries in (self.ready, self.advanced, self._held_back):
                 entries.pop(entry, None)
             entry.replica.unwatch(entry)
+            if self.pushes is not None and entry.backlog is not None:
+                self.pushes.drop(entry.backlog)
 
     def close(self) -> None:
         """End the session because its stream is gone. The follower's acknowledgements remain valid."""
         self.clock.closed = True
         if self._let_go is not None:
             self._let_go.cancel()
+        if self.pushes is not None:
+            self.pushes.close()
         for number in list(self._entries):
             self._forget(number)
 
@@ -242,6 +287,7 @@ class ReplicaSession:
         """
         results: list[ShortResult] = []
         parts: list[Content] = []
+        self._out_of_sync_bytes = 0
         for entry in [*self.ready]:
             if budget <= 0 or len(parts) >= RESPONSE_PARTITIONS_MAX:
                 break
@@ -270,28 +316,80 @@ class ReplicaSession:
             message = f"{replica.name} has a new leader epoch"
             self._refuse(entry.number, refusal(replica, fetch, ErrorCode.NOT_LEADER_OR_FOLLOWER, message))
             return b""
-        if fetch.fetch_offset < replica.log.removals.below and self._sends_notice(entry):
-            return b""
-        allowance = self._leader_throttle.allowance() if (is_throttled := leader.is_throttled(self.follower)) else None
-        if allowance == 0:
-            self._hold_back(entry)
-            return b""
-        try:  # Epoch and position were checked when the partition was named in this epoch. A leader's log only grows.
-            data = read_data(replica, fetch, budget if allowance is None else min(budget, allowance), leader.log_end)
+        try:
+            if not entry.is_in_sync():
+                return self._read_out_of_sync(entry, budget, is_first)
+            data = self._read_fitting(entry, budget, budget, is_first)
+            if 2 * len(data) > fetch.max_bytes:
+                self._read_ahead(entry, data)
+            return data
         except ReadPending as pending:
             pending.call_when_ready(replica.wake_followers)
-            return b""
         except (LogError, OSError) as error:
-            self._refuse(entry.number, failed_read(replica, fetch, error))
-            return b""
-        if not data:
-            self.advanced[entry] = None  # it was woken for a new log start offset
-        elif not is_first and len(data) > budget:
+            self.fail(entry, Offset(fetch.fetch_offset), error)
+        return b""
+
+    def _read_fitting(self, entry: CachedPartition, size: int, budget: int, is_first: bool) -> Content:
+        data = self.read(entry, entry.fetch, size)
+        if not is_first and len(data) > budget:
             self.ready[entry] = None  # a larger batch needs a response of its own: it comes first in a later one
             return b""
-        if is_throttled:
-            self._leader_throttle.take(len(data))
         return data
+
+    def _read_ahead(self, entry: CachedPartition, data: Content) -> None:
+        """Have the records after ``data`` pushed, if there are any."""
+        if self.pushes is not None:
+            end = entry.end_of(Offset(entry.fetch.fetch_offset), data)
+            if end < entry.leader.log_end:
+                self.pushes.read_ahead(entry, end, len(data))
+
+    def _read_out_of_sync(self, entry: CachedPartition, budget: int, is_first: bool) -> Content:
+        """Read a partition that no write waits for. With pushes, a response has only a small rest of a log."""
+        pushes, offset = self.pushes, Offset(entry.fetch.fetch_offset)
+        size = self.allowance(entry, budget)
+        if pushes is not None:
+            size = 0 if pushes.is_paused(entry) else min(size, pushes.response_bytes_max - self._out_of_sync_bytes)
+        if size <= 0 and offset < entry.leader.log_end:
+            if pushes is None:
+                self._hold_back(entry)
+            else:
+                pushes.catch_up(entry)
+            return b""
+        data = self._read_fitting(entry, size, budget, is_first)
+        if not data:
+            return data
+        end = entry.end_of(offset, data)
+        if pushes is not None and (len(data) > size or end < entry.leader.log_end):
+            pushes.catch_up(entry)
+            return b""
+        self._out_of_sync_bytes += len(data)
+        self.charge(entry, len(data), end)
+        return data
+
+    def read(self, entry: CachedPartition, fetch: FetchPartition, size: int) -> Content:
+        """Return the batches for ``fetch``, unless a removal notice is due. Raises LogError, OSError, ReadPending."""
+        if fetch.fetch_offset < entry.replica.log.removals.below and self._sends_notice(entry):
+            return b""
+        # Epoch and position were checked when the partition was named in this epoch. A leader's log only grows.
+        data = read_data(entry.replica, fetch, size, entry.leader.log_end)
+        if not data:
+            self.advanced[entry] = None  # it was woken for a new log start offset
+        return data
+
+    def fail(self, entry: CachedPartition, offset: Offset, error: LogError | OSError) -> None:
+        """Send the error of a read at ``offset``."""
+        self._refuse(entry.number, failed_read(entry.replica, replace(entry.fetch, fetch_offset=offset), error))
+
+    def allowance(self, entry: CachedPartition, budget: int) -> int:
+        """Return how much of ``budget`` the leader's throttle permits for a partition."""
+        allowance = self.throttle.allowance() if entry.is_throttled() else None
+        return budget if allowance is None else min(budget, allowance)
+
+    def charge(self, entry: CachedPartition, size: int, end: Offset) -> None:
+        """Count a read that ends at ``end`` against the leader's throttle, if that covers the partition."""
+        if entry.is_throttled():
+            self.throttle.take(size)
+            entry.has_caught_up = end >= entry.leader.log_end
 
     def _sends_notice(self, entry: CachedPartition) -> bool:
         """Tell a follower that it may have missed compacted tombstones, in place of data. Returns whether it did."""
@@ -309,12 +407,12 @@ class ReplicaSession:
         self._held_back[entry] = None
         if self._let_go is None:
             self._let_go = asyncio.get_running_loop().call_later(
-                min(self._leader_throttle.wait_s(), HELD_BACK_S_MAX), self._release
+                min(self.throttle.wait_s(), HELD_BACK_S_MAX), self._release
             )
 
     def _release(self) -> None:
         self._let_go = None
-        self.ready.update(self._held_back)
+        self.ready.update({entry: None for entry in self._held_back if not entry.sent})
         self._held_back.clear()
         self.on_ready()
 
@@ -366,7 +464,10 @@ class FollowerStream:
         if self._is_over:
             return
         try:
-            if message and message[0] >= SHORT:
+            kind = message[0] if message else 0
+            if kind == RECEIPT:
+                self._take_receipt(decode_receipt(message))
+            elif kind >= SHORT:
                 self._session.receive_short(decode_short_request(message))
                 self._await_response()
             else:
@@ -377,12 +478,20 @@ class FollowerStream:
         except Exception:
             self._fail()
 
+    def _take_receipt(self, receipt: Receipt) -> None:
+        if self._session.clock.closed:
+            self._end(CloseCode.OK)
+        else:
+            self._session.receive_receipt(receipt)
+
     def _receive(self, request: object) -> None:
         if not isinstance(request, ReplicaFetchRequest):
             raise BadFrame(f"{type(request).__name__} is not a request for this stream")
         self._wait_s, self._is_short = request.max_wait_ms / 1000, request.short
         self._bytes_max = min(request.max_bytes, RESPONSE_BYTES_MAX)
         if not self._session.clock.closed:
+            if request.pushes and self._session.pushes is None:
+                self._session.pushes = PushSender(self._session, self._push, self._fail)
             self._session.receive(request)
         self._await_response()
 
@@ -412,7 +521,7 @@ class FollowerStream:
         if self._due_s == _NEVER:
             return
         try:
-            if self._session.ready or self._due_s <= self._loop.time():
+            if self._session.ready or self._session.errors or self._due_s <= self._loop.time():
                 self._respond()
             elif self._due_s < self._timer_due_s:
                 self._set_timer()
@@ -435,6 +544,13 @@ class FollowerStream:
         self._metrics.bytes_to_replicas += size
         try:
             self._stream.send(head, *parts)
+        except StreamEnded:
+            self._stop()
+
+    def _push(self, head: bytes, batches: MessagePart) -> None:
+        self._metrics.bytes_to_replicas += len(batches)
+        try:
+            self._stream.send(head, batches)
         except StreamEnded:
             self._stop()
 

@@ -1,8 +1,10 @@
 """Replication throttles (KIP-73), one for the leader's side and one for the follower's.
 
-They limit the replicas listed in a topic's throttle configs or, without a list, the replicas that a reassignment adds.
-Those that an automatic move adds are limited even if unlisted. No in-sync replica is limited, so writes never wait for
-a throttle. One response may exceed the limit; then nothing is sent until the average is back below it.
+They limit the replicas listed in a topic's throttle configs or, without a list, the replicas that a reassignment adds
+and those that return to an ISR which has its minimum. Those that an automatic move adds are limited even if unlisted.
+No in-sync replica is limited, so writes never wait for a throttle. Neither is a replica that has caught up on its
+present stream, so one that may not join the ISR yet stays ready to. One read may exceed the limit; then nothing is
+sent until the average is back below it.
 """
 
 from collections.abc import Callable, Container, Mapping
@@ -16,6 +18,8 @@ LEADER_RATE = "leader.replication.throttled.rate"
 FOLLOWER_RATE = "follower.replication.throttled.rate"
 LEADER_REPLICAS = "leader.replication.throttled.replicas"
 FOLLOWER_REPLICAS = "follower.replication.throttled.replicas"
+HELD_BACK_S_MAX = 1.0
+"""Throttled partitions are checked again after this long: the follower may be in sync by then, and not throttled."""
 
 
 class TokenBucket:

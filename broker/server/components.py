@@ -14,7 +14,7 @@ from ottla.log.model import BrokerId
 from ottla.protocol.addresses import Address
 from ottla.protocol.admin import CreateTopicRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import REPLACED_LOGS_LEVEL
+from ottla.protocol.features import REPLACED_LOGS_LEVEL, REPLICA_PUSH_LEVEL
 from ottla.protocol.message import AUDIT_TOPIC
 from ottla.protocol.nodes import DescribeNodeResponse
 from ottla.protocol.offsets import ListOffsetsRequest, ListOffsetsResponse, OffsetResult
@@ -82,6 +82,7 @@ from ..replication.directory_moves import DirectoryMoves
 from ..replication.disk_monitor import DiskMonitor
 from ..replication.log_cleaner import LogCleaner, LogCleanerSettings
 from ..replication.mirror_lag import MirrorLag
+from ..replication.push_windows import ActiveSenders
 from ..replication.removed_replicas import RemovedReplicas
 from ..replication.replica_comparison import ReplicaComparison
 from ..replication.replica_fetcher import ReplicaFetcher, ReplicaFetcherManager, ReplicaLink
@@ -170,6 +171,7 @@ class Components(QuorumComponents):
             grown_topics(settings),
         )
         self.logs = self._open_directories(formed)
+        self._active_senders = ActiveSenders()
         for directory in self.logs.managers:
             directory.time_syncs(metrics.partition_syncs.observe)
         self.manager = self._make_manager()
@@ -647,7 +649,8 @@ class Components(QuorumComponents):
         async def connect_replica() -> ReplicaLink:
             broker = self.manager.image.brokers[leader]
             short = level_to_use(self.manager.image) >= 2
-            return ReplicaLink(await self._dialer.dial(broker.host, broker.port, leader, "replica"), short=short)
+            stream = await self._dialer.dial(broker.host, broker.port, leader, "replica")
+            return ReplicaLink(stream, self._dialer.frame_max, short=short)
 
         return ReplicaFetcher(
             leader,
@@ -659,6 +662,9 @@ class Components(QuorumComponents):
             follower_throttle=self.manager.follower_throttle,
             absent=self.manager.absent,
             guard=self.truncation_guard,
+            disk=self.logs,
+            accepts_pushes=lambda: level_to_use(self.manager.image) >= REPLICA_PUSH_LEVEL,
+            senders=self._active_senders,
         )
 
     def _directory_failed(self, failed: LogManager) -> None:

@@ -328,6 +328,12 @@ class PartitionLog:
         segment = active if offset >= active.base_offset else self._segments.containing(offset)
         return segment.read_zero_copy(offset, max_bytes, upper_bound)
 
+    def end_of_read(self, offset: Offset, data: Content) -> Offset:
+        """Return the offset after the batches that ``read_zero_copy`` has just returned, without copying them."""
+        if isinstance(data, bytes):
+            return offset_after(data)
+        return self._segments.containing(offset).end_of_read(offset, len(data))
+
     def read_without_empty(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> Content:
         """Return the same as ``read_zero_copy``, but skip batches without records, also into later segments.
 

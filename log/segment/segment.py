@@ -221,6 +221,15 @@ class Segment:
         start = self._find(offset)
         return self.size_bytes if start is None else start
 
+    def end_of_read(self, offset: Offset, size: int) -> Offset:
+        """Return the offset after the ``size`` bytes of whole batches that a read at ``offset`` has returned."""
+        position = self.position_of(offset) + size
+        if position >= self.size_bytes:
+            return self.next_offset
+        if (following := self._header_at(position)) is None:
+            raise self._cut_short(position)
+        return self.batch_start(following.base_offset)
+
     def batch_start(self, offset: Offset) -> Offset:
         """Return the first offset of the batch that contains ``offset``.
 

@@ -1,10 +1,12 @@
 """A fake link from a follower to its leader."""
 
 import asyncio
+import math
 from collections.abc import Callable, Sequence
 
 import msgspec
 
+from ottla.broker.replication.push_messages import Receipt
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.model import LeaderEpoch, Offset, TopicIdPartition
 from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
@@ -27,6 +29,7 @@ class FakeLink:
     def __init__(self, *, short: bool) -> None:
         self.short = short
         self.sent: asyncio.Queue[ReplicaFetchRequest] = asyncio.Queue()
+        self.receipts: asyncio.Queue[Receipt] = asyncio.Queue()
         self.sent_short = 0
         self.closed = False
         self.on_response: Callable[[ResponseFrame | ShortResponse], None] | None = None
@@ -54,6 +57,12 @@ class FakeLink:
 
     def deliver(self, on_response: Callable[..., None], on_end: Callable[[str], None]) -> None:
         self.on_response, self.on_end = on_response, on_end
+
+    def send_receipt(self, receipt: Receipt) -> None:
+        self.receipts.put_nowait(receipt)
+
+    def moved_at_s(self) -> float:
+        return -math.inf
 
     def abort(self) -> None:
         self.on_end("aborted")
