@@ -247,8 +247,8 @@ class BackupApi:
     def _ending(self) -> tuple[ProducerId, ...] | None:
         """Return the producers of committed transactions whose markers have not reached all partitions.
 
-        Returns None if that is not known yet: a shard is still loading, or has decisions that are not replicated. Also if
-        such a transaction has kept its partitions, since an open transaction there may already be the next one.
+        Returns None if that is not known yet: a shard is still loading, or has decisions that are not replicated.
+        Also if one of them keeps its partitions, since an open transaction there may already be the next one.
         """
         found: list[ProducerId] = []
         for shard in self._transactions.shards():
