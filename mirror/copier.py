@@ -9,6 +9,9 @@ a lost response or a second process duplicates nothing. A partition is in one of
 
 Invariant: the source's leader epoch of a batch is in the stored state before the batch is appended. So every fetch can
 name the epoch at its position, and the source reports if it has lost these records (KIP-595).
+
+If the mirror names its rack, a leader may refer a partition to a follower there (KIP-392). A follower may lag, so only
+its records are trusted: after an error or a divergence, and every REPLICA_S, the partition returns to its leader.
 """
 
 import asyncio
@@ -41,6 +44,10 @@ WAIT = timedelta(milliseconds=500)
 ROUND_S = 0.05
 """The minimum duration of a fetch round with few records, so that slow producers do not cause a round for each."""
 FETCH_BYTES, FETCH_BYTES_MIN, ALL_FETCH_BYTES = 8 << 20, 1 << 20, 24 << 20
+BACKLOG_BYTES, BACKLOG_ROUND_S = 12 << 20, 2.0
+"""The fetchers with a backlog share so many further bytes, as far as their links deliver them in this time."""
+REPLICA_S = 30.0
+"""For this long a partition is read from a follower, or from its leader after a follower has failed."""
 BATCH_BYTES_MAX = 30 << 20
 """A larger batch does not fit into a request to a node with the default frame.bytes.max."""
 RETRY_S, RETRY_S_MAX, LASTING_RETRY_S = 0.25, 2.0, 5.0
@@ -75,6 +82,7 @@ class PartitionCopy:
         self.is_stopped, self.diverged_at = status.is_stopped, status.diverged_at
         self.is_lasting = False  # whether the problem needs an operator
         self.is_removed = False
+        self.read_replica: int | None = None  # the follower to which its leader has just referred it
         self.retry_s = -math.inf
         self.failures = 0  # in a row
         self.is_verified = False  # since the last failure, the source has accepted a fetch at this position and epoch
@@ -193,12 +201,29 @@ class Copier:
         self.store_status = store_status
         self._bytes_per_s = bytes_per_s
         self._waiting: dict[PartitionCopy, None] = {}
-        self._fetchers: dict[int, _Fetcher] = {}
+        self._fetchers: dict[tuple[int, bool], _Fetcher] = {}  # by broker, and whether it is read as a follower
+        self._with_backlog: set[_Fetcher] = set()
+        self.rackless_until_s: dict[int, float] = {}  # by leader; its follower in the rack has failed
 
     @property
     def fetch_bytes(self) -> int:
         share = max(FETCH_BYTES_MIN, ALL_FETCH_BYTES // max(1, len(self.source.kafka.brokers)))
         return min(FETCH_BYTES, share, self._bytes_per_s or share)
+
+    def backlog_bytes(self, fetcher: "_Fetcher", size: int, took_s: float) -> int:
+        """Return by how much a fetcher's next fetch may exceed ``fetch_bytes``, after a round with ``size`` bytes."""
+        if size < self.fetch_bytes // 4:
+            self._with_backlog.discard(fetcher)
+            return 0
+        self._with_backlog.add(fetcher)
+        most = min(size * BACKLOG_ROUND_S / max(took_s, 0.001), self._bytes_per_s or math.inf)
+        return int(max(0, min(most - self.fetch_bytes, BACKLOG_BYTES // len(self._with_backlog))))
+
+    def reassign(self, copy: PartitionCopy, read_replica: int | None) -> None:
+        """Hand a partition that no fetcher owns to that of a follower, or (None) of its leader."""
+        copy.read_replica = read_replica
+        if not copy.is_removed:
+            self._waiting[copy] = None
 
     def add(self, copy: PartitionCopy) -> None:
         self.copies[copy.key] = copy
@@ -230,17 +255,18 @@ class Copier:
         self.retry(copy, f"in this cluster: {result.message or result.error.name}", is_lasting=not passes)
 
     async def run(self) -> None:
-        """Hand each waiting partition, once it is due, to the fetcher for its source leader. Runs until cancelled."""
+        """Hand each waiting partition, once it is due, to the fetcher for its source broker. Runs until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             while True:
                 now_s = self.clock.monotonic()
                 if due := [copy for copy in self._waiting if copy.retry_s <= now_s]:
                     for copy in await self._prepared(due):
-                        leader = self.source.leader(copy.key)
-                        if leader not in self._fetchers:
-                            self._fetchers[leader] = _Fetcher(self, leader)
-                            tasks.create_task(self._fetchers[leader].run(), name="mirror-fetcher")
-                        self._fetchers[leader].add(copy)
+                        follower, copy.read_replica = copy.read_replica, None
+                        key = self.source.leader(copy.key) if follower is None else follower, follower is not None
+                        if key not in self._fetchers:
+                            self._fetchers[key] = _Fetcher(self, *key)
+                            tasks.create_task(self._fetchers[key].run(), name="mirror-fetcher")
+                        self._fetchers[key].add(copy)
                 await asyncio.sleep(RETRY_S / 2)
 
     async def _prepared(self, due: list[PartitionCopy]) -> list[PartitionCopy]:
@@ -286,9 +312,12 @@ def _why_not_fetched(copy: PartitionCopy, topic: SourceTopic | None) -> str:
 class _Fetcher:
     """An incremental fetch session with one broker (KIP-227), so that a round costs only what has changed."""
 
-    def __init__(self, copier: Copier, broker: int) -> None:
+    def __init__(self, copier: Copier, broker: int, is_follower: bool) -> None:
         self._copier = copier
         self._broker = broker
+        self._is_follower = is_follower
+        self._returns_s = 0.0  # when a follower's partitions return to their leaders
+        self._backlog_bytes = 0
         self._owned: dict[tuple[Any, int], PartitionCopy] = {}  # by topic id and number; the last served comes last
         self._topics: dict[PartitionCopy, SourceTopic] = {}  # as they were when the partition was added
         self._added: dict[PartitionCopy, SourceTopic] = {}  # during the round
@@ -308,6 +337,7 @@ class _Fetcher:
             self._take_changes()
             if not self._owned:
                 self._session_epoch = 0
+                self._backlog_bytes = copier.backlog_bytes(self, 0, 0.0)
                 self._has_work.clear()
                 await self._has_work.wait()
                 continue
@@ -319,16 +349,22 @@ class _Fetcher:
                 for copy in list(self._owned.values()):
                     self._release(copy, str(error), is_lasting=not error.retriable)
                 continue
+            self._backlog_bytes = copier.backlog_bytes(self, size, copier.clock.monotonic() - began_s)
             await copier.throttle.read(size)
             if size < FETCH_BYTES_MIN:
                 await asyncio.sleep(max(0.0, began_s + ROUND_S - copier.clock.monotonic()))
 
     def _take_changes(self) -> None:
-        source = self._copier.source
+        source, now_s = self._copier.source, self._copier.clock.monotonic()
+        if self._is_follower and (not self._owned or now_s >= self._returns_s):
+            self._returns_s = now_s + REPLICA_S
+            for copy in list(self._owned.values()):
+                self._refer(copy, None)
         if self._checked is not source.topics or self._added:
             self._checked = source.topics
             for copy in list(self._owned.values()):
-                if copy.is_removed or source.leader(copy.key) != self._broker:
+                leader = self._topics[copy].leaders[copy.key[1]]
+                if copy.is_removed or source.leader(copy.key) != leader:
                     self._release(copy)
         for copy, topic in self._added.items():
             if not copy.is_removed:
@@ -338,8 +374,15 @@ class _Fetcher:
         self._added = {}
 
     def _release(self, copy: PartitionCopy, problem: str = "", *, is_lasting: bool = False) -> None:
+        copier = self._copier
+        if self._is_follower and problem:
+            copier.rackless_until_s[copier.source.leader(copy.key)] = copier.clock.monotonic() + REPLICA_S
         self._forget(copy)
-        self._copier.retry(copy, problem, is_lasting=is_lasting)
+        copier.retry(copy, problem, is_lasting=is_lasting and not self._is_follower)
+
+    def _refer(self, copy: PartitionCopy, read_replica: int | None) -> None:
+        self._forget(copy)
+        self._copier.reassign(copy, read_replica)
 
     def _forget(self, copy: PartitionCopy) -> None:
         key = self._topics.pop(copy).uuid, copy.key[1]
@@ -348,6 +391,9 @@ class _Fetcher:
         self._forgotten[key] = None
 
     def _stop(self, copy: PartitionCopy, stopped: Stopped) -> None:
+        if self._is_follower:
+            self._release(copy, f"its follower on broker {self._broker} differs from the copy")
+            return
         self._forget(copy)
         copy.problem, copy.is_stopped, copy.diverged_at = str(stopped), True, stopped.diverged_at
         log.error("%s is stopped: %s. See: ottla mirror show", copy, stopped)
@@ -362,7 +408,7 @@ class _Fetcher:
                 if (copy := self._owned.get((topic.topic_id, found.partition_index))) is None or copy.is_removed:
                     continue
                 size += len(found.records or b"")
-                if found.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
+                if found.error_code == ErrorCode.OFFSET_OUT_OF_RANGE and not self._is_follower:
                     out_of_range.append(copy)
                 elif (chunks := self._received(copy, found)) is not None:
                     work[copy] = chunks
@@ -385,7 +431,7 @@ class _Fetcher:
                     "current_leader_epoch": topic.leader_epochs[number],
                     "fetch_offset": copy.position,
                     "last_fetched_epoch": copy.last_epoch,
-                    "partition_max_bytes": size // 2,
+                    "partition_max_bytes": size // 2 + self._backlog_bytes,
                 }
             )
         forgotten = [] if is_full else [{"topic_id": uuid, "partitions": (n,)} for uuid, n in self._forgotten]
@@ -394,10 +440,11 @@ class _Fetcher:
             self._broker,
             "fetch",
             13,
-            purpose="fetch",
+            purpose="follower" if self._is_follower else "fetch",
+            rack_id=self._rack(),
             max_wait=WAIT,
             min_bytes=1,
-            max_bytes=size,
+            max_bytes=size + self._backlog_bytes,
             isolation_level=READ_COMMITTED,
             session_id=self._session_id,
             session_epoch=self._session_epoch,
@@ -416,16 +463,23 @@ class _Fetcher:
         await asyncio.sleep(response.throttle_time.total_seconds())
         return response.responses
 
+    def _rack(self) -> str:
+        copier = self._copier
+        is_rackless = copier.clock.monotonic() < copier.rackless_until_s.get(self._broker, -math.inf)
+        return "" if is_rackless and not self._is_follower else copier.source.rack
+
     def _received(self, copy: PartitionCopy, found: Any) -> Chunks | None:
         """Handle one partition of a fetch response. Returns the batches to append; None if it failed or has none."""
         if found.error_code:
             error = refusal(found.error_code, "a fetch")
             self._release(copy, str(error), is_lasting=not error.retriable)
             return None
-        if found.high_watermark > copy.source_end and copy.is_verified:
-            self._copier.grown_s[copy.key[0]] = self._copier.clock.monotonic()
-        copy.source_start, copy.source_end = max(0, found.log_start_offset), found.high_watermark
-        copy.source_stable = found.last_stable_offset
+        if found.preferred_read_replica >= 0 and found.diverging_epoch.end_offset < 0:
+            self._refer(copy, found.preferred_read_replica)
+            return None
+        if self._is_follower and found.high_watermark < copy.position:
+            return None  # it cannot verify the position yet
+        self._note_offsets(copy, found)
         aborted = ((each.first_offset, each.producer_id) for each in found.aborted_transactions or ())
         try:
             if found.diverging_epoch.end_offset >= 0:
@@ -440,6 +494,12 @@ class _Fetcher:
                 return chunks
             copy.note_success()
         return None
+
+    def _note_offsets(self, copy: PartitionCopy, found: Any) -> None:
+        if found.high_watermark > copy.source_end and copy.is_verified:
+            self._copier.grown_s[copy.key[0]] = self._copier.clock.monotonic()
+        copy.source_start, copy.source_stable = max(0, found.log_start_offset), found.last_stable_offset
+        copy.source_end = max(found.high_watermark, copy.source_end) if self._is_follower else found.high_watermark
 
     async def _write(self, work: dict[PartitionCopy, Chunks]) -> None:
         copier = self._copier

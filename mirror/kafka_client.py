@@ -19,6 +19,7 @@ from ottla.client.errors import AuthenticationFailed, ConfigError, OttlaError
 from ottla.common.kio_imports import without_hypothesis
 from ottla.common.randomness import RandomSource
 from ottla.protocol.addresses import Address
+from ottla.wire.progress import TransferProgress, stall_timeout
 
 from .settings import LoginSettings, MirrorSettings
 
@@ -94,6 +95,20 @@ def _entity(schema: Any, values: Mapping[str, Any]) -> Any:
     )
 
 
+class _Upload:
+    """The progress of a request that has just been written. Kafka's protocol has no pongs that would report it."""
+
+    def __init__(self, transport: asyncio.WriteTransport) -> None:
+        self._transport = transport
+        self._buffered = transport.get_write_buffer_size()
+        self._kernel = TransferProgress(transport)
+        self._kernel.sent_at_s()  # later calls compare with this state
+
+    def moved_at_s(self) -> float:
+        before, self._buffered = self._buffered, self._transport.get_write_buffer_size()
+        return asyncio.get_running_loop().time() if self._buffered < before else self._kernel.sent_at_s()
+
+
 class _Connection:
     """A connection with at most one request in flight. It opens on first use, and reopens after a failure."""
 
@@ -163,7 +178,7 @@ class _Connection:
         for part in (header, request):
             entity_writer(type(part))(buffer, part)
         writer.write(_LENGTH.pack(buffer.tell()) + buffer.getvalue())
-        async with asyncio.timeout(timeout_s):
+        async with stall_timeout(timeout_s, _Upload(writer.transport).moved_at_s):
             start = await reader.readexactly(_LENGTH.size)
         frame = await _read_frame(reader, start)
         schema: Any = load_response_from_request(request)

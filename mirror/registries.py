@@ -46,7 +46,7 @@ async def read(url: str) -> RegistryContent:
         login = b64encode(unquote_to_bytes(f"{address.raw_user}:{address.raw_password or ''}")).decode()
         headers["Authorization"] = f"Basic {login}"
     url = str(address.with_user(None))
-    timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
+    timeout = aiohttp.ClientTimeout(total=None, sock_connect=TIMEOUT_S, sock_read=TIMEOUT_S)
     connector = aiohttp.TCPConnector(limit=AT_ONCE)
     async with aiohttp.ClientSession(timeout=timeout, connector=connector, headers=headers) as session:
         try:

@@ -5,7 +5,7 @@ import ssl
 import tomllib
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec.structs import replace
@@ -66,6 +66,7 @@ class MirrorSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     rate: int | str | None = None
     login: LoginSettings | None = None
     tls: TlsSettings | None = None
+    rack: Annotated[str, msgspec.Meta(max_length=255)] = ""
 
     @property
     def servers(self) -> tuple[Address, ...]:

@@ -74,6 +74,7 @@ class SourceCluster:
 
     def __init__(self, settings: MirrorSettings, rng: RandomSource) -> None:
         self.kafka = BrokerConnections(settings, rng)
+        self.rack = settings.rack
         self.cluster_id = ""
         self.topics: dict[str, SourceTopic] = {}  # as ``refresh`` found them
         self.share_lags: dict[str, dict[Key, int]] = {}  # as ``progress`` found them; -1: unknown

@@ -22,6 +22,7 @@ Settings in FILE:
   registry = "http://registry:8081"
   http = "old1:7080"
   rate = "50MB"
+  rack = "zone-a"
   [login]   mechanism, user, password_file, token_file
   [tls]     ca, cert, key
 """
