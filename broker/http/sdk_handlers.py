@@ -165,12 +165,14 @@ class SdkHandlers:
         """Send a request to another node. Returns its response, or the reason why there is none."""
         client = await (await self._opened(NODE)).records.client()
         try:
-            async with asyncio.timeout(timeout_s):
+            until_s = asyncio.get_running_loop().time() + timeout_s
+            async with asyncio.timeout_at(until_s):
                 if self._addresses_are_old or broker not in client.cluster.brokers:
                     await client.cluster.refresh()
                     self._addresses_are_old = False
                 connection = await client.cluster.connection(broker, "main")
-                return (await connection.request(request, timeout_s=timeout_s)).message
+            left_s = max(0.1, round(until_s - asyncio.get_running_loop().time(), 1))  # a moving transfer extends it
+            return (await connection.request(request, timeout_s=left_s)).message
         except (OttlaError, TimeoutError) as error:
             self._addresses_are_old = True  # the node may have started again at another one
             return str(error) or "it did not answer in time"

@@ -22,11 +22,12 @@ from ottla.raft.controller.log_elections import LogReport
 from ottla.raft.peers.handshake import HandshakeRefused, PeerIdentity, StreamPurpose, accept
 from ottla.wire.accept import accept_stream
 from ottla.wire.frames import CloseCode, Payload
+from ottla.wire.progress import stall_timeout
 from ottla.wire.stream import StreamEnded, WebSocketStream
 
 from ..metrics.node_metrics import Metrics
 from ..peers import controller_channel as control, coordinator_messages as messages
-from ..peers.node_streams import UNHEARD_S
+from ..peers.node_streams import RESPONSE_TIMEOUT_S, UNHEARD_S
 from ..replication.replica_manager import ReplicaManager
 from ..replication.replica_session import FollowerStream, ReplicaSession
 
@@ -90,9 +91,12 @@ class RpcServerStream(ABC, Generic[RequestT]):
     def _take(self, message: Payload) -> None:
         if self._over.is_set():
             return
-        if len(self._tasks) >= self.requests_max or not self._stream.writable:
+        if len(self._tasks) >= self.requests_max:
             self._over.set()
             return
+        if not self._stream.writable:
+            self._stream.pause()
+            self._start(self._resume_when_drained())
         try:
             work = self._begin(*self._decode(message))
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, NotAllowed) as error:
@@ -101,9 +105,22 @@ class RpcServerStream(ABC, Generic[RequestT]):
             self._over.set()
             return
         if work is not None:
-            task = asyncio.create_task(work)
-            self._tasks.add(task)
-            task.add_done_callback(self._on_task_done)
+            self._start(work)
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._on_task_done)
+
+    async def _resume_when_drained(self) -> None:
+        """Take further requests once the responses have left. End the stream if these do not move."""
+        try:
+            async with stall_timeout(RESPONSE_TIMEOUT_S, self._stream.progress.sent_at_s):
+                await self._stream.drain()
+        except (StreamEnded, TimeoutError):
+            self._over.set()
+        else:
+            self._stream.resume()
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)

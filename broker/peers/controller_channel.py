@@ -68,6 +68,7 @@ from ottla.raft.metadata.results import CommandResult, Refused, decode_result
 from ottla.raft.metadata.security.commands import ADMIN, AlterUsers, SecurityCommand
 from ottla.raft.peers.feature_levels import KNOWN
 from ottla.raft.peers.handshake import HandshakeRefused
+from ottla.wire.progress import stall_timeout
 
 log = structlog.get_logger(__name__)
 
@@ -106,6 +107,9 @@ class ControllerLink(Protocol):
     async def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
         """Send a heartbeat."""
 
+    def moved_at_s(self) -> float:
+        """Return the event loop's time at which a slow transfer last moved. A heartbeat may wait behind one."""
+
     async def barrier(self) -> int | None:
         """Return a metadata index that covers all earlier commits, or None if the leadership is unconfirmed."""
 
@@ -132,6 +136,9 @@ class LocalLink:
 
     async def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
         return self.beat(beat)
+
+    def moved_at_s(self) -> float:
+        return -math.inf
 
     def beat(self, beat: Heartbeat) -> HeartbeatResult:
         """Hand a heartbeat to the local controller, and open a session for a new broker epoch."""
@@ -396,7 +403,7 @@ class ControllerChannel:
         if link is None:
             return
         try:
-            async with asyncio.timeout(BEATS_MISSED * self._heartbeat_s):
+            async with stall_timeout(BEATS_MISSED * self._heartbeat_s, link.moved_at_s):
                 response = await self._heartbeat(link, self._make_beat(self._broker_epoch, applied_index))
         except (LinkLost, TimeoutError):
             self._drop(link)

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from functools import partial
 from typing import Any, Generic, TypeVar
 
 import aiohttp
@@ -37,7 +36,7 @@ RequestT = TypeVar("RequestT")
 ResponseT = TypeVar("ResponseT")
 
 RESPONSE_TIMEOUT_S = 6.0
-"""A request without a response for this long fails with LinkLost. This is longer than a proposal may take."""
+"""A request fails after this long without a response or a moving transfer. No proposal takes so long."""
 
 
 class RpcChannel(Generic[RequestT, ResponseT]):
@@ -70,7 +69,15 @@ class RpcChannel(Generic[RequestT, ResponseT]):
         number = self._number
         future: asyncio.Future[ResponseT] = self._loop.create_future()
         self._waiting[number] = future
-        deadline = self._deadlines.add(RESPONSE_TIMEOUT_S, partial(_expire, future))
+
+        def expire() -> None:
+            nonlocal deadline
+            if (left_s := self.moved_at_s() + RESPONSE_TIMEOUT_S - self._loop.time()) > 0.001:
+                deadline = self._deadlines.add(left_s, expire)
+            elif not future.done():
+                future.set_exception(TimeoutError())
+
+        deadline = self._deadlines.add(RESPONSE_TIMEOUT_S, expire)
         try:
             self._stream.send(self._encode(number, request))
             return await future
@@ -79,6 +86,10 @@ class RpcChannel(Generic[RequestT, ResponseT]):
         finally:
             self._deadlines.discard(deadline)
             self._waiting.pop(number, None)
+
+    def moved_at_s(self) -> float:
+        """Return the event loop's time at which a slow transfer last moved on this stream."""
+        return self._stream.progress.moved_at_s()
 
     def _take(self, frame: Payload) -> None:
         try:
@@ -100,11 +111,6 @@ class RpcChannel(Generic[RequestT, ResponseT]):
         """Fail the open requests with LinkLost, and close the stream."""
         self._ended()
         hang_up(self._stream)
-
-
-def _expire(response: asyncio.Future[Any]) -> None:
-    if not response.done():
-        response.set_exception(TimeoutError())
 
 
 def hang_up(stream: WebSocketStream) -> None:

@@ -389,7 +389,7 @@ class ReplicaSession:
         """Count a read that ends at ``end`` against the leader's throttle, if that covers the partition."""
         if entry.is_throttled():
             self.throttle.take(size)
-            entry.has_caught_up = end >= entry.leader.log_end
+            entry.has_caught_up = end >= entry.leader.log_end and self.follower not in entry.leader.adding
 
     def _sends_notice(self, entry: CachedPartition) -> bool:
         """Tell a follower that it may have missed compacted tombstones, in place of data. Returns whether it did."""

@@ -2,8 +2,8 @@
 
 They limit the replicas listed in a topic's throttle configs or, without a list, the replicas that a reassignment adds
 and those that return to an ISR which has its minimum. Those that an automatic move adds are limited even if unlisted.
-No in-sync replica is limited, so writes never wait for a throttle. Neither is a replica that has caught up on its
-present stream, so one that may not join the ISR yet stays ready to. One read may exceed the limit; then nothing is
+No in-sync replica is limited, so writes never wait for a throttle. Neither is a returning one that has caught up on
+its stream, so one that may not join the ISR yet stays ready to. One read may exceed the limit; then nothing is
 sent until the average is back below it.
 """
 

@@ -51,7 +51,8 @@ from .wal import WalFull
 
 log = structlog.get_logger(__name__)
 
-BATCH_BYTES = 256 << 10  # limit of one AppendEntries, unless a single entry is larger
+BATCH_BYTES = 16 << 10
+"""Limit of one AppendEntries, unless a single entry is larger. Heartbeats wait behind it, also on a slow link."""
 WINDOW_BYTES = 2 << 20  # limit of bytes sent to one follower but not acknowledged
 QUIET_HEARTBEATS = 1.5
 """For this many heartbeats after a response, a message without new information gets no response.
@@ -250,7 +251,12 @@ class SafeSyncObj(ReadIndexRounds):
 
     def _replicate(self, node: Node, progress: Progress, now: float, heartbeat: bool) -> None:
         if progress.waiting and now - progress.moved_at > 4 * self._timing.heartbeat_s:
-            progress.restart(self._wal.last_index, now)
+            if progress.last_sent < self._wal.base_index:
+                progress.restart(self._wal.last_index, now)
+            else:
+                # The entries may still be on a slow link. An empty message behind them is rejected if they were lost.
+                progress.moved_at = now
+                self._send_entries(node, progress.last_sent, ())
         if progress.next <= self._wal.base_index:
             if heartbeat:  # D16: never more often
                 self._offer_snapshot(node)

@@ -93,9 +93,10 @@ class Progress:
     window_start: int = 0
     probing: bool = True  # one message at a time, until the follower accepts one
     probe_sent: bool = False
+    last_sent: int = 0  # last entry of the last message with entries, or of the probe
     commit_sent: int = 0  # commit index in the last message sent
     responded_at: float = 0.0  # time of the last response of this term
-    moved_at: float = 0.0  # last time that match rose or sending started over
+    moved_at: float = 0.0  # last time that match rose, sending started over, or a stall was checked
     leaves: bool = False  # its removal is not committed yet: it gets heartbeats only
 
     def __post_init__(self) -> None:
@@ -112,7 +113,7 @@ class Progress:
         if not self.waiting:
             self.moved_at = now
         # A follower commits only up to the last entry that the message has matched, so it learns no more than that.
-        self.commit_sent = min(commit, through)
+        self.commit_sent, self.last_sent = min(commit, through), through
         if self.probing:
             self.probe_sent = True
         else:

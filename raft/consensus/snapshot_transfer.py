@@ -28,13 +28,14 @@ from ..peers.session import (
     prove,
     proves,
     read_body,
+    silence_timeout,
 )
 from .barrier import RunSync
 from .snapshot import MAX_SNAPSHOT_BYTES, SnapshotId, SnapshotStore
 
 SNAPSHOT_PATH = "/internal/raft/snapshot"
 PIECE_BYTES = 1 << 20
-PIECE_TIMEOUT_S = 10.0
+SILENCE_S = 10.0
 
 _RANGE = re.compile(r"bytes=([0-9]{1,18})-", re.ASCII)
 _INDEX = re.compile(r"[0-9]{1,19}", re.ASCII)
@@ -115,7 +116,7 @@ class SnapshotFetcher:
             async with await self.session.get(
                 f"{url}{SNAPSHOT_PATH}?index={wanted.index}",
                 headers=headers,
-                timeout=aiohttp.ClientTimeout(total=PIECE_TIMEOUT_S),
+                timeout=silence_timeout(SILENCE_S),
             ) as response:
                 if response.status != 206:
                     raise TransferFailed(f"{url} responded with HTTP status {response.status}")

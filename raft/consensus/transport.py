@@ -68,6 +68,7 @@ class Outbound:
         self._over: asyncio.Event | None = None  # set when this connection is of no more use
         self._sequence = 0
         self._heartbeat: bytes | None = None
+        self._last_index = -1  # of the newest message with entries
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
         self._draining: asyncio.Task[None] | None = None
@@ -94,7 +95,10 @@ class Outbound:
     def put(self, message: RaftMessage) -> None:
         """Send a message now or queue it. If too much is queued, the connection is closed."""
         data = encode(message)
-        if isinstance(message, AppendEntries) and not message.entries:
+        if isinstance(message, AppendEntries) and message.entries:
+            self._last_index = message.prev_index + len(message.entries)
+        # An empty message that follows the newest entries would be rejected if it came before them.
+        if isinstance(message, AppendEntries) and not message.entries and message.prev_index != self._last_index:
             self._heartbeat = data  # overtakes bulk data; only the newest heartbeat matters
         else:
             self._queue.append(data)

@@ -24,11 +24,12 @@ from ..peers.session import (
     prove,
     proves,
     read_body,
+    silence_timeout,
 )
 from .observer_fetch import DECODE, ENCODE, TAIL_BYTES, TAIL_PATH, WAIT_MS_MAX, Diverged, LeaderAndTerm, TailResponse
 
 WAIT_MS = 500
-RESPONSE_TIMEOUT_S = 1.5
+SILENCE_S = 1.5
 """WAIT_MS plus enough time for a busy voter's response, so that only a voter that hangs exceeds it."""
 RESPONSE_BYTES_MAX = 2 * (TAIL_BYTES + MAX_COMMAND_BYTES)
 _FIELDS = ("after", "term", "leader", "leader_term", "wait_ms")
@@ -62,7 +63,7 @@ class TailClient:
                 url + TAIL_PATH,
                 params=query,
                 headers={NONCE_HEADER: nonce, PROOF_HEADER: proof},
-                timeout=aiohttp.ClientTimeout(total=RESPONSE_TIMEOUT_S),
+                timeout=silence_timeout(SILENCE_S),
             ) as response:
                 body = await read_body(response.content, RESPONSE_BYTES_MAX)
                 shown = response.headers.get(PROOF_HEADER, "")

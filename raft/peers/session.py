@@ -153,6 +153,11 @@ class BodyTooLarge(ValueError):
     """The body is larger than allowed."""
 
 
+def silence_timeout(seconds: float) -> aiohttp.ClientTimeout:
+    """Return a timeout for connecting and for each read, so that a response may take as long as it moves."""
+    return aiohttp.ClientTimeout(total=None, connect=seconds, sock_read=seconds)
+
+
 async def read_body(content: aiohttp.StreamReader, most: int) -> bytes:
     """Return the whole body. Raises BodyTooLarge beyond ``most`` bytes, and any error of the connection."""
     body = bytearray()

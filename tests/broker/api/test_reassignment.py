@@ -122,7 +122,7 @@ def name_throttled(broker: OneBroker, leaders: str, followers: str = "") -> None
 
 @pytest.mark.parametrize(
     ("leaders", "throttled"),
-    [("", [D]), ("*", [C, D]), ("3:1,0:1", [C, D]), ("0:01 , 0:2", [C, D]), ("0:2,0:4", []), ("1:1", [])],
+    [("", [C, D]), ("*", [C, D]), ("3:1,0:1", [C, D]), ("0:01 , 0:2", [C, D]), ("0:2,0:4", []), ("1:1", [])],
 )
 async def test_a_topic_names_the_leaders_that_are_throttled(broker, leaders, throttled):
     """As in Kafka, the list names the leader, and not the replicas that copy from it."""
@@ -136,14 +136,14 @@ async def test_a_topic_names_the_leaders_that_are_throttled(broker, leaders, thr
 
 async def test_throttled_leaders_change_while_they_lead(broker):
     replica = broker.replica()
-    for leaders, expected in (("*", True), ("0:9", False), ("", False)):
+    for leaders, expected in (("*", True), ("0:9", False), ("", True)):
         name_throttled(broker, leaders)
         broker.quorum.alter_isr(TOPIC, A, B)
         await broker.see()
         assert replica.leader.is_throttled(C) == expected
 
 
-@pytest.mark.parametrize(("followers", "expected"), [("", False), ("*", True), ("0:1", True), ("0:2,1:1", False)])
+@pytest.mark.parametrize(("followers", "expected"), [("", True), ("*", True), ("0:1", True), ("0:2,1:1", False)])
 async def test_a_topic_names_the_followers_that_are_throttled(followers, expected):
     quorum = SmallQuorum(A, B)
     quorum.create("t", TOPIC, B, A)

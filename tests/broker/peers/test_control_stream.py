@@ -37,7 +37,8 @@ class FakeController:
         self.open.remove(epoch)
 
 
-async def test_a_broker_that_reads_no_heartbeat_responses_is_disconnected() -> None:
+async def test_a_broker_that_reads_no_heartbeat_responses_is_disconnected(monkeypatch) -> None:
+    monkeypatch.setattr("ottla.broker.network.node_connections.RESPONSE_TIMEOUT_S", 0.001)
     transport, controller = FullTransport(), FakeController()
     stream = WebSocketStream(transport, FakeHttp(), message_bytes_max=1 << 20)  # type: ignore[arg-type]
     transport.protocol = stream
@@ -47,10 +48,9 @@ async def test_a_broker_that_reads_no_heartbeat_responses_is_disconnected() -> N
     beat = control.encode(1, control.BrokerHeartbeatRequest(Heartbeat(BrokerId(2), BrokerEpoch(5), 0)))
     give(stream, encode(Opcode.BINARY, beat, b"\1\2\3\4"))
     assert controller.open == [BrokerEpoch(5)]
-    for _ in range(WRITE_BUFFER_BYTES // 10):
+    while transport.reading:
         give(stream, encode(Opcode.BINARY, beat, b"\1\2\3\4"))
     assert len(transport.written) < WRITE_BUFFER_BYTES + 1000, "what is not taken does not pile up"
-    transport.abort()
     await asyncio.wait_for(serving, 10)
     assert controller.open == []
 

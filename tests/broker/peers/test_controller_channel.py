@@ -66,6 +66,9 @@ class FakeLink:
             raise reply
         return reply
 
+    def moved_at_s(self) -> float:
+        return float("-inf")
+
     async def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
         self.beats.append(beat)
         if self.response is None:
@@ -416,7 +419,7 @@ def test_heartbeats_follow_the_clock_unless_their_responses_are_late(answer_s: f
         return link.response
 
     async def dial(node: int) -> SimpleNamespace:
-        return SimpleNamespace(heartbeat=heartbeat)
+        return SimpleNamespace(heartbeat=heartbeat, moved_at_s=lambda: float("-inf"))
 
     async def story() -> None:
         clock = SimpleNamespace(monotonic=loop.time)

@@ -1,10 +1,13 @@
 """The follower's stream reports its progress first, repeats failed partitions, and ignores old answers."""
 
 import asyncio
+from unittest import mock
 
 import pytest
 
+from ottla.broker.peers.controller_channel import LinkLost
 from ottla.broker.replication import log_tasks, replica_fetcher
+from ottla.broker.replication.push_messages import Push
 from ottla.broker.replication.replica_fetcher import ReplicaFetcher, ReplicaFetcherManager
 from ottla.broker.replication.throttle import TokenBucket
 from ottla.log.model import LeaderEpoch, Offset
@@ -367,3 +370,31 @@ async def test_a_request_that_cannot_be_made_ends_the_stream(world, monkeypatch,
         while not link.closed:
             await asyncio.sleep(0)
     assert named(await (await world.link()).next()) == {"T": 0, "U": 0}
+
+
+async def test_a_push_is_appended_only_at_its_offset_and_always_gets_a_receipt_and_a_fetch(world):
+    link = await world.link()
+    await link.next()
+    number = link.numbers.get((TOPIC, 0))
+    for offset, log_end in ((1, 0), (0, 1), (0, 1), (2, 1)):
+        link.on_response(Push((offset,), [(number, 0, leaders_batch(offset), 0, 0)]))
+        assert link.receipts.get_nowait().confirms
+        assert named(await link.next()) == {"T": log_end}
+        link.handle()
+
+
+async def test_an_unreachable_leader_is_a_warning_once_a_minute(monkeypatch):
+    monkeypatch.setattr(replica_fetcher, "RECONNECT_S", (0.0001, 0.0001))
+    clock, attempts = HandClock(), asyncio.Queue()
+
+    async def connect():
+        clock.seconds += 10
+        attempts.put_nowait(None)
+        raise LinkLost("b:7080: refused")
+
+    with mock.patch.object(replica_fetcher, "log") as log:
+        fetcher = ReplicaFetcher(B, connect, clock=clock, wait_s_max=1, partition_bytes_max=1, on_bug=print)
+        for _ in range(10):
+            await attempts.get()
+        await fetcher.stop()
+    assert [call.kwargs["problem"] for call in log.warning.call_args_list] == ["b:7080: refused"] * 2

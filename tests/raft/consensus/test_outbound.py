@@ -135,3 +135,14 @@ async def test_a_connection_whose_sending_fails_unexpectedly_ends() -> None:
     assert [(line["event"], line["exc_info"]) for line in logs] == [
         ("sending to a voter failed, so the connection ends", True)
     ]
+
+
+async def test_an_empty_message_does_not_overtake_the_entries_that_it_follows() -> None:
+    stream, following = FakeStream(), AppendEntries(1, 1, 2, 1, ())
+    stream.room.clear()
+    link, _ = opened(stream)
+    for message in (ResponseVote(1), BULK, following):
+        link.put(message)
+    stream.room.set()
+    await asyncio.sleep(0)
+    assert stream.messages() == [ResponseVote(1), BULK, following]
