@@ -85,6 +85,7 @@ nav:
       - reference/sdk-rules.md
       - reference/typed-records.md
       - reference/groups.md
+      - reference/degraded-nodes.md
       - reference/expiry.md
       - reference/queues.md
       - reference/schemas.md

@@ -33,6 +33,7 @@ from ottla.raft.peers.handshake import PeerIdentity
 from ottla.raft.peers.identity import Generation
 from ottla.raft.peers.session import PeerSession
 
+from .health.disk_work import DiskWork
 from .http_server import HttpServer
 from .kafka.listener import KafkaListener, open_kafka
 from .metrics.node_metrics import ClusterCollector, ExpiryCollector, Metrics, timing_syncs
@@ -430,21 +431,28 @@ class Node:
         session: aiohttp.ClientSession,
         downgrade_guard: DowngradeGuard,
     ) -> Components:
+        disk_work, run_for_raft = DiskWork(self.clock), self._workers.run_for_raft
         environment = Environment(
             self.storage,
             self.clock,
             self.rng,
             PeerSession(session, self._peer_tls),
-            timing_syncs(self._workers.run_for_raft, self.clock, self.metrics.quorum_syncs),
+            timing_syncs(
+                run_for_raft,
+                disk_work.timed(run_for_raft, "sync", is_awaited=True),
+                self.clock,
+                self.metrics.quorum_syncs,
+            ),
             self._workers.run_for_logs,
             self._workers.run_for_schemas,
             self.budgets,
             self._set_log_level,
             self.certificates,
             self._peer_tls,
-            self._workers.run_for_reads,
+            disk_work.timed(self._workers.run_for_reads, "read"),
             self._remote_store,
             self._workers.run_for_uploads,
+            time.process_time,
         )
         self.components = components = Components(
             settings=self.settings,
@@ -458,6 +466,7 @@ class Node:
             on_fatal=self._fail,
             downgrade_guard=downgrade_guard,
             security_log=self._security_log,
+            disk_work=disk_work,
         )
         self.report = report = NodeReporter(
             components,
@@ -488,6 +497,7 @@ class Node:
 
     def _serve(self, components: Components, run: RunRegistration) -> None:
         self._spawn(components.channel.beat_forever(lambda: components.quorum.applied_index), "heartbeats")
+        self._spawn(components.health.run(), "health")
         self._spawn(components.alter_partition_manager.run(), "isr")
         assert run.broker_epoch is not None
         self._spawn(components.offline_reporter.run(run.broker_epoch), "offline")
@@ -523,7 +533,7 @@ class Node:
     # --- While it runs ------------------------------------------------------------------------------------------------
 
     async def _flush(self, components: Components) -> None:
-        await components.logs.run_flusher(self._workers.run_for_logs)
+        await components.logs.run_flusher(components.disk_work.timed(self._workers.run_for_logs, "sync"))
         raise NodeStopped(f"a write or sync failed: {components.logs.failed}", code="OTTLA-STORAGE-FAILED")
 
     def _spawn(self, work: Awaitable[None], name: str) -> None:

@@ -110,5 +110,7 @@ PATTERN_IDENTITIES_LEVEL = 5
 
 # --- level 6 ---------------------------------------------------------------------------------------------------------
 
+DEMOTION_LEVEL = 6
+"""Nodes probe each other, and the metadata marks a half-working node as degraded."""
 LAST_TIME_LEVEL = 6
 """A node without another machine to compare its clock with stores its time for its next start."""

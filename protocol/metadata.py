@@ -41,6 +41,7 @@ class BrokerEndpoint(Message):
     machine: str = ""  # the machine that it may share with other brokers; "": it shares none
     http_external: tuple[str, int] | None = None  # address for the SDK in another network, if it has one
     http_internal: tuple[str, int] | None = None  # set for clients of that network, who get theirs in host and port
+    degraded: bool = False  # demoted by the controller, because it works much worse than the others
 
     @property
     def internal_address(self) -> tuple[str, int]:

@@ -9,6 +9,7 @@ import msgspec
 from ottla.log.model import BrokerId
 
 from .balance import BalanceDescription
+from .health import Outlier
 from .message import Message, Name
 from .remote_storage import RemoteStoreDescription
 
@@ -173,6 +174,7 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     misplaced_keys: tuple[str, ...] = ()  # some indexed topics whose replicas have keys of other partitions
     unprotected: tuple[str, ...] = ()  # its listeners beyond loopback, unless the mode is on or it is ``insecure``
     clock: ClockProblem | None = None
+    outliers: tuple[Outlier, ...] = ()  # the controller's diagnosis of the whole cluster
 
 
 SECURE_REMEDY = "Secure it: ottla secure. If this is intended, start the nodes with --insecure, or set insecure = true."

@@ -164,6 +164,8 @@ class ConsumerReads:
         self, replica: Replica, fetch: FetchPartition, budget: int, request: FetchRequest
     ) -> PartitionRead:
         committed, skips_empty = request.committed, request.skips_empty
+        if replica.leader is None and self.manager.health.is_degraded:
+            return read(replica, fetch, budget)  # its refusal sends the consumer to the leader
         if replica.leader is None:
             return read_as_follower(replica, fetch, budget, committed, skips_empty)
         near = read_replica(replica.leader, self.manager.image, Offset(fetch.fetch_offset), request.rack)

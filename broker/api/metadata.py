@@ -214,6 +214,7 @@ def _endpoint(broker: Broker) -> BrokerEndpoint:
         draining=broker.draining,
         broker_epoch=broker.broker_epoch,
         drained=broker.drained,
+        degraded=broker.degradation is not None,
         kafka_port=None if kafka is None else kafka.port,
         kafka_host="" if kafka is None else kafka.host,
         kafka_external=None if external is None else (external.host, external.port),

@@ -145,7 +145,7 @@ class ResponseWriter:
 
 LOGIN_BYTES_MAX = 64 << 10
 """Limit of a request during a login, or before it if clients must log in."""
-_PRODUCE, _FETCH = ApiKey.PRODUCE, ApiKey.FETCH
+_PRODUCE = ApiKey.PRODUCE
 BARE_TOKEN = RequestHeader(ApiKey.SASL_AUTHENTICATE, 0, 0, "", 0)
 """Stands for the header of a message that has none, after SaslHandshake of version 0."""
 WRONG_PORT_RESPONSE = (
@@ -378,7 +378,7 @@ class KafkaConnection(ExtensionBase, asyncio.BufferedProtocol):
         self.requests += 1
         self._queued_bytes += size
         self._memory.take(size)
-        has_capacity = not self._memory.full and (key is _FETCH or self._server.disk_has_capacity())
+        has_capacity = not self._memory.full and (key is not _PRODUCE or self._server.disk_has_capacity())
         if not has_capacity and self._capacity_wait is None:
             self._capacity_wait = self._loop.create_task(self._server.wait_for_capacity())
             self._capacity_wait.add_done_callback(self._on_capacity)

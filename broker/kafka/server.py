@@ -66,7 +66,7 @@ from .codec.frames import SHARED_BYTES, RequestHeader, response_header
 from .codec.messages import BYTES_PER_PARTITION, elements_max_of
 from .connection import KafkaConnection
 from .data_path import DataPath
-from .request_context import BrokerView, KafkaClient, ResponseBuffers, limits_of
+from .request_context import BrokerView, CloseConnection, KafkaClient, ResponseBuffers, limits_of
 from .router import handle_too_large, handle_uncached, read_body
 from .throttling import OF_MEMBERS, close_gates, timed
 from .versions import OF_LOGINS, OF_WHOLE_GROUPS, ApiKey
@@ -98,6 +98,7 @@ class KafkaComponents:
     wait_for_capacity: Callable[[], Awaitable[None]]
     logins: SaslAuthenticator | None = None  # None: logins are not possible
     is_isolated: Callable[[], bool] = lambda: False
+    has_stale_metadata: Callable[[], bool] = lambda: False
 
 
 def kafka_components(
@@ -116,9 +117,10 @@ def kafka_components(
     return KafkaComponents(
         view,
         node.logs.capacity_check(),
-        node.logs.wait_for_capacity,
+        node.manager.wait_for_capacity,
         authenticator,
         lambda: node.readiness.is_isolated,
+        lambda: node.health.metadata.is_stale,
     )
 
 
@@ -363,6 +365,8 @@ class KafkaServer:
         if header.key in OF_LOGINS:
             assert self._logins is not None
             return await self._logins.handle(caller, header, frame)
+        if header.key in (ApiKey.METADATA, ApiKey.FIND_COORDINATOR) and self._components.has_stale_metadata():
+            raise CloseConnection("this node's metadata is stale, so the client must ask another one")
         if header.key in OF_MEMBERS:
             caller.is_member = True
             await self._members.admit()

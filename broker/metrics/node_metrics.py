@@ -284,8 +284,10 @@ def _free_ratios(directories: Iterable[Path]) -> Iterator[float]:
 T = TypeVar("T")
 
 
-def timing_syncs(run_blocking: RunBlocking, clock: Clock, taken: LatencyHistogram) -> RunBlocking:
-    """Wrap ``run_blocking`` so that it records the duration of each sync of the quorum's log in ``taken``.
+def timing_syncs(
+    run_blocking: RunBlocking, run_sync: RunBlocking, clock: Clock, taken: LatencyHistogram
+) -> RunBlocking:
+    """Wrap ``run_blocking`` so that syncs of the quorum's log use ``run_sync``, and are recorded in ``taken``.
 
     The same thread writes snapshots. They take longer on a healthy disk, and are not counted.
     """
@@ -300,6 +302,6 @@ def timing_syncs(run_blocking: RunBlocking, clock: Clock, taken: LatencyHistogra
             taken.observe(clock.monotonic() - began_s)
             return result
 
-        return run_blocking(timed)
+        return run_sync(timed)
 
     return run

@@ -11,8 +11,8 @@ stream's callback and completed by another callback, without a task. Each other 
     over      after a disconnect, ``end`` or an undecodable frame: tasks are cancelled, produces forgotten
 
 The stream pauses if its StreamBudget or the node's memory budget is used up, if the client does not read its responses,
-or if the disk is behind. A Produce with acks=0 also pauses it while it is throttled or waits for a new partition,
-because there is no response that could be delayed or carry an error.
+or after records if the disk is behind. A Produce with acks=0 also pauses it while it is throttled or waits for a new
+partition, because there is no response that could be delayed or carry an error.
 
 A Produce that is over its quota waits in ``sdk_quotas``, while the stream is read.
 
@@ -251,9 +251,11 @@ class SdkConnection:
         if self._is_over:
             return
         self.requests += 1
-        received_s = self._now_s()
+        received_s, awaits_disk = self._now_s(), False
         try:
-            self._begin(decode_request(message), len(message), received_s)
+            frame = decode_request(message)
+            self._begin(frame, len(message), received_s)
+            awaits_disk = bool(frame.body) and not self._disk.has_capacity
         except BadFrame as error:
             if error.correlation_id is None:
                 self.end(str(error))
@@ -263,11 +265,11 @@ class SdkConnection:
                 error.correlation_id, _ready(ErrorResponse(ErrorCode.INVALID_REQUEST, str(error))), timing, len(message)
             )
         is_full = self._own.full or (self._total.full and not self._is_node) or not self._stream.writable
-        if is_full or self._pause_s or not self._disk.has_capacity or self._postponed:
+        if is_full or self._pause_s or awaits_disk or self._postponed:
             self._stream.pause()
-            self._waiting = asyncio.create_task(self._resume_reading())
+            self._waiting = asyncio.create_task(self._resume_reading(awaits_disk))
 
-    async def _resume_reading(self) -> None:
+    async def _resume_reading(self, awaits_disk: bool) -> None:
         try:
             if self._postponed is not None:
                 (keys, timing, begin), self._postponed = self._postponed, None
@@ -281,8 +283,9 @@ class SdkConnection:
                 await self._stream.drain()
             if not self._is_node:
                 await self._total.wait()
-            with contextlib.suppress(LogError):  # each produce request reports a failed disk
-                await self._disk.wait_for_capacity()
+            if awaits_disk:
+                with contextlib.suppress(LogError):  # each produce request reports a failed disk
+                    await self._disk.wait_for_capacity()
         except Exception:  # a bug; the client would wait for ever on a stream that is not read
             log.exception("stream.failed")
             self._stop()

@@ -24,7 +24,7 @@ from ..security.access import SDK, Caller, is_private
 from ..security.http_logins import HttpLogins
 from ..settings import Settings
 from .node_connections import InternalStreams
-from .sdk_connection import DiskBackpressure, SdkConnection
+from .sdk_connection import SdkConnection
 
 log = structlog.get_logger(__name__)
 
@@ -44,10 +44,6 @@ class SdkComponents(Protocol):
     api: Api
     internal: InternalStreams
     manager: ReplicaManager
-
-    @property
-    def logs(self) -> DiskBackpressure:
-        """The node's partition logs, as a source of disk backpressure."""
 
 
 class _Open(NamedTuple):
@@ -96,7 +92,7 @@ class SdkAcceptor:
 
     async def _run(self, stream: WebSocketStream, parts: SdkComponents, caller: Caller) -> None:
         checks = RequestAuthorizer(caller, parts.api.begin, lambda: parts.manager.image)
-        data = SdkConnection(stream, parts.api, self._settings, self._total, parts.logs, checks)
+        data = SdkConnection(stream, parts.api, self._settings, self._total, parts.manager, checks)
         if is_external():
             data.translate = lambda response: external_response(response, parts.manager.image)
         self._open[data] = _Open(caller, caller.is_checked, stream, asyncio.get_running_loop().time())

@@ -20,6 +20,7 @@ from ottla.common.tasks import cancel_and_wait
 from ottla.log.model import BrokerEpoch, BrokerId
 from ottla.protocol.features import READ_INDEX_LEVEL
 from ottla.raft.controller.controller import Controller, SubmitOutcome
+from ottla.raft.controller.evidence import HealthReport
 from ottla.raft.controller.interfaces import Submitted
 from ottla.raft.controller.log_elections import ENDS_MAX, LogEnd, LogReport
 from ottla.raft.controller.sessions import (
@@ -185,6 +186,7 @@ class ControllerChannel:
         directories: Callable[[], DirectoryStatus | None] = lambda: None,
         clock_report: Callable[[], ClockReport | None] = lambda: None,
         on_clock: Callable[[ClockVerdict | None, float], None] = lambda verdict, round_trip_s: None,
+        health: Callable[[], HealthReport | None] = lambda: None,
     ) -> None:
         self._local = local
         self._leader = leader
@@ -199,6 +201,7 @@ class ControllerChannel:
         self._directories = directories
         self._clock_report = clock_report
         self._on_clock = on_clock
+        self._health = health
         self._link: ControllerLink | None = None
         self.refusal = ""  # why the controller refuses this node, if it does
         self._linked_to: int | None = None
@@ -419,7 +422,16 @@ class ControllerChannel:
 
     def _make_beat(self, epoch: BrokerEpoch, applied_index: int) -> Heartbeat:
         storage = (*self._disks(), self._directories())
-        return Heartbeat(self._local, epoch, applied_index, self._digest(), KNOWN, self._guarded_level(), *storage)
+        return Heartbeat(
+            self._local,
+            epoch,
+            applied_index,
+            self._digest(),
+            KNOWN,
+            self._guarded_level(),
+            *storage,
+            health=self._health(),
+        )
 
     async def close(self) -> None:
         await cancel_and_wait(*self._tasks)

@@ -3,7 +3,7 @@
 A leader has the transaction coordinator add or verify a partition of a transaction, and queries all coordinators about
 a transaction that does not end. The coordinator has the leaders write the markers that end a transaction.
 
-The same stream carries the share coordinator's messages, although its route is `/internal/transaction`.
+The same stream carries the share coordinator's messages and the probes, although its route is `/internal/transaction`.
 """
 
 from collections.abc import Iterable
@@ -291,9 +291,31 @@ class FindTransactionsResponse(msgspec.Struct, frozen=True, tag="found"):
     message: str = ""
 
 
+# --- probes -----------------------------------------------------------------------------------------------------------
+# From feature level 6 on; see broker/health.
+
+LEADERSHIPS_MAX = 500
+
+
+class ProbeRequest(msgspec.Struct, frozen=True, tag="probe"):
+    """Measures a round trip, or asks whether these leader epochs of the sender's partitions have ended."""
+
+    padding: bytes = b""
+    leaderships: Annotated[tuple[tuple[TopicId, int, LeaderEpoch], ...], msgspec.Meta(max_length=LEADERSHIPS_MAX)] = ()
+
+
+class ProbeResponse(msgspec.Struct, frozen=True, tag="probed"):
+    """The index of the responder's metadata, and the positions of the ``leaderships`` that have ended in it."""
+
+    metadata_index: int
+    ended: tuple[int, ...] = ()
+
+
 TransactionPeerRequest = WriteMarkersRequest | AddPartitionsRequest | FindTransactionsRequest
-CoordinatorRequest = TransactionPeerRequest | SharePeerRequest
-CoordinatorResponse = WriteMarkersResponse | AddPartitionsResponse | FindTransactionsResponse | SharePeerResponse
+CoordinatorRequest = TransactionPeerRequest | SharePeerRequest | ProbeRequest
+CoordinatorResponse = (
+    WriteMarkersResponse | AddPartitionsResponse | FindTransactionsResponse | SharePeerResponse | ProbeResponse
+)
 
 _encoder = msgspec.msgpack.Encoder()
 # The decoders return a message with its number, and raise msgspec.MsgspecError for any other bytes.

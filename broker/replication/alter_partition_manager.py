@@ -33,6 +33,7 @@ from ottla.common.tasks import wait_at_most
 from ottla.log.model import BrokerEpoch, BrokerId, TopicIdPartition
 from ottla.protocol.features import ISR_BATCHES_LEVEL
 from ottla.raft.metadata.commands import MAX_DAMAGED, MAX_ISR_CHANGES, AlterPartition, AlterPartitions, ReplicasOffline
+from ottla.raft.metadata.election import spare_members
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.results import CommandResult, PartitionsAltered, Refused
 
@@ -131,6 +132,10 @@ class AlterPartitionManager:
             if leader is None:
                 continue  # it has lost the role since the list was made
             members = leader.propose_isr(now_s, self._manager.may_join_isr)
+            spare = self._spare_followers(replica, leader, members) if self._manager.health.degraded else ()
+            if spare:
+                members = (members or leader.isr.committed).difference(spare)
+                members = None if members == leader.isr.committed else members
             if members is not None:
                 # The command is created in this step, so its epochs are those in which the decision was made.
                 change = self._command(replica, leader, members)
@@ -138,7 +143,7 @@ class AlterPartitionManager:
                 # Before the command is sent: the high watermark must wait for a new member as soon as the quorum could
                 # elect it.
                 leader.isr.propose(members)
-            if leader.isr.pending is not None or len(leader.isr.committed) <= len(leader.followers):
+            if leader.isr.pending is not None or len(leader.isr.committed) + len(spare) <= len(leader.followers):
                 is_whole = False
         at_once = MAX_ISR_CHANGES if level_to_use(self._manager.image) >= ISR_BATCHES_LEVEL else 1
         for first in range(0, len(proposals), at_once):
@@ -146,6 +151,19 @@ class AlterPartitionManager:
                 self._submit(proposals[first : first + at_once]), f"isr-{proposals[first].replica.name}"
             )
         return is_whole
+
+    def _spare_followers(
+        self, replica: Replica, leader: PartitionLeader, proposed: frozenset[BrokerId] | None
+    ) -> Sequence[BrokerId]:
+        """Return the degraded followers that the proposed ISR, or else the current one, does not need."""
+        image, degraded = self._manager.image, self._manager.health.degraded.intersection(leader.followers)
+        if not degraded or leader.isr.pending is not None or (topic := image.topic_by_id(replica.topic_id)) is None:
+            return ()
+        state = topic.partitions[replica.partition]
+        members = ((proposed or leader.isr.committed) | degraded).intersection(state.replicas)
+        return [
+            each for each in spare_members(state, members, image.brokers, image.rules(topic, state)) if each in degraded
+        ]
 
     def _discount_stall(self, now_s: float) -> None:
         """Exclude a stall of this broker from its followers' lag, since their fetches may be waiting unread."""

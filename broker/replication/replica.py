@@ -32,7 +32,7 @@ from ottla.raft.metadata.image import MetadataImage, Partition
 
 from ..errors import ApiError
 from ..metrics.topic_traffic import TopicStats
-from .replica_roles import FollowerStep, PartitionFollower, PartitionLeader, SessionClock
+from .replica_roles import FollowerStep, PartitionFollower, PartitionLeader, ReplicationHealth, SessionClock
 
 log = structlog.get_logger(__name__)
 
@@ -175,7 +175,16 @@ class Replica:
     # --- roles -------------------------------------------------------------------------------------------------------
 
     @failpoint("leader.begin")
-    def lead(self, local: BrokerId, state: Partition, *, min_insync: int, now_s: float, lag_s_max: float) -> None:
+    def lead(
+        self,
+        local: BrokerId,
+        state: Partition,
+        *,
+        min_insync: int,
+        now_s: float,
+        lag_s_max: float,
+        health: ReplicationHealth | None = None,
+    ) -> None:
         """Become the leader in ``state.leader_epoch``, starting from this replica's last known high watermark."""
         self._drop_role(state)
         self.log.assign_epoch_start(state.leader_epoch)
@@ -194,6 +203,7 @@ class Replica:
             now_s=now_s,
             lag_s_max=lag_s_max,
             adding=state.adding,
+            health=health,
         )
         if not self.is_durable:
             # An earlier run may have left records unsynced. If only retries of them arrive, nothing new is appended
@@ -261,6 +271,8 @@ class Replica:
             raise ApiError(ErrorCode.NOT_ENOUGH_REPLICAS, f"{self.name} takes no records {self._until_writable()}")
         if need_all and not leader.enough_replicas():
             raise self._too_few_replicas(leader)
+        if leader.health.is_degraded and not leader.health.has_capacity():  # see ReplicaManager.wait_for_capacity
+            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, f"the disk of {self.name} does not keep up: see ottla doctor")
         end_before = self.log.log_end_offset
         try:
             result = self.log.append_as_leader(

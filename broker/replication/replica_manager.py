@@ -26,6 +26,7 @@ Invariants:
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 from typing import NamedTuple, Protocol
@@ -71,7 +72,7 @@ from .log_configs import log_config
 from .log_tasks import DeletionWriter, LogOpener, LogRemover
 from .mirror_truncations import MirrorTruncations
 from .replica import Replica
-from .replica_roles import FollowerStep, PartitionLeader
+from .replica_roles import FollowerStep, PartitionLeader, ReplicationHealth
 from .state_topics import early_roll_bytes
 from .throttle import (
     FOLLOWER_RATE,
@@ -190,11 +191,13 @@ class ReplicaManager:
         run_blocking: RunBlocking,
         lag_s_max: float,
         run_for_reads: RunBlocking | None = None,
+        run_for_syncs: RunBlocking | None = None,
     ) -> None:
         self.loader = PageLoader(run_for_reads, clock.monotonic)
         self.local = local
         self.logs = logs
         self.clock = clock
+        self.health = ReplicationHealth(clock.monotonic, logs.capacity_check())
         self.image: MetadataImage = empty_image()
         self._confirmed: set[PartitionLeader] = set()  # by this image; see ``is_current``
         self.replicas: dict[TopicIdPartition, Replica] = {}
@@ -232,7 +235,7 @@ class ReplicaManager:
         self._deletions = DeletionWriter(self._tasks, self._write_log_starts, self._report)
         self._truncations = MirrorTruncations(self, self._tasks)
         self._checkpointing = asyncio.Lock()
-        self._group_sync = GroupSync(run_blocking, logs.wake_flusher, lambda error: self.on_bug(error))
+        self._group_sync = GroupSync(run_for_syncs or run_blocking, logs.wake_flusher, lambda error: self.on_bug(error))
 
     # --- lookups -----------------------------------------------------------------------------------------------------
 
@@ -288,6 +291,22 @@ class ReplicaManager:
         """Return whether ``broker`` may join an ISR now (KIP-841)."""
         registration = self.image.brokers.get(broker)
         return registration is not None and registration.active
+
+    @property
+    def has_capacity(self) -> bool:
+        """Whether the unsynced bytes are below their limit."""
+        return self.health.has_capacity()
+
+    async def wait_for_capacity(self) -> None:
+        """Make a producer's connection wait while too many bytes are unsynced. Raises StorageFailed.
+
+        A degraded broker refuses the records instead, or its clients would never learn of the new leaders.
+        """
+        while not self.health.is_degraded:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(RETRY_S):
+                    return await self.logs.wait_for_capacity()
+        return None
 
     # --- lifecycle ---------------------------------------------------------------------------------------------------
 
@@ -380,6 +399,9 @@ class ReplicaManager:
         """
         before, self.image = self.image, image
         self._confirmed.clear()
+        if before.brokers is not image.brokers or not self._took_roles:
+            self.health.degraded = frozenset(number for number, each in image.brokers.items() if each.degradation)
+            self.health.is_degraded = self.local in self.health.degraded
         if self.remote is not None and before.remote is not image.remote:
             self.remote.image_changed(before, image)
         if not self.active:
@@ -542,7 +564,9 @@ class ReplicaManager:
                 )
                 replica.log.accept_start()
             now_s = self.clock.monotonic()
-            replica.lead(self.local, state, min_insync=min_insync, now_s=now_s, lag_s_max=self.lag_s_max)
+            replica.lead(
+                self.local, state, min_insync=min_insync, now_s=now_s, lag_s_max=self.lag_s_max, health=self.health
+            )
             self._new_leaderships.append((replica.name, state))
             return
         replica.follow(state)

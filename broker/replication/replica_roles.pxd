@@ -10,6 +10,21 @@ cdef class InSyncReplicas:
 
 
 @cython.final
+cdef class AckTimer:
+    cdef public bint is_armed
+    cdef public i64 offset
+    cdef public double began_s, taken_s
+    cdef public object awaited
+
+
+@cython.final
+cdef class ReplicationHealth:
+    cdef public bint is_degraded
+    cdef public frozenset degraded
+    cdef public object now_s, has_capacity, timers
+
+
+@cython.final
 cdef class SessionClock:
     cdef public double heard_at_s
     cdef public bint closed
@@ -18,8 +33,10 @@ cdef class SessionClock:
 
 @cython.final
 cdef class FollowerState:
-    cdef public double caught_up_at_s, seen_at_s
-    cdef public i64 seen_log_end
+    cdef public double caught_up_at_s, seen_at_s, removed_at_s
+    cdef public i64 seen_log_end, removals
+    cdef public bint is_lagging
+    cdef public AckTimer timer
     cdef public SessionClock session
     cdef public object log_end, log_start
 
@@ -28,6 +45,7 @@ cdef class FollowerState:
 cdef class PartitionLeader:
     cdef public i64 high_watermark, log_end, held, min_insync
     cdef public InSyncReplicas isr
+    cdef public ReplicationHealth health
     cdef public dict followers
     cdef public frozenset adding
     cdef public object local, leader_epoch, throttles, epoch_start
@@ -37,7 +55,10 @@ cdef class PartitionLeader:
     @cython.locals(follower=FollowerState)
     cpdef bint appended(self, i64 log_end, held=*)
 
-    @cython.locals(follower=FollowerState)
+    @cython.locals(follower=FollowerState, timer=AckTimer)
+    cdef _start_timers(self, i64 log_end)
+
+    @cython.locals(follower=FollowerState, timer=AckTimer)
     cpdef bint fetched(self, replica, i64 offset, SessionClock session)
     cpdef bint enough_replicas(self)
     cpdef bint is_throttled(self, replica)

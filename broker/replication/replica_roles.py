@@ -9,7 +9,7 @@ may be valid. So the high watermark waits for the *maximal* ISR, which is the un
 
 | follower    | in the maximal ISR | next state                                                                 |
 |-------------|--------------------|----------------------------------------------------------------------------|
-| out of sync | no                 | joining, if eligible and at the high watermark and the start of this epoch |
+| out of sync | no                 | joining, if eligible, recently caught up, and past its backoff             |
 | joining     | yes                | in sync if the quorum commits the change, else out of sync                 |
 | in sync     | yes                | leaving, if not caught up for ``replica.lag.time.max.ms``                  |
 | leaving     | yes                | out of sync if the quorum commits the change, else in sync                 |
@@ -23,6 +23,7 @@ Invariants:
   (KIP-101, KIP-279).
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
@@ -69,6 +70,45 @@ class InSyncReplicas:
         self.partition_epoch = partition_epoch
 
 
+# --- health -----------------------------------------------------------------------------------------------------------
+
+SAMPLE_S_MAX = 1.0
+REJOIN_S_MAX, REJOIN_RESET_S = 60.0, 300.0
+
+
+class AckTimer:
+    """Times one append at a time until a follower acknowledges it. All partitions that it follows here share this."""
+
+    __slots__ = ("awaited", "began_s", "is_armed", "offset", "taken_s")
+
+    def __init__(self) -> None:
+        self.is_armed = True  # the next append is timed
+        self.awaited: FollowerState | None = None
+        self.offset = 0
+        self.began_s = self.taken_s = 0.0
+
+    def take_sample(self, now_s: float) -> float:
+        """Return the delay of the timed append so far, or 0 if there was none, and time another one.
+
+        An append is given up after SAMPLE_S_MAX, so that a leader epoch that has ended needs no cleanup.
+        """
+        taken_s, self.taken_s = self.taken_s if self.awaited is None else now_s - self.began_s, 0.0
+        if self.awaited is None or taken_s >= SAMPLE_S_MAX:
+            self.is_armed, self.awaited = True, None
+        return taken_s
+
+
+class ReplicationHealth:
+    """What all partitions that a broker leads share: the timers of their followers, and who is degraded."""
+
+    def __init__(self, now_s: Callable[[], float] = float, has_capacity: Callable[[], bool] = lambda: True) -> None:
+        self.now_s = now_s
+        self.has_capacity = has_capacity  # whether the unsynced bytes are below their limit
+        self.timers: defaultdict[BrokerId, AckTimer] = defaultdict(AckTimer)
+        self.degraded: frozenset[BrokerId] = frozenset()
+        self.is_degraded = False  # this broker
+
+
 # --- partition leader -------------------------------------------------------------------------------------------------
 
 
@@ -86,9 +126,24 @@ class SessionClock:
 class FollowerState:
     """A follower's state as the leader knows it in this epoch."""
 
-    __slots__ = ("caught_up_at_s", "log_end", "log_start", "seen_at_s", "seen_log_end", "session")
+    __slots__ = (
+        "caught_up_at_s",
+        "is_lagging",
+        "log_end",
+        "log_start",
+        "removals",
+        "removed_at_s",
+        "seen_at_s",
+        "seen_log_end",
+        "session",
+        "timer",
+    )
 
-    def __init__(self, caught_up_at_s: float) -> None:
+    def __init__(self, caught_up_at_s: float, timer: AckTimer) -> None:
+        self.timer = timer
+        self.is_lagging = False  # this leader has removed it from the ISR, and it has not joined since
+        self.removals = 0  # how often that has happened recently ...
+        self.removed_at_s = 0.0  # ... and when last
         self.caught_up_at_s = caught_up_at_s  # last time at which it surely had the leader's whole log
         self.log_end: Offset | None = None  # it has everything below; None until its first fetch of this epoch
         self.log_start = Offset(0)  # start offset of its log
@@ -125,7 +180,9 @@ class PartitionLeader:
         lag_s_max: float,
         held: Offset | None = None,
         adding: Iterable[BrokerId] = (),
+        health: ReplicationHealth | None = None,
     ) -> None:
+        self.health = ReplicationHealth() if health is None else health
         self.local = local
         self.leader_epoch = leader_epoch
         self.isr = InSyncReplicas(frozenset(isr), partition_epoch)
@@ -137,7 +194,9 @@ class PartitionLeader:
         self.held = log_end if held is None else held
         self.epoch_start = log_end  # first offset of this epoch
         # Every follower gets a full lag period from the start of the epoch before it counts as slow.
-        self.followers = {replica: FollowerState(now_s) for replica in replicas if replica != local}
+        self.followers = {
+            replica: FollowerState(now_s, self.health.timers[replica]) for replica in replicas if replica != local
+        }
         self.adding = frozenset(adding)  # replicas that a reassignment adds
         self.throttles: bool | None = None  # the topic's choice for all replicas not in sync; None: for adding ones
         self._lag_s_max = lag_s_max
@@ -154,6 +213,8 @@ class PartitionLeader:
         # A request does not name idle partitions, so only the session shows that a follower was caught up until now.
         # Record that before the log end moves, or the whole idle time would count as lag.
         for follower in self.followers.values():
+            if follower.timer.is_armed:
+                self._start_timers(log_end)
             session = follower.session
             if session is None or session.closed or follower.log_end != self.log_end:
                 continue
@@ -161,6 +222,27 @@ class PartitionLeader:
                 follower.caught_up_at_s = session.heard_at_s
         self.log_end, self.held = log_end, log_end if held is None else held
         return self._advance()
+
+    def _start_timers(self, log_end: Offset) -> None:
+        """Time this append for the followers that should keep up: not for those that copy after an absence."""
+        if len(self.followers) < 2:
+            return  # a delay says little without another follower of the same records
+        for replica, follower in self.followers.items():
+            timer = follower.timer
+            if timer.is_armed and (
+                replica in self.isr.committed
+                or (
+                    (follower.is_lagging or replica in self.health.degraded)
+                    and follower.live
+                    and replica not in self.adding
+                )
+            ):
+                timer.is_armed, timer.awaited, timer.offset, timer.began_s = (
+                    False,
+                    follower,
+                    log_end,
+                    self.health.now_s(),
+                )
 
     def begins_at(self, offset: Offset) -> None:
         """Note that the local log, which has no records, now begins at ``offset``."""
@@ -188,6 +270,9 @@ class PartitionLeader:
             follower.caught_up_at_s = max(follower.caught_up_at_s, follower.seen_at_s)
         follower.seen_log_end, follower.seen_at_s = log_end, now_s
         follower.log_end, follower.session = offset, session
+        timer = follower.timer
+        if timer.awaited is follower and offset >= timer.offset:
+            timer.awaited, timer.taken_s = None, now_s - timer.began_s
         return self._advance()
 
     def starts_at(self, replica: BrokerId, log_start: Offset) -> bool:
@@ -210,14 +295,18 @@ class PartitionLeader:
 
     def isr_committed(self, members: Iterable[BrokerId], partition_epoch: PartitionEpoch) -> bool:
         """Apply the ISR that the image shows for this epoch. Returns whether the high watermark rose."""
+        before = self.isr.committed
         self.isr.commit(frozenset(members), partition_epoch)
+        for replica in self.isr.committed - before:
+            if replica in self.followers:
+                self.followers[replica].is_lagging = False
         return self._advance()
 
     def replicas_changed(self, replicas: Iterable[BrokerId], adding: Iterable[BrokerId], now_s: float) -> None:
         """Start tracking newly added replicas. Removals need no handling here, since they start a new leader epoch."""
         for replica in replicas:
             if replica != self.local and replica not in self.followers:
-                self.followers[replica] = FollowerState(now_s)
+                self.followers[replica] = FollowerState(now_s, self.health.timers[replica])
         self.adding = frozenset(adding)
 
     def is_throttled(self, replica: BrokerId) -> bool:
@@ -255,9 +344,31 @@ class PartitionLeader:
             return None
         committed = self.isr.committed
         leaving = {r for r in committed if r != self.local and now_s - self.caught_up_at_s(r) > self._lag_s_max}
-        joining = {r for r in self.followers if r not in committed and self._has_caught_up(r) and eligible(r)}
+        joining = {r for r in self.followers if r not in committed and self._may_join(r, now_s) and eligible(r)}
+        for replica in leaving:
+            self._note_removal(self.followers[replica], now_s)
         proposed = (committed - leaving) | joining
         return proposed if proposed != committed else None
+
+    def _note_removal(self, follower: FollowerState, now_s: float) -> None:
+        if not follower.is_lagging:
+            follower.removals = follower.removals + 1 if now_s - follower.removed_at_s < REJOIN_RESET_S else 1
+            follower.is_lagging, follower.removed_at_s = True, now_s
+
+    def _may_join(self, replica: BrokerId, now_s: float) -> bool:
+        """Return whether a follower has caught up, and is unlikely to be removed again at once.
+
+        A silent follower is still at the high watermark of an idle partition. One that has fallen behind repeatedly
+        waits longer each time, unless the ISR needs it.
+        """
+        if not self._has_caught_up(replica) or now_s - self.caught_up_at_s(replica) > self._lag_s_max:
+            return False
+        follower = self.followers[replica]
+        if follower.removals < 2 or len(self.isr.committed) < max(2, self.min_insync):
+            return True
+        return now_s - follower.removed_at_s >= min(
+            self._lag_s_max * (1 << min(follower.removals - 1, 16)), REJOIN_S_MAX
+        )
 
     def _is_complete(self, now_s: float) -> bool:
         """Return whether all replicas are in sync, and all followers have recently fetched at the end of the log.

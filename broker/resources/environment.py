@@ -38,6 +38,7 @@ class Environment:
     run_for_reads: RunBlocking | None = None  # None: reads of logs block
     remote_store: "RemoteStore | None" = None
     run_for_remote: RunBlocking | None = None  # reads the segments that are uploaded; None: ``run_for_logs``
+    cpu_s: Callable[[], float] = lambda: 0.0  # the CPU time that the process has used
 
 
 # --- Thread pools -----------------------------------------------------------------------------------------------------

@@ -50,6 +50,9 @@ from ..api.transactions import ProducerIdManager
 from ..coordinator.group.coordinator import GroupCoordinator
 from ..coordinator.runtime import BackupHold
 from ..errors import ApiError
+from ..health.disk_work import DiskWork
+from ..health.monitor import HealthMonitor
+from ..health.stale_metadata import handle_probe
 from ..http.audit_writer import AuditWriter
 from ..http.group_metrics import (
     GROUP_OFFSETS_MAX,
@@ -70,6 +73,7 @@ from ..peers.controller_channel import ControllerUnavailable, LinkLost
 from ..peers.coordinator_messages import (
     CoordinatorRequest,
     CoordinatorResponse,
+    ProbeRequest,
     SharePeerRequest,
     decode_response,
     encode,
@@ -153,9 +157,10 @@ class Components(QuorumComponents):
         on_fatal: Callable[[BaseException], None],
         downgrade_guard: DowngradeGuard,
         security_log: SecurityLog,
+        disk_work: DiskWork,
     ) -> None:
         super().__init__(settings, environment, formed, local, secret, on_fatal, downgrade_guard)
-        self._security_log = security_log
+        self._security_log, self.disk_work = security_log, disk_work
         security_log.audit.with_data = settings.audit_data
         self.on_directory_failed: Callable[[], None] = lambda: None
         self.on_security: list[Callable[[], None]] = []  # called when users, ACLs, tokens or the mode have changed
@@ -168,6 +173,7 @@ class Components(QuorumComponents):
             lambda: self.channel.accepted_at_s,
             settings.broker_session_timeout_ms / 1000,
             grown_topics(settings),
+            lambda: self.health.metadata.is_stale,
         )
         self.logs = self._open_directories(formed)
         for directory in self.logs.managers:
@@ -249,6 +255,9 @@ class Components(QuorumComponents):
         self._connect(on_fatal)
 
     def _make_reporters(self, metrics: Metrics) -> None:
+        send = self._coordinator_client.send
+        self.health = HealthMonitor(self.manager, self.disk_work, metrics, self._environment.cpu_s, send)
+        metrics.registry.register(self.health)
         self.mirror_lag = MirrorLag(self.manager)
         metrics.registry.register(self.mirror_lag)
         self.group_metrics = make_group_metrics(self.manager, self._groups_api, self.groups, self.sdk_handlers)
@@ -333,6 +342,7 @@ class Components(QuorumComponents):
             run_blocking=self._environment.run_for_logs,
             lag_s_max=self._settings.replica_lag_time_max_ms / 1000,
             run_for_reads=self._environment.run_for_reads,
+            run_for_syncs=self.disk_work.timed(self._environment.run_for_logs, "sync", is_awaited=True),
         )
 
     def _make_remote(self) -> None:
@@ -560,6 +570,8 @@ class Components(QuorumComponents):
         metrics.add_gauges(self.transactions.coordinator)
 
     async def _handle_coordinator_request(self, request: CoordinatorRequest) -> CoordinatorResponse:
+        if isinstance(request, ProbeRequest):
+            return handle_probe(self.manager.image, request)
         if isinstance(request, SharePeerRequest):
             return await self.queues.handle_broker_request(request)
         return await self.transactions.api.handle_broker_request(request)
@@ -674,6 +686,8 @@ class Components(QuorumComponents):
         self.manager.apply_image(image, changes)
         self.readiness.follow(before, image, self.manager.offline)
         self._roles_changed()
+        if image.brokers is not before.brokers or image.open_level != before.open_level:
+            self.health.brokers_changed()
         if image.group_configs is not before.group_configs:
             self.queues.queues.configs_changed()
         if image.topics is not before.topics and changes is None:

@@ -126,6 +126,7 @@ class NodeReporter:
             misplaced_keys=tuple(components.key_indexes.misplaced_topics()[:100]),
             unprotected=self._unprotected(),
             clock=components.clock_watch.problem(),
+            outliers=components.health.outliers(),
         )
 
     def _existing(self, paths: Iterable[Path]) -> tuple[str, ...]:

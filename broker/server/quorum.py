@@ -40,6 +40,7 @@ from ottla.raft.metadata.replica_index import ReplicaIndex
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ottla.raft.peers.handshake import PeerIdentity
 
+from ..health.monitor import HealthMonitor
 from ..peers.controller_channel import (
     ControllerChannel,
     ControllerLink,
@@ -86,8 +87,9 @@ class QuorumComponents(ABC):
     Each new image is passed to ``_take`` when it is applied.
     """
 
-    disk_monitor: DiskMonitor  # set by the subclass, as the next one
+    disk_monitor: DiskMonitor  # set by the subclass, as the next two
     directory_balancer: DirectoryBalancer
+    health: HealthMonitor
 
     def __init__(
         self,
@@ -319,10 +321,12 @@ class QuorumComponents(ABC):
             directories=lambda: self.directory_balancer.report(),
             clock_report=self.clock_watch.report,
             on_clock=self.clock_watch.note,
+            health=lambda: self.health.take_report(),
         )
 
     def _on_heartbeat_response(self, response: HeartbeatResult) -> None:
         self.quorum.wanted(response.takes_part)
+        self.health.note_diagnosis(response.outliers)
         if response.balance is not None:
             self.disk_monitor.poll(with_sizes=response.wants_sizes)
             self.directory_balancer.poll(response.balance)

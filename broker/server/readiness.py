@@ -2,11 +2,11 @@
 
 A node is *isolated* if no controller has accepted its heartbeats for two session timeouts. If the other nodes have a
 majority, they have fenced it and elected other leaders. The node cannot tell this from a quorum that is down, so it
-keeps serving reads, but reports that it is not ready.
+keeps serving reads, but reports that it is not ready. A node is also isolated if its metadata is stale.
 
 A node is *settled* if an operator who has just started it may stop the next one:
 
-- It is not isolated or fenced, and the quorum has a leader.
+- It is not isolated, fenced or degraded, and the quorum has a leader.
 - Each of its replicas has been in sync since the node was last unfenced, and since that replica was last offline.
 - The brokers that it has replaced at the same address have neither replicas nor a vote any more.
 - The quorum is not about to make it a voter. If it is a voter, it has the quorum's log.
@@ -125,6 +125,7 @@ class Readiness:
         accepted_at_s: Callable[[], float],
         session_s: float,
         grown_topics: Collection[str],
+        has_stale_metadata: Callable[[], bool] = lambda: False,
     ) -> None:
         self._local = local
         self._machine = machine
@@ -132,6 +133,7 @@ class Readiness:
         self._clock = clock
         self._accepted_at_s = accepted_at_s
         self._isolated_after_s = ISOLATED_SESSIONS * session_s
+        self._has_stale_metadata = has_stale_metadata
         self._grown_topics = grown_topics
         self._replicas = IsrCatchUp(local)
         self._ready_at_s: float | None = None
@@ -170,9 +172,11 @@ class Readiness:
 
     @property
     def is_isolated(self) -> bool:
-        """Whether no controller has accepted this node's heartbeats for so long that it may have been fenced."""
+        """Whether no controller has accepted this node's heartbeats for long, or it gets no metadata any more."""
         if self._ready_at_s is None:
             return False
+        if self._has_stale_metadata():
+            return True
         return self._clock.monotonic() - max(self._ready_at_s, self._accepted_at_s()) > self._isolated_after_s
 
     @property
@@ -199,6 +203,8 @@ class Readiness:
         if own is None or own.fenced or self.is_isolated or self._quorum.leader_id is None:
             yield Unsettled("it has no contact with a controller", NO_CONTROLLER)
             return
+        if own.degradation is not None:
+            yield Unsettled(f"it is degraded, because {own.degradation.evidence}", f"{WAIT} See: ottla doctor")
         replaced = predecessors(image, own)
         for other in replaced:
             yield from self._replicas_of_predecessor(image, other)

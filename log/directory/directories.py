@@ -275,6 +275,10 @@ class LogDirectories:
         return sum(manager.unsynced_bytes for manager in self.managers)
 
     @property
+    def appended_bytes(self) -> int:
+        return sum(manager.appended_bytes for manager in self.managers)
+
+    @property
     def quarantined(self) -> list[Quarantined]:
         """Logs that were found damaged or missing since the node started."""
         return [lost for manager in self.managers for lost in manager.quarantined]

@@ -285,6 +285,11 @@ class LogManager:
         """Bytes of all logs that were appended but are not yet known to be durable."""
         return self._shared.unsynced_bytes
 
+    @property
+    def appended_bytes(self) -> int:
+        """Bytes that this process has appended to all logs."""
+        return self._shared.appended_bytes
+
     # Logs
 
     def get(self, topic_partition: TopicPartition) -> PartitionLog | None:

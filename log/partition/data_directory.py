@@ -70,6 +70,7 @@ class DataDirectory:
         self.on_flush_wanted: Callable[[], None] = _nothing
         self.before_recovery_point_falls: Callable[[], None] = _nothing
         self.unwritten_limits: deque[CheckpointLimit] = deque()  # the event loop appends, and executors remove
+        self.appended_bytes = 0  # by this process
         self.on_synced: Callable[[float], None] | None = None  # gets the seconds of each sync of a log, in its thread
         self._storage = storage
         self._clock = clock
@@ -98,6 +99,7 @@ class DataDirectory:
         return self._epoch_files <= EPOCH_FILES_AT_ONCE
 
     def note_appended(self, size_bytes: int, point: "SyncPoint") -> None:
+        self.appended_bytes += size_bytes
         self.unsynced_bytes += size_bytes
         point.appended_total += size_bytes
         if point.appended_total - point.synced_total >= FLUSH_LOG_BYTES:

@@ -97,7 +97,7 @@ class BalanceManager:
         # When this controller first saw each fenced broker. A change of controllers can thus delay a repair, but never
         # start it early.
         self._away_since: dict[BrokerId, float] = {}
-        self._present: frozenset[tuple[BrokerId, int, bool]] = frozenset()
+        self._present: frozenset[tuple[BrokerId, int, int]] = frozenset()
         self._changed_s = self._polled_s = self._resume_s = 0.0
         self._planned_s = -math.inf
         self._disks: dict[BrokerId, DiskUsage] = {}
@@ -193,7 +193,7 @@ class BalanceManager:
     def _note_brokers(self, image: MetadataImage, now: float) -> None:
         brokers = image.brokers.values()
         present = frozenset(
-            (broker.broker_id, broker.broker_epoch, broker.drained) for broker in brokers if broker.active
+            (broker.broker_id, broker.broker_epoch, broker.reluctance) for broker in brokers if broker.active
         )
         if present != self._present:
             self._present, self._changed_s = present, now

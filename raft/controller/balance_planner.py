@@ -179,6 +179,8 @@ def _is_pointless(image: MetadataImage, partition: Partition, facts: ClusterFact
         is_gone = facts.away_s.get(target.broker_id, 0.0) >= min(TARGET_AWAY_S, policy.away_s)
         if is_gone or successor_of(image, target) or target.drained or target.broker_id in partition.offline:
             return True
+        if target.degradation is not None and not is_repair:
+            return True
         if disk is not None and disk.total_bytes - disk.kept_bytes < _reserve(disk, policy, partition.move) / 2:
             return True
     if any(brokers[each].drained or (is_repair and not brokers[each].fenced) for each in partition.removing):

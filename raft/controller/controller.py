@@ -7,12 +7,12 @@ machine of every node decides them when it applies them (raft/metadata).
 Heartbeats are kept in memory only. The controller proposes just the state changes that follow from them::
 
     unfenced -> fenced     the session has expired, or the broker has no control stream and its port refuses a probe
-    fenced -> unfenced     the broker sends heartbeats and has applied its own fencing
+    fenced -> unfenced     the broker sends heartbeats and has applied its own fencing; others can reach a new one
 
 ``run`` is a reconciliation loop. Each pass compares the current state with the desired one and proposes the difference:
 fencing, enabling a feature level, preferred leader elections, more replicas for internal topics, elections after an
-unsafe recovery, changes of the voters, and automatic moves. So a later pass retries a proposal whose outcome is FAILED
-or UNKNOWN.
+unsafe recovery, changes of the voters, demotions, and automatic moves. So a later pass retries a proposal whose outcome
+is FAILED or UNKNOWN.
 
 Invariants:
 
@@ -48,6 +48,7 @@ from ..metadata.commands import (
     ElectLeaders,
     FenceBroker,
     RetireNode,
+    UnfenceBroker,
     encode_command,
 )
 from ..metadata.digests import DigestVotes
@@ -57,6 +58,7 @@ from ..metadata.results import CommandResult, Refused, decode_result, encode_res
 from ..metadata.state_machine import MetadataStateMachine
 from .balance_manager import BalanceManager
 from .clock_votes import ClockVotes
+from .demotions import Demotions
 from .interfaces import ControllerSettings, Probe, QuorumPort, SubmitOutcome, Submitted
 from .log_elections import LogElections, LogReport
 from .maintenance import Balancer, next_replicas
@@ -77,7 +79,7 @@ __all__ = [
 
 log = structlog.get_logger(__name__)
 
-_CLUSTER, _TOPICS, _RECOVERED = BrokerId(0), BrokerId(-1), BrokerId(-2)
+_CLUSTER, _TOPICS, _RECOVERED, _DEMOTIONS = BrokerId(0), BrokerId(-1), BrokerId(-2), BrokerId(-3)
 """Keys of proposals that concern no single broker."""
 
 
@@ -113,6 +115,7 @@ class Controller:
         self._voter_manager = voter_manager
         self._voters = voters
         self._clocks = ClockVotes(settings.session_s)
+        self._demotions = Demotions()
         self._digests = DigestVotes(voters)
         self._levels = MemberLevels(voters, settings.session_s)
         self._balancer = None if settings.balance_s is None else Balancer(settings.balance_s)
@@ -147,6 +150,7 @@ class Controller:
             wants_sizes = self._moves is not None and self._moves.note(beat)
             self._sessions.renew(beat, now)
             self._levels.note(beat, now)
+            self._demotions.note(broker, beat.health, beat.applied_index, now)
             self._update_fencing(broker)
         if self._last_pass is not None and now - self._last_pass >= self._settings.tick_s:
             self._wake.set()  # this process is awake now; a timer of its own would wake it five times a second
@@ -163,6 +167,7 @@ class Controller:
             wants_sizes=wants_sizes,
             balance=None if self._moves is None else self._moves.status,
             clock=self._clocks.verdict(self._machine.image.brokers, self._voters(), now),
+            outliers=self._demotions.outliers,
         )
 
     def note_logs(self, report: LogReport) -> None:
@@ -257,6 +262,7 @@ class Controller:
                 self._probed_at[broker.broker_id] = now
                 self._start(self._probing, broker.broker_id, partial(self._probe_one, broker))
         self._open_level(image)
+        self._demote(image, now)
         self._balance(image, now)
         if self._moves is not None and image.open_level >= AUTO_BALANCE_LEVEL:
             self._moves.poll(image, self._machine.replicas, self._pause_reason(image, now), now)
@@ -291,6 +297,11 @@ class Controller:
         body = self._levels.opening(image)
         if body is not None and _CLUSTER not in self._proposing:
             self._start(self._proposing, _CLUSTER, partial(self._propose, body))
+
+    def _demote(self, image: MetadataImage, now: float) -> None:
+        body = self._demotions.poll(image, self._leader_id(), now)
+        if body is not None and _DEMOTIONS not in self._proposing:
+            self._start(self._proposing, _DEMOTIONS, partial(self._propose, body))
 
     def _elect_by_logs(self, image: MetadataImage, now: float) -> None:
         """Propose the replicas with the newest logs as partition leaders, after an unsafe recovery of the quorum."""
@@ -334,6 +345,7 @@ class Controller:
                 self._moves.clear()
             self._sessions.clear()
             self._levels.clear()
+            self._demotions.clear(self._machine.image, self._active_since)
             self._clocks = ClockVotes(self._settings.session_s)
             self._log_elections = LogElections()
             self._probed_at.clear()
@@ -354,8 +366,16 @@ class Controller:
         if broker.broker_id in self._proposing:
             return
         body = self._sessions.verdict(broker, self._clock.monotonic())
-        if body is not None:
+        if body is not None and not (isinstance(body, UnfenceBroker) and self._awaits_probes(broker)):
             self._start(self._proposing, broker.broker_id, partial(self._propose, body))
+
+    def _awaits_probes(self, broker: Broker) -> bool:
+        """Return whether a broker is new, and others have yet to reach it. The quorum's leader has reached a voter."""
+        has_replicas = self._machine.replicas.load.replicas[broker.broker_id]
+        is_new = broker.is_unreached or not broker.disk_epochs or not has_replicas
+        if not is_new or not broker.never_served or broker.broker_id in self._voters():
+            return False
+        return not self._demotions.may_join(self._machine.image, broker, self._clock.monotonic())
 
     async def _propose(self, body: Body) -> None:
         submitted = await self.submit(_unrequested(body))

@@ -7,11 +7,13 @@ from typing import Annotated, Literal, NamedTuple
 import msgspec
 
 from ottla.log.model import BrokerEpoch, BrokerId, TopicId
+from ottla.protocol.health import Outlier
 
 from ..metadata.commands import FenceBroker, UnfenceBroker
 from ..metadata.digests import ImageDigest
 from ..metadata.image import Broker
 from ..peers.feature_levels import FIRST, SupportedLevels
+from .evidence import HealthReport
 
 SIZES_MAX = 2_000
 
@@ -88,7 +90,8 @@ class Heartbeat:
     disks: DiskUsage | None = None  # from level 3, as the next fields
     sizes: ReplicaSizes | None = None  # only if the controller wants them
     directories: DirectoryStatus | None = None  # only if there is something to report
-    clock: ClockReport | None = None  # from 0.5.0 on
+    clock: ClockReport | None = None  # from 0.5.0 on, as the next field
+    health: HealthReport | None = None  # about once a second
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +109,8 @@ class HeartbeatResult:
     wants_logs: bool = False  # the broker should report the ends of its logs
     wants_sizes: bool = False  # the broker should report the sizes of its replicas
     balance: BalanceStatus | None = None  # None: the cluster is below level 3, or the controller has just begun
-    clock: ClockVerdict | None = None  # from 0.5.0 on
+    clock: ClockVerdict | None = None  # from 0.5.0 on, as the next field
+    outliers: tuple[Outlier, ...] = ()
 
 
 @dataclass(slots=True)

@@ -98,6 +98,8 @@ class VoterManager:
         is_idle = image is self._idle_image and self._polled_at - self._idle_since >= IDLE_AFTER_S
         if is_idle and now - self._polled_at < IDLE_POLL_S:
             return
+        if self._has_better_leader(image) and self._quorum.transfer_leadership():
+            return
         step = self._next(image, sessions, levels, now)
         self._polled_at = now
         if step != VoterStep({}):
@@ -111,6 +113,12 @@ class VoterManager:
             self._quorum.transfer_leadership()
         elif step.voters is not None:
             self._changing = asyncio.create_task(self._change(step.voters, step.reason), name="quorum-voters")
+
+    def _has_better_leader(self, image: MetadataImage) -> bool:
+        """Return whether this leader is degraded, and another voter is not about to stop."""
+        voters = [broker for number, broker in image.brokers.items() if number in self._quorum.voters]
+        is_degraded = any(each.broker_id == self._quorum.leader_id and each.degradation for each in voters)
+        return is_degraded and any(each.active and not each.degradation for each in voters)
 
     def _next(self, image: MetadataImage, sessions: BrokerSessions, levels: MemberLevels, now: float) -> VoterStep:
         members: dict[int, QuorumMember] = {

@@ -20,12 +20,23 @@ from .commands import (
     ReplicasOffline,
     ReplicasReturn,
     RetireNode,
+    SetDegraded,
     SetLevel,
     UnfenceBroker,
 )
 from .config_tables import AUTO_BALANCE
 from .decision import Decision, DecisionContext, current_broker, moved, moved_each, refuse
-from .election import Brokers, ElectionResult, drained, elected, returned, taken_offline, without, without_unclean
+from .election import (
+    Brokers,
+    ElectionResult,
+    demoted,
+    drained,
+    elected,
+    returned,
+    taken_offline,
+    without,
+    without_unclean,
+)
 from .events import (
     BrokerChanged,
     BrokerRegistered,
@@ -141,7 +152,7 @@ def unfence(context: DecisionContext, body: UnfenceBroker) -> Decision:
         return refuse("INVALID_REQUEST", f"broker {body.broker_id} is draining; it comes back by registering anew")
     if not broker.fenced:
         return Decision((), Done())
-    broker = replace(broker, fenced=False)
+    broker = replace(broker.marked(None) if broker.is_unreached else broker, fenced=False)
     brokers = _with(context.image, broker)
 
     def step(partition: Partition, rules: Rules) -> ElectionResult:
@@ -166,6 +177,28 @@ def drain(context: DecisionContext, body: DrainBroker) -> Decision:
 
     def step(partition: Partition, rules: Rules) -> ElectionResult:
         return drained(partition, broker.broker_id, brokers, rules)
+
+    return Decision([BrokerChanged(broker), *moved(context, broker.broker_id, step)], Done())
+
+
+def set_degraded(context: DecisionContext, body: SetDegraded) -> Decision:
+    """Demote a broker, unless one of another machine is degraded; or end its demotion.
+
+    A fenced new broker that others cannot reach gets a mark too, until it is unfenced. It does not count as degraded.
+    """
+    image = context.image
+    if (known := image.brokers.get(body.broker_id)) is None:
+        return refuse("BROKER_ID_NOT_REGISTERED", f"broker {body.broker_id} is not registered")
+    broker = known.marked(body.mark)
+    if broker.is_unreached and not broker.never_served:
+        return refuse("INVALID_REQUEST", f"broker {body.broker_id} has joined")
+    brokers = _with(image, broker)
+    machines = {each.failure_domain for each in brokers.values() if each.degradation and not each.is_unreached}
+    if body.mark is not None and len(machines) > 1:
+        return refuse("POLICY_VIOLATION", "another machine is degraded")
+
+    def step(partition: Partition, rules: Rules) -> ElectionResult:
+        return (elected if body.mark is None else demoted)(partition, brokers, rules)
 
     return Decision([BrokerChanged(broker), *moved(context, broker.broker_id, step)], Done())
 
@@ -225,7 +258,7 @@ def _incarnation(body: Registration, index: int, old: Broker | None) -> Broker:
         disk_epochs=_disk_epochs(old) if isinstance(body, RegisterBroker3) and old is not None else (),
         machine=body.machine if isinstance(body, RegisterBroker4) else "",
         eligible=body.eligible if isinstance(body, RegisterBroker4) else True,
-    )
+    ).marked(None if old is None else old.degradation)
 
 
 def _disk_epochs(old: Broker) -> tuple[BrokerEpoch, ...]:

@@ -14,7 +14,7 @@ from ottla.protocol.features import CONFIG_COMMANDS_LEVEL
 from ottla.protocol.message import Many
 from ottla.protocol.mirrors import OriginChange, Truncation, Writer
 
-from .image import Listener, MoveReason
+from .image import Degradation, Listener, MoveReason
 from .security.commands import SecurityCommand
 
 MAX_COMMAND_BYTES = 1024 * 1024
@@ -402,6 +402,13 @@ class SetDrained(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="S
     drained: bool
 
 
+class SetDegraded(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="SetDegraded/1"):
+    """Demote a half-working broker, across restarts, or with None end its demotion. Only the controller sends this."""
+
+    broker_id: _BrokerId
+    mark: Degradation | None
+
+
 class SetLevel(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="SetLevel/1"):
     """Raise the cluster's feature level. Its features are used only after OpenLevel.
 
@@ -534,6 +541,7 @@ Body = (
     | MoveReplicas
     | ElectLeaders
     | SetDrained
+    | SetDegraded
     | SetLevel
     | OpenLevel
     | RetireNode

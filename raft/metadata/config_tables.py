@@ -341,17 +341,23 @@ _LEVEL_5 = _LEVEL_3.extended(
 
 # --- the level that is not released yet: add new configs here ---------------------------------------------------------
 
+AUTO_DEMOTE = "auto.demote"
 _LEVEL_6 = _LEVEL_5.extended(
     topic={
         # name: rule
     },
     broker={
-        # name: rule
+        AUTO_DEMOTE: ConfigRule(
+            "string",
+            "on",
+            choices=("on", "report"),
+            description="on: a half-working node is demoted; report: it is only named",
+        ),
     },
     defaults={
         # name of the default for all topics: name of the topic config
     },
-    cluster_only=(),
+    cluster_only=(AUTO_DEMOTE,),
 )
 
 TABLES = {1: _LEVEL_1, 2: _LEVEL_2, 3: _LEVEL_3, 5: _LEVEL_5, 6: _LEVEL_6}

@@ -10,7 +10,7 @@ reassignment, elects a leader and raises the epochs. A replica is in one of thre
 
 The leader is the first of:
 
-1. A member of the ISR: the current leader, else in assignment order. Draining and drained brokers come last.
+1. A member of the ISR: the current leader, else in assignment order. Drained, degraded and draining brokers come last.
 2. An active member of the ELR.
 3. The last known leader, if ISR and ELR are empty and the topic allows it. This may lose committed records.
 
@@ -112,6 +112,31 @@ def drained(partition: Partition, broker: BrokerId, brokers: Brokers, rules: Rul
     return next_state(partition, rest if spared else partition.isr, partition.elr, brokers, rules)
 
 
+def demoted(partition: Partition, brokers: Brokers, rules: Rules) -> ElectionResult:
+    """Move the leadership away from a degraded broker, and remove it from the ISR if that can spare it.
+
+    A leader that its followers cannot reach has removed them from the ISR. Then one of them is elected from the ELR.
+    """
+    is_alone = all(brokers[member].degradation for member in partition.isr)
+    if is_alone and any(brokers[member].active for member in partition.elr):
+        return without(partition, partition.isr, brokers, rules)
+    spare = spare_members(partition, partition.isr, brokers, rules)
+    return without(partition, spare, brokers, rules)
+
+
+def spare_members(partition: Partition, isr: Collection[BrokerId], brokers: Brokers, rules: Rules) -> list[BrokerId]:
+    """Return the degraded members of ``isr`` if it does not need them.
+
+    Even with min.insync.replicas=1, two others must stay, so that the partition survives the loss of its leader.
+    Members that are about to leave do not count, and a replica that a reassignment adds must join to complete it.
+    """
+    degraded = [member for member in isr if brokers[member].degradation and member not in partition.adding]
+    staying = sum(
+        member not in degraded and member not in partition.removing and brokers[member].active for member in isr
+    )
+    return degraded if staying >= max(2, rules.minimum, rules.goal) else []
+
+
 def with_isr(partition: Partition, isr: Collection[BrokerId], brokers: Brokers, rules: Rules) -> ElectionResult:
     """Set the ISR that the leader asks for. Removed members enter the ELR if the ISR is then below its minimum."""
     left = [member for member in partition.isr if member not in isr]
@@ -126,7 +151,7 @@ def elected(partition: Partition, brokers: Brokers, rules: Rules) -> ElectionRes
 def preferred(partition: Partition, brokers: Brokers, rules: Rules) -> ElectionResult | None:
     """Elect the preferred leader.
 
-    Returns None if it leads already, is out of sync, fenced, draining or drained, or if the partition has no leader.
+    Returns None if it leads already, is out of sync, or is not ``willing``, or if the partition has no leader.
     """
     first = partition.replicas[0]
     if partition.leader in (None, first) or first not in partition.isr or not brokers[first].willing:
@@ -220,7 +245,7 @@ def _choose(
         return _Choice(old.leader, "isr")  # the usual case of the next rule
     if candidates := _best_in_sync(old, isr, brokers):
         return _Choice(old.leader if old.leader in candidates else candidates[0], "isr")
-    for member in sorted(old.replicas, key=lambda member: brokers[member].drained):
+    for member in sorted(old.replicas, key=lambda member: brokers[member].reluctance):
         if member in elr and brokers[member].active:
             return _Choice(member, "elr")
     last = old.leader if old.leader is not None else old.last_known_leader
@@ -235,11 +260,11 @@ def _choose(
 def _best_in_sync(partition: Partition, isr: Collection[BrokerId], brokers: Brokers) -> list[BrokerId]:
     """Return the ISR's best candidates for leader, in assignment order.
 
-    Brokers that an operator has drained are the second choice, and those that are shutting down the last resort.
+    Drained brokers are the second choice, degraded ones the third, and those that are shutting down the last resort.
     """
     in_sync = list(filter(isr.__contains__, partition.replicas))
-    willing = [member for member in in_sync if brokers[member].willing]
-    return willing or [member for member in in_sync if brokers[member].active] or in_sync
+    least = min((brokers[member].reluctance for member in in_sync), default=0)
+    return [member for member in in_sync if brokers[member].reluctance == least]
 
 
 def _ordered(partition: Partition, members: Collection[BrokerId]) -> tuple[BrokerId, ...]:

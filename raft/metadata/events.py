@@ -21,7 +21,7 @@ class BrokerRegistered(msgspec.Struct, frozen=True, tag="BrokerRegistered/1"):
 
 
 class BrokerChanged(msgspec.Struct, frozen=True, tag="BrokerChanged/1"):
-    """A broker was fenced, unfenced or drained, without a new registration."""
+    """A broker was fenced, unfenced, drained or demoted, without a new registration."""
 
     broker: Broker
 

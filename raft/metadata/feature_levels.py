@@ -41,6 +41,7 @@ from .commands import (
     RestoreRemotePointers,
     RestoreRemotePointers2,
     RetireNode,
+    SetDegraded,
     TruncateMirrored,
     UpdateRemotePointers,
 )
@@ -80,6 +81,7 @@ _COMMANDS: Mapping[type, int] = (
     )
     | dict.fromkeys((RestoreRemotePointers2,), 4)
     | dict.fromkeys((AlterOrigins, AlterPartitions, CreatePartitions4, RotatePassword, TruncateMirrored), 5)
+    | dict.fromkeys((SetDegraded,), 6)
 )
 
 _CONFIG_COMMANDS: Mapping[type, Mapping[int, Callable[..., Body]]] = {

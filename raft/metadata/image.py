@@ -310,6 +310,15 @@ class Listener(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_f
     host: Annotated[str, msgspec.Meta(max_length=255)] = ""
 
 
+class Degradation(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Why the controller has demoted a broker. The first three fields are those of ``protocol.health.Outlier``."""
+
+    cause: Annotated[str, msgspec.Meta(max_length=32)]
+    evidence: Annotated[str, msgspec.Meta(max_length=1_000)]
+    peer: BrokerId | None = None
+    count: Annotated[int, msgspec.Meta(ge=1)] = 1  # its recent demotions, including this one
+
+
 class Broker(msgspec.Struct, frozen=True, omit_defaults=True):
     """One registered broker."""
 
@@ -332,6 +341,21 @@ class Broker(msgspec.Struct, frozen=True, omit_defaults=True):
     # A 16th field would change the header of its encoding, and so every digest, even if it is omitted.
 
     @property
+    def degradation(self) -> Degradation | None:
+        """Why the broker is degraded, or None. It then leads, and is in an ISR, only where it is needed."""
+        return None
+
+    @property
+    def is_unreached(self) -> bool:
+        """Whether the broker is new, and stays fenced because others cannot reach it."""
+        return self.degradation is not None and self.degradation.cause == "new"
+
+    def marked(self, mark: Degradation | None) -> "Broker":
+        """Return this broker with another ``degradation``."""
+        fields: dict[str, Any] = {name: getattr(self, name) for name in Broker.__struct_fields__}
+        return Broker(**fields) if mark is None else MarkedBroker(**fields, mark=mark)
+
+    @property
     def failure_domain(self) -> str | BrokerId:
         """The unit over which a partition's replicas are spread: the broker's machine if set, or else its id."""
         return self.machine or self.broker_id
@@ -351,8 +375,23 @@ class Broker(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def willing(self) -> bool:
-        """Whether the broker is not fenced, draining or drained, and so is preferred as leader and for replicas."""
-        return not (self.fenced or self.draining or self.drained)
+        """Whether the broker is active and neither drained nor degraded, and so is preferred as leader and replica."""
+        return not (self.fenced or self.draining or self.drained) and self.degradation is None
+
+    @property
+    def reluctance(self) -> int:
+        """The broker's rank in elections and placements: 0 if willing, then drained, degraded, and not active."""
+        return 3 if not self.active else 2 if self.degradation is not None else int(self.drained)
+
+
+class MarkedBroker(Broker, frozen=True, omit_defaults=True):
+    """A degraded broker, from feature level 6 on. It is a subclass, so that other brokers keep their encoding."""
+
+    mark: Degradation | None = None  # None only while a snapshot is decoded
+
+    @property
+    def degradation(self) -> Degradation | None:
+        return self.mark
 
 
 class Rules(NamedTuple):

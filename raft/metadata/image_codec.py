@@ -18,8 +18,8 @@ directories, format 6 before the open level, format 7 before the groups' configs
 listeners or disk epochs of brokers. Format 11 is format 10 with brokers that share machines, or may not vote. Format 12
 also has successors of brokers, pinned partitions, automatic moves or the original order of moving replicas. Format 13
 ends with the state of remote storage, format 14 with the details of deleted topics, and format 15 with the origins of
-topics and the truncations of mirrored logs. An image is written in the lowest format that can store it, so that voters
-of the release before can read it.
+topics and the truncations of mirrored logs. Format 16 also has degraded brokers. An image is written in the lowest
+format that can store it, so that voters of the release before can read it.
 """
 
 from collections.abc import Iterator, Mapping
@@ -34,8 +34,8 @@ from .array_pieces import LongArray, pieces
 from .feature_levels import NEWEST
 from .image import (
     NO_SECURITY,
-    Broker,
     DeletedTopic,
+    MarkedBroker,
     MetadataImage,
     QuotaEntity,
     RemoteStorage,
@@ -52,7 +52,7 @@ from .image import (
     stored_quotas,
 )
 
-_FORMAT = 15
+_FORMAT = 16
 
 
 class UnreadableImage(ValueError):
@@ -71,7 +71,7 @@ class _Image(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     index: int
     cluster_id: str | None
     feature_level: int
-    brokers: list[Broker]
+    brokers: list[MarkedBroker]
     topics: list[msgspec.Raw]  # decoded one by one, because a call of the decoder holds the GIL
     next_producer_id: int
     results: list[_Window]
@@ -142,6 +142,8 @@ def _sorted(configs: Mapping[str, dict[str, str]]) -> list[tuple[str, dict[str, 
 
 def _format_for(image: MetadataImage) -> int:
     # Complexity: a flat table with one case for each format.
+    if any(broker.degradation is not None for broker in image.brokers.values()):
+        return 16
     if image.origins or image.truncations:
         return 15
     if image.remote.deleted_details:
@@ -203,7 +205,7 @@ def decode_image(data: bytes) -> MetadataImage:
         index=found.index,
         cluster_id=found.cluster_id,
         feature_level=found.feature_level,
-        brokers={broker.broker_id: broker for broker in found.brokers},
+        brokers={broker.broker_id: broker.marked(broker.mark) for broker in found.brokers},
         topics={topic.name: topic for topic in topics},
         topic_names={topic.topic_id: topic.name for topic in topics},
         next_producer_id=found.next_producer_id,

@@ -62,7 +62,7 @@ def place(
 
     Replicas are spread over racks first, then balanced within the topic, then over the cluster; the seed breaks ties. A
     fenced, draining, drained or ``full`` broker is chosen only if no other is left, or as a follower if that adds a
-    rack. Requires 1 <= replication_factor <= count_machines(brokers).
+    rack; a degraded one only if no other is left. Requires 1 <= replication_factor <= count_machines(brokers).
     """
     assert 1 <= replication_factor <= count_machines(brokers)
     within, overall = topic.copy(), cluster.copy()
@@ -95,9 +95,10 @@ def _place_one(
             ranks[broker],
         )
 
-    def as_follower(broker: BrokerId) -> tuple[bool, int, int, int, int]:
+    def as_follower(broker: BrokerId) -> tuple[bool, bool, int, int, int, int]:
         rack = brokers[broker].rack
         return (
+            brokers[broker].degradation is not None,
             rack is not None and rack in racks,
             _reluctance(brokers[broker], full),
             topic.replicas[broker],
@@ -118,7 +119,7 @@ def _place_one(
 
 
 def _reluctance(broker: Broker, full: Collection[BrokerId]) -> int:
-    return int(broker.broker_id in full) if broker.willing else 2 if broker.active else 3
+    return int(broker.broker_id in full) if broker.willing else 1 + broker.reluctance
 
 
 def _mix(seed: int, partition: int, broker: int) -> int:

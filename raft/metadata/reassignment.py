@@ -240,6 +240,8 @@ def _target_error(image: MetadataImage, partition: Partition, target: tuple[Brok
             return f"broker {replica} is not registered"
         if replica not in partition.replicas and image.brokers[replica].drained:
             return f"broker {replica} is drained; undrain it first"
+        if replica not in partition.replicas and image.brokers[replica].degradation is not None:
+            return f"broker {replica} is degraded; see: ottla doctor"
     return colocation_error(target, image.brokers)
 
 

@@ -16,6 +16,7 @@ from .broker_decisions import (
     replicas_offline,
     replicas_return,
     retire_node,
+    set_degraded,
     set_level,
     unfence,
 )
@@ -50,6 +51,7 @@ from .commands import (
     Requester,
     RestoreRemotePointers,
     RetireNode,
+    SetDegraded,
     SetDrained,
     SetLevel,
     TruncateMirrored,
@@ -240,6 +242,8 @@ def _decide_body(context: DecisionContext, command: Command) -> Decision:
             return elect_leaders(context, body)
         case SetDrained():
             return set_drained(context, body)
+        case SetDegraded():
+            return set_degraded(context, body)
         case SetLevel():
             return set_level(context, body)
         case OpenLevel():

@@ -20,7 +20,7 @@ from ottla.raft.peers import handshake
 FOLDER = "messages"
 NODE = handshake.PeerIdentity(node_id=1, cluster_id="c", directory_id="d", incarnation="i")
 ADDED = ("levels", "certificate", "acknowledged", "sealed_level", "takes_part", "wants_logs")
-ADDED += ("disks", "sizes", "directories", "wants_sizes", "balance", "clock")
+ADDED += ("disks", "sizes", "directories", "wants_sizes", "balance", "clock", "health", "outliers")
 """Fields that this release adds to Hello and to heartbeats. The first release ignores them."""
 
 

@@ -65,7 +65,7 @@ class Processor:
     def __init__(self, loop: "SimulatedLoop", share: float, period_s: float, step_s: float) -> None:
         self.waiting: deque[asyncio.Handle] = deque()
         self._loop = loop
-        self._share, self._period_s, self._step_s = share, period_s, step_s
+        self._share, self._period_s, self.step_s = share, period_s, step_s
         self._began_s = self._busy_until_s = loop.now
 
     def run(self, handle: asyncio.Handle) -> None:
@@ -83,5 +83,5 @@ class Processor:
             if free_at_s > loop.now:
                 loop.call_at(free_at_s, self._run_waiting, context=loop.context_of(""))
                 return
-            self._busy_until_s = loop.now + self._step_s
+            self._busy_until_s = loop.now + self.step_s
             loop._dispatch(self.waiting.popleft(), has_cpu=True)

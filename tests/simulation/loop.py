@@ -57,6 +57,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         self.disks: dict[str, Disk] = {}  # of the hosts that have had a lasting fault of theirs
         self.processors: dict[str, Processor] = {}  # of the hosts with too little CPU
         self.is_in_executor = False
+        self.cpu_s: defaultdict[str, float] = defaultdict(float)  # by host; only a Processor counts it
         self._disk_wait_s = 0.0  # of the call that is in an executor now
         self.problems: list[str] = []  # exceptions that nobody retrieved, of live processes
         self._rng = random.Random(f"loop {seed}")
@@ -174,6 +175,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         elif process in self._stopped:
             self._stopped[process].append(handle)
         elif self.processors and not has_cpu and host_of(process) in self.processors:
+            self.cpu_s[host_of(process)] += self.processors[host_of(process)].step_s
             self.processors[host_of(process)].run(handle)
         else:
             self.steps += 1

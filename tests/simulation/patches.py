@@ -28,10 +28,13 @@ from ottla.streams.runtime import worker
 from ottla.wire.port import Port
 
 from .loop import PROCESS, SimulatedLoop
-from .network import FakeSocket
+from .network import FakeSocket, host_of
 
 EPOCH_S = 1_700_000_000.0
-_REAL = {name: getattr(time, name) for name in ("time", "time_ns", "monotonic", "monotonic_ns", "perf_counter")}
+_REAL = {
+    name: getattr(time, name)
+    for name in ("time", "time_ns", "monotonic", "monotonic_ns", "perf_counter", "process_time")
+}
 _REAL_URANDOM = os.urandom
 
 
@@ -91,6 +94,7 @@ def _fakes(loop: SimulatedLoop, generator: random.Random, skew_s: Callable[[str]
         _REAL["monotonic"]: loop.time,
         _REAL["monotonic_ns"]: lambda: int(loop.now * 1e9),
         _REAL["perf_counter"]: loop.time,
+        _REAL["process_time"]: lambda: loop.cpu_s[host_of(PROCESS.get())],
         _REAL_URANDOM: generator.randbytes,
     }
 

@@ -111,7 +111,7 @@ async def test_only_syncs_count_as_syncs() -> None:
     clock: Any = SimpleNamespace(monotonic=iter((7.0, 7.2)).__next__)
     wal, taken, expected = WriteAheadLog.__new__(WriteAheadLog), LatencyHistogram(), LatencyHistogram()
     wal._files = SimpleNamespace(sync=lambda: None)  # type: ignore[assignment]
-    timed = timing_syncs(at_once, clock, taken)
+    timed = timing_syncs(at_once, at_once, clock, taken)
     assert await timed(lambda: "a snapshot") == "a snapshot"
     assert not any(taken.counts)
     await timed(wal.sync_file)
