@@ -21,6 +21,7 @@ from ottla.protocol.admin import (
 )
 from ottla.protocol.balance import BalanceDescription
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.health import Outlier
 from ottla.protocol.metadata import BrokerEndpoint, MetadataRequest, MetadataResponse, PartitionMetadata, TopicMetadata
 from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse, Unsettled
 from ottla.protocol.offsets import EARLIEST, LATEST, OffsetResult
@@ -145,9 +146,22 @@ class ClusterDescription:
         return next((node.details.balance for node in nodes if node.details is not None), None)
 
     @property
+    def outliers(self) -> dict[int, Outlier]:
+        """The half-working nodes by id: those that the controller has found, and those that are cut off from it."""
+        responses = [node.details for node in self.nodes if node.details is not None]
+        responses.sort(key=lambda each: (each.node_id == self.quorum_leader, each.applied_index))
+        return {
+            outlier.node: outlier
+            for each in responses
+            for outlier in each.outliers
+            if each is responses[-1] or outlier.node == each.node_id
+        }
+
+    @property
     def unsettled(self) -> dict[int, Unsettled]:
-        """For each responding node that has not caught up yet, by id, what it is waiting for."""
-        responses = (node.details for node in self.nodes if node.details is not None)
+        """For each responding node that has not caught up yet, by id, what it waits for. Outliers are left out."""
+        outliers = self.outliers
+        responses = (node.details for node in self.nodes if node.details and node.details.node_id not in outliers)
         return {each.node_id: each.unsettled for each in responses if each.unsettled is not None}
 
 

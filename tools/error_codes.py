@@ -227,6 +227,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "The operation needs a node that is down or drained.",
         "Start, undrain or decommission it.",
     ),
+    "NODE-OUTLIER": (
+        "A node works much worse than the others.",
+        "Check the disk, network or CPU that the message names.",
+    ),
     "NODE-STOPPED": ("The node has stopped.", "Read its log."),
     "NOT-ASSIGNED": ("The partition is not assigned to this consumer.", "Use `consumer.assignment`."),
     "NAME-IN-USE": (

@@ -365,6 +365,7 @@ def examine(
     )
     return [
         *_left_behind(gone, cluster),
+        *_outliers(cluster),
         *_nodes(cluster, topics),
         *_external_http(cluster),
         *_balance(cluster),
@@ -565,6 +566,11 @@ def _mirror_problems(report: "MirrorReport") -> Iterator[DoctorFinding]:
 # --- Nodes and quorum -------------------------------------------------------------------------------------------------
 
 
+def _outliers(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
+    for each in cluster.outliers.values():
+        yield DoctorFinding(WARNING if each.is_degraded else ERROR, visible(each.describe()), each.remedy)
+
+
 def _nodes(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[DoctorFinding]:
     replaced = replaced_nodes(cluster)
     there = ["{}:{}".format(*each.endpoint.internal_address) for each in cluster.nodes if each.details is not None]
@@ -651,7 +657,10 @@ def _node(
 ) -> Iterator[DoctorFinding]:
     name, endpoint, details = f"n{node.endpoint.broker_id}", node.endpoint, node.details
     address = f"{endpoint.host}:{endpoint.port}"
-    if details is None:
+    outlier = cluster.outliers.get(endpoint.broker_id)
+    # A node that has stopped since its demotion must be reported as well.
+    is_explained = outlier is not None and not (outlier.is_degraded and endpoint.fenced)
+    if details is None and not is_explained:
         reason = f": {node.problem.rstrip('.')}" if node.problem else ""
         then = "Start it, or read its log."
         if cluster.quorum_leader is None:
@@ -662,7 +671,7 @@ def _node(
             replicas = _describe_repair(endpoint.broker_id, cluster, topics)
             then += f" {replicas}. If it is gone for good: ottla node decommission {name[1:]}"
         yield DoctorFinding(ERROR, f"{name} at {address} does not answer{reason}.", then)
-    elif endpoint.fenced:
+    elif endpoint.fenced and not is_explained:
         then = "It leads nothing until its heartbeats reach the controller. Read its log, and check the network."
         yield DoctorFinding(ERROR, f"{name} answers, but is fenced.", then)
     if endpoint.drained and details is not None:
@@ -744,7 +753,7 @@ def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
     yield from _leaderless(cluster, {name: p.replicas for name, _, p in partitions if p.leader is None})
     starved = [name for name, topic, p in partitions if p.leader is not None and len(p.isr) < _min_insync(topic, p)]
     if starved:
-        then = "Writes with acks=all fail there. Start the nodes that are down, or lower min.insync.replicas."
+        then = f"Writes with acks=all fail there. {_remedy_for_starved(cluster)}"
         yield DoctorFinding(ERROR, f"{_few_have(starved)} fewer in-sync replicas than min.insync.replicas.", then)
     behind = [name for name, _, p in partitions if p.leader is not None and is_behind(p) and name not in starved]
     if behind:
@@ -752,6 +761,14 @@ def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
         yield DoctorFinding(WARNING, f"{_few_have(behind)} replicas that are not in sync (under-replicated).", then)
     if not behind and not starved:  # leaders cannot move back before their replicas have caught up
         yield from _leader_imbalance(cluster, topics)
+
+
+def _remedy_for_starved(cluster: "ClusterDescription") -> str:
+    if any(node.details is None and node.endpoint.broker_id not in cluster.outliers for node in cluster.nodes):
+        return "Start the nodes that are down, or lower min.insync.replicas."
+    if cluster.outliers:
+        return f"Repair {_few([f'n{number}' for number in cluster.outliers])}: see the finding about it."
+    return "All nodes run, so the replicas may be catching up. A node that only half works is named here within 20 s."
 
 
 def _leaderless(cluster: "ClusterDescription", replicas: Mapping[str, Sequence[int]]) -> Iterator[DoctorFinding]:
@@ -781,7 +798,7 @@ def _leaderless(cluster: "ClusterDescription", replicas: Mapping[str, Sequence[i
 
 def _leader_imbalance(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[DoctorFinding]:
     partitions = [partition for topic in topics for partition in topic.partitions]
-    drained = {node.endpoint.broker_id for node in cluster.nodes if node.endpoint.drained}
+    drained = {node.endpoint.broker_id for node in cluster.nodes if node.endpoint.drained or node.endpoint.degraded}
     moved = sum(
         p.leader is not None and p.leader != p.replicas[0] and p.replicas[0] not in drained
         for p in partitions
@@ -800,6 +817,8 @@ def _remedy_for_missing(cluster: "ClusterDescription", partitions: "list[Partiti
     is_automatic = all(replica in rebuilt or automatic_replacement(cluster, replica) for replica in missing)
     if is_automatic and not _is_repair_held_back(cluster, ignored=["no_leader"]) and not awaits_upgrade(cluster):
         return "They are repaired automatically. To watch this: ottla partition ls --reassigning"
+    if missing <= cluster.outliers.keys():
+        return f"They are on {_few([f'n{number}' for number in sorted(missing)])}: see the finding about it."
     if missing <= replaced_nodes(cluster).keys():
         return "Their nodes are gone: see the warnings about these. To see which are missing: ottla partition ls"
     if missing <= {node.endpoint.broker_id for node in cluster.nodes if node.details and not node.endpoint.fenced}:

@@ -5,9 +5,12 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
+
 from ottla.client.cluster.reachability import FENCING_S, REMEDY
 from ottla.client.errors import ConnectFailed, NotAuthorized
 from ottla.common.messages import eprint
+from ottla.protocol.health import Outlier
 
 from ..output import Output, show_document, show_table
 from ..problems import EXIT_DONE, EXIT_FAILED
@@ -91,17 +94,24 @@ def observe(
     nodes: list[tuple[int | None, HostAndPort]] = [*sorted(members.items())] or [(None, seed) for seed in seeds]
     rows = [_row(number, address, probe, ready, unsettled, account.get("cluster_id")) for number, address in nodes]
     leader = account.get("quorum_leader")
+    outliers = {row["node"]: row["outlier"] for row in rows if row["outlier"]} | _outliers(account)
     clusters: dict[str, list[str]] = {}
     for (host, port), each in accounts:
         if each.get("cluster_id"):
             clusters.setdefault(each["cluster_id"], []).append(f"{host}:{port}")
     return {
-        "healthy": leader is not None and len(clusters) <= 1 and all(row["settled"] for row in rows),
+        "healthy": leader is not None and len(clusters) <= 1 and not outliers and all(row["settled"] for row in rows),
         "clusters": clusters,
         "quorum_leader": leader,
         "quorum_term": account.get("quorum_term"),
-        "nodes": rows,
+        "nodes": [{**row, "outlier": outliers.get(row["node"])} for row in rows],
+        "problems": [*outliers.values()],
     }
+
+
+def _outliers(account: dict[str, Any]) -> dict[int | None, str]:
+    found = msgspec.convert(account.get("outliers", ()), list[Outlier])
+    return {each.node: f"{each.describe()} {each.remedy}" for each in found}
 
 
 def _best_account(accounts: list[dict[str, Any]]) -> dict[str, Any]:
@@ -139,6 +149,7 @@ def _row(
         "settled": serves and problem is None,
         "state": state,
         "problem": problem,
+        "outlier": None if account is None or replaced else _outliers(account).get(number),
         "disk_full": room_bytes is not None and room_bytes < FREE_BYTES_FULL,
     }
 
@@ -166,8 +177,10 @@ def _show_table(health: dict[str, Any]) -> None:
     ill = [row["address"] if row["node"] is None else f"n{row['node']}" for row in health["nodes"] if not row["ready"]]
     not_ready = f"; not ready: {', '.join(ill)}" if ill else ""
     eprint(f"{'Healthy' if health['healthy'] else 'Not healthy'}: {quorum}{not_ready}.")
+    for problem in health["problems"]:
+        eprint(problem)
     for row in health["nodes"]:
-        if row["problem"]:
+        if row["problem"] and not row["outlier"]:
             eprint(f"n{row['node']} is not settled: {row['problem']}")
         if row["disk_full"]:  # the exit code ignores this, because a restart may be part of the remedy
             eprint(f"But n{row['node']} refuses records, because its disk is full: ottla doctor")

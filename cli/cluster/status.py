@@ -131,6 +131,7 @@ def _problems(cluster: "ClusterDescription") -> Iterator[str]:
     if cluster.quorum_leader is None:
         yield "The quorum has no leader, so the partition counts may be out of date. For the remedy: ottla doctor"
     yield from (f"{text} For the remedy: ottla doctor" for text in unreachable_nodes(cluster).values())
+    yield from (f"{each.describe()} {each.remedy}" for each in cluster.outliers.values())
     yield from lost_voters(cluster)
     yield from (f"{each.describe(number)} {each.remedy}" for number, each in cluster.unsettled.items())
     for old, new in replaced_nodes(cluster).items():
@@ -244,16 +245,20 @@ def _quorum_role(number: int, cluster: "ClusterDescription") -> str | None:
 def describe_node(node: "NodeDescription", cluster: "ClusterDescription") -> dict[str, Any]:
     """Return a node as a row: what the cluster has registered, and what the node itself reports if it responds."""
     endpoint, details = node.endpoint, response_of(node)
-    fenced = (
-        "fenced" if endpoint.fenced else "draining" if endpoint.draining else "drained" if endpoint.drained else None
-    )
+    marks = {
+        "fenced": endpoint.fenced,
+        "draining": endpoint.draining,
+        "drained": endpoint.drained,
+        "degraded": endpoint.degraded,
+    }
+    mark = next((name for name, is_set in marks.items() if is_set), None)
     return {
         "node": endpoint.broker_id,
         "address": f"{endpoint.host}:{endpoint.port}",
         "http_external": None if endpoint.http_external is None else "{}:{}".format(*endpoint.http_external),
         "kafka": None if endpoint.kafka_port is None else f"{endpoint.kafka_host or '*'}:{endpoint.kafka_port}",
         "kafka_external": None if endpoint.kafka_external is None else "{}:{}".format(*endpoint.kafka_external),
-        "state": fenced or (details.state if details is not None else "unreachable"),
+        "state": mark or (details.state if details is not None else "unreachable"),
         "settled": node.is_settled,
         "quorum": _quorum_role(endpoint.broker_id, cluster),
         "leads": details.partitions_led if details is not None else None,

@@ -24,6 +24,7 @@ def unreachable_nodes(cluster: "ClusterDescription") -> dict[int, str]:
         node.endpoint.broker_id: describe_unreachable(node.endpoint, node.problem or "")
         for node in cluster.nodes
         if node.unreachable
+        and node.endpoint.broker_id not in cluster.outliers  # the fault is not in the network of this client
         and (
             node.endpoint.broker_id == cluster.answered_by
             or (cluster.quorum_leader is not None and not node.endpoint.fenced)

@@ -95,6 +95,12 @@ groups:
       - alert: OttlaClockUntrusted
         expr: ottla_clock_untrusted > 0
         for: 1m
+      - alert: OttlaNodeOutlier
+        expr: max by (id, cause) (ottla_node_outlier) > 0
+        for: 1m
+      - alert: OttlaDiskStalled
+        expr: ottla_disk_unfinished_seconds > 10
+        for: 1m
       - alert: OttlaDiskLow
         expr: ottla_disk_free_ratio < 0.15
         for: 10m

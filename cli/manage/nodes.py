@@ -72,6 +72,8 @@ def _state(node: "NodeDescription", behind: int) -> str | None:
     name = f"n{endpoint.broker_id}"
     if response_of(node) is None or endpoint.fenced or endpoint.draining:
         return f"{name} is down"
+    if endpoint.degraded:
+        return f"{name} is degraded"
     if behind:
         return f"{name} has {counted(behind, 'replica')} out of sync"
     if node.details is not None and node.details.unsettled is not None:

@@ -33,6 +33,8 @@ def rebalance(
         endpoints = [node.endpoint for node in cluster.nodes]
         partitions, racks = replicas_of(topics), racks_of(endpoints)
         away = sorted({broker for replicas in partitions.values() for broker in replicas if broker not in racks})
+        if outlier := next((cluster.outliers[number] for number in away if number in cluster.outliers), None):
+            raise OttlaError(outlier.describe(), code="OTTLA-NODE-OUTLIER", hint=outlier.remedy)
         if away:
             raise OttlaError(
                 f"n{away[0]} has replicas, but is drained or does not run.",

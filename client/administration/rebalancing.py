@@ -99,8 +99,12 @@ def extend(
 
 
 def racks_of(endpoints: Iterable[BrokerEndpoint]) -> Racks:
-    """Return the racks of the nodes that can receive replicas: those that run and are not drained."""
-    return {node.broker_id: node.rack for node in endpoints if not (node.fenced or node.draining or node.drained)}
+    """Return the racks of the nodes that can receive replicas: those that run and are neither drained nor degraded."""
+    return {
+        node.broker_id: node.rack
+        for node in endpoints
+        if not (node.fenced or node.draining or node.drained or node.degraded)
+    }
 
 
 def machines_of(endpoints: Iterable[BrokerEndpoint]) -> Machines:

@@ -7,7 +7,8 @@ const DRAIN_EFFECT = 'Other nodes take over the partitions that it leads, if the
 
 function stateOf(node) {
   if (node.replaced_by) return `replaced by n${node.replaced_by}`;
-  const state = node.state === 'ready' && !node.settled ? 'not settled' : node.state;
+  const ready = node.degraded ? 'degraded' : node.settled ? 'ready' : 'not settled';
+  const state = node.state === 'ready' ? ready : node.state;
   if (!node.drained) return state;
   return state === 'ready' ? 'drained' : `${state}, drained`;
 }
@@ -56,6 +57,7 @@ export function Nodes() {
       <td class="number small">${whole(node.leads)}</td><td class="number small">${whole(node.holds)}</td>
       <td class="number small">${bytes(node.log_bytes)}</td><td class="number">${bytes(node.free_bytes)}</td><td class="number small">${duration(node.uptime_s)}</td>
       <td class="number"><${Action} refusal=${refusal} onClick=${() => setChanging(node)} aria-label=${`${node.drained ? 'Undrain' : 'Drain'} n${node.node}`}>${node.drained ? 'Undrain' : 'Drain'}<//></td></tr>`)}</tbody></table>
+    ${problems.filter((each) => each.code === 'OTTLA-NODE-OUTLIER').map((each) => html`<p class="note" key=${each.about}>${each.text} <span class="soft">${each.hint}</span></p>`)}
     <p class="soft">To remove a node permanently: <code>ottla node decommission N</code></p>
     ${changing && html`<${Drain} node=${changing} close=${() => setChanging(null)} done=${poll.refresh} />`}
     ${unanswered.map((each) => html`<p class="note" key=${each.node}>The metrics of n${each.node} are missing: ${each.problem}</p>`)}

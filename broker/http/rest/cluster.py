@@ -101,7 +101,7 @@ async def _examine_partitions(image: MetadataImage) -> tuple[PartitionCounts, in
                 counts.leaderless += state.leader is None
                 behind += state.leader is not None
                 if len(findings) < PROBLEMS_MAX:
-                    findings.append(_partition_problem(f"{topic.name}-{number}", state))
+                    findings.append(_partition_problem(f"{topic.name}-{number}", state, image))
         if counts.total // AT_ONCE > turns:
             turns = counts.total // AT_ONCE
             await asyncio.sleep(0)
@@ -168,12 +168,15 @@ def _row(cluster: ClusterDescription, node: NodeDescription, voters: frozenset[i
         quorum_lag=lag,
         replaced_by=None if replaced is None else replaced.successor,
         settled=node.is_settled,
+        degraded=endpoint.degraded,
     )
 
 
 def _node_problems(cluster: ClusterDescription) -> Iterator[Finding]:
     if unprotected := describe_unprotected(node.details for node in cluster.nodes):
         yield Finding("OTTLA-INSECURE", unprotected, SECURE_REMEDY, "cluster")
+    for number, outlier in cluster.outliers.items():
+        yield Finding("OTTLA-NODE-OUTLIER", outlier.describe(), outlier.remedy, f"n{number}")
     for number, unsettled in cluster.unsettled.items():
         yield Finding("OTTLA-NOT-SETTLED", unsettled.describe(number), unsettled.remedy, f"n{number}")
     for details in (node.details for node in cluster.nodes if node.details is not None):
@@ -196,18 +199,21 @@ def _problems(nodes: list[NodeRow]) -> Iterator[Finding]:
     for node in nodes:
         if node.state == "silent" and node.replaced_by is None:
             text = f"n{node.node} does not answer at {node.address}."
-            yield Finding("OTTLA-NODE-SILENT", text, "Start it, or read its log.", f"n{node.node}")
+            hint = "Check that it runs, and the network." if node.degraded else "Start it, or read its log."
+            yield Finding("OTTLA-NODE-SILENT", text, hint, f"n{node.node}")
     if not any(node.leads_quorum for node in nodes):
         hint = "Start voters until a majority runs: ottla quorum ls"
         yield Finding("OTTLA-NO-QUORUM-LEADER", "The metadata quorum has no leader.", hint, "quorum")
 
 
-def _partition_problem(name: str, state: Partition) -> Finding:
+def _partition_problem(name: str, state: Partition, image: MetadataImage) -> Finding:
     if state.leader is None:
         hint = f"Start one of its nodes: {', '.join(f'n{replica}' for replica in state.replicas)}"
         return Finding("OTTLA-NO-LEADER", f"{name} has no leader, so it is offline.", hint, name)
     behind = ", ".join(f"n{replica}" for replica in _behind(state))
     hint = "Wait: it is being repaired." if state.move in REPAIRS else "Wait, or start the node."
+    if all(image.brokers[each].active and image.brokers[each].degradation for each in _behind(state)):
+        hint = "That node is degraded. It keeps copying, and joins when it is needed."
     return Finding("OTTLA-BEHIND", f"{name}: {behind} is not in sync.", hint, name)
 
 

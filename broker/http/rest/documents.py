@@ -66,6 +66,7 @@ class NodeRow(msgspec.Struct, kw_only=True):
     quorum_lag: int | None
     replaced_by: int | None = None
     settled: bool = False
+    degraded: bool = False
 
 
 class PartitionCounts(msgspec.Struct):

@@ -55,6 +55,8 @@ CASES: list[tuple[str, int, dict[str, str], dict[str, str] | None]] = [
     ("OttlaSlowQuorumDisk", 10, histogram(SYNCS, QUORUM, "0.1"), None),
     ("OttlaNodeStalls", 10, histogram(LAG, "", "0.5"), {}),
     ("OttlaNodeStalls", 10, histogram(LAG, "", "0.1"), None),
+    ("OttlaNodeOutlier", 1, {'ottla_node_outlier{id="2",cause="cpu"}': "1"}, {"id": "2", "cause": "cpu"}),
+    ("OttlaDiskStalled", 1, {"ottla_disk_unfinished_seconds": "11"}, {}),
     ("OttlaClockUntrusted", 1, {"ottla_clock_untrusted": "1"}, {}),
     ("OttlaDiskLow", 10, {"ottla_disk_free_ratio": "0.14"}, {}),
     ("OttlaDiskLow", 10, {"ottla_disk_free_ratio": "0.16"}, None),
