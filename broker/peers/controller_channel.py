@@ -20,6 +20,7 @@ from ottla.common.tasks import cancel_and_wait
 from ottla.log.model import BrokerEpoch, BrokerId
 from ottla.protocol.features import READ_INDEX_LEVEL
 from ottla.raft.controller.controller import Controller, SubmitOutcome
+from ottla.raft.controller.evidence import HealthReport
 from ottla.raft.controller.interfaces import Submitted
 from ottla.raft.controller.log_elections import ENDS_MAX, LogEnd, LogReport
 from ottla.raft.controller.sessions import (
@@ -68,6 +69,7 @@ from ottla.raft.metadata.results import CommandResult, Refused, decode_result
 from ottla.raft.metadata.security.commands import ADMIN, AlterUsers, SecurityCommand
 from ottla.raft.peers.feature_levels import KNOWN
 from ottla.raft.peers.handshake import HandshakeRefused
+from ottla.wire.progress import stall_timeout
 
 log = structlog.get_logger(__name__)
 
@@ -106,6 +108,9 @@ class ControllerLink(Protocol):
     async def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
         """Send a heartbeat."""
 
+    def moved_at_s(self) -> float:
+        """Return the event loop's time at which a slow transfer last moved. A heartbeat may wait behind one."""
+
     async def barrier(self) -> int | None:
         """Return a metadata index that covers all earlier commits, or None if the leadership is unconfirmed."""
 
@@ -132,6 +137,9 @@ class LocalLink:
 
     async def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
         return self.beat(beat)
+
+    def moved_at_s(self) -> float:
+        return -math.inf
 
     def beat(self, beat: Heartbeat) -> HeartbeatResult:
         """Hand a heartbeat to the local controller, and open a session for a new broker epoch."""
@@ -185,6 +193,7 @@ class ControllerChannel:
         directories: Callable[[], DirectoryStatus | None] = lambda: None,
         clock_report: Callable[[], ClockReport | None] = lambda: None,
         on_clock: Callable[[ClockVerdict | None, float], None] = lambda verdict, round_trip_s: None,
+        health: Callable[[], HealthReport | None] = lambda: None,
     ) -> None:
         self._local = local
         self._leader = leader
@@ -199,6 +208,7 @@ class ControllerChannel:
         self._directories = directories
         self._clock_report = clock_report
         self._on_clock = on_clock
+        self._health = health
         self._link: ControllerLink | None = None
         self.refusal = ""  # why the controller refuses this node, if it does
         self._linked_to: int | None = None
@@ -396,7 +406,7 @@ class ControllerChannel:
         if link is None:
             return
         try:
-            async with asyncio.timeout(BEATS_MISSED * self._heartbeat_s):
+            async with stall_timeout(BEATS_MISSED * self._heartbeat_s, link.moved_at_s):
                 response = await self._heartbeat(link, self._make_beat(self._broker_epoch, applied_index))
         except (LinkLost, TimeoutError):
             self._drop(link)
@@ -419,7 +429,16 @@ class ControllerChannel:
 
     def _make_beat(self, epoch: BrokerEpoch, applied_index: int) -> Heartbeat:
         storage = (*self._disks(), self._directories())
-        return Heartbeat(self._local, epoch, applied_index, self._digest(), KNOWN, self._guarded_level(), *storage)
+        return Heartbeat(
+            self._local,
+            epoch,
+            applied_index,
+            self._digest(),
+            KNOWN,
+            self._guarded_level(),
+            *storage,
+            health=self._health(),
+        )
 
     async def close(self) -> None:
         await cancel_and_wait(*self._tasks)
