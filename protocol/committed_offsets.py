@@ -92,6 +92,7 @@ class OffsetFetchRequest(Message, tag="offset_fetch"):
     change their offset. Otherwise open transactions are ignored, but ``with_pending`` also returns their offsets. Kafka
     clients may commit negative offsets, which are returned only if ``with_negative`` is true.
     Without ``with_inactive``, offsets past their retention count as deleted, as Kafka's clients expect.
+    With ``as_of_join``, a member of the consumer protocol needs only the commits from before it first joined.
     """
 
     group_id: GroupId
@@ -102,6 +103,7 @@ class OffsetFetchRequest(Message, tag="offset_fetch"):
     with_pending: bool = False
     with_negative: bool = False
     with_inactive: bool = True
+    as_of_join: bool = False
 
 
 class FetchedOffset(Message):

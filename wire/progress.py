@@ -30,7 +30,7 @@ class TransferProgress:
     def __init__(self, transport: asyncio.BaseTransport) -> None:
         self._transport = transport
         self._time = asyncio.get_running_loop().time
-        self._read_at_s = self._window_at_s = self._time()
+        self.read_at_s = self._window_at_s = self._time()
         self._waited_s = 0.0  # in the middle of messages, since ``_window_at_s``
         self._received_at_s = self._sent_at_s = -math.inf
         self._kernel_received_at_s = -math.inf
@@ -40,15 +40,15 @@ class TransferProgress:
 
     def note_read(self, continues_message: bool) -> bool:
         """Note that bytes have arrived. Returns whether the peer is due a PROGRESS_PONG."""
-        before_s, self._read_at_s = self._read_at_s, self._time()
+        before_s, self.read_at_s = self.read_at_s, self._time()
         if not continues_message:
             return False
         if before_s - self._window_at_s > WINDOW_S:
             self._window_at_s, self._waited_s = before_s, 0.0
-        self._waited_s += self._read_at_s - before_s
+        self._waited_s += self.read_at_s - before_s
         if self._waited_s < WINDOW_S / 2:
             return False
-        self._received_at_s = self._window_at_s = self._read_at_s
+        self._received_at_s = self._window_at_s = self.read_at_s
         self._waited_s, self.was_slow = 0.0, True
         return True
 

@@ -320,7 +320,7 @@ class GroupsApi:
         upgrade, identity = None, acting_identity()
         try:
             if isinstance(request, OffsetFetchRequest):
-                await self._still_coordinator()
+                await self._confirm_offsets(request)
             elif isinstance(request, _OF_MEMBERS):
                 await self._coordinator.admit(request.group_id, request.member_id, _topics_in(request))
                 if isinstance(request, ConsumerGroupHeartbeatRequest) and request.member_epoch == JOIN_EPOCH:
@@ -356,6 +356,14 @@ class GroupsApi:
         ):
             return await handle(msgspec.structs.replace(request, member_id=response.member_id))
         return response
+
+    async def _confirm_offsets(self, request: OffsetFetchRequest) -> None:
+        """Make sure that this broker has all commits that the request must see. Raises ApiError."""
+        if request.as_of_join:
+            group = self._coordinator.shard_of(request.group_id, may_be_empty=True).state.groups.get(request.group_id)
+            if isinstance(group, ConsumerGroupState) and request.member_id in group.members:
+                return  # its log has the join, and so everything before it
+        await self._still_coordinator()
 
     async def _still_coordinator(self) -> None:
         """Apply all committed metadata, so that a deposed coordinator learns of it. Raises ApiError.

@@ -576,8 +576,8 @@ class SdkConnection:
         return True
 
     def _stuck(self) -> None:
-        idle_s = asyncio.get_running_loop().time() - self._stream.progress.sent_at_s()
-        if idle_s < self._send_s and traffic_of(self._transport) is None:  # only the client's reports show progress
+        idle_s = asyncio.get_running_loop().time() - self._stream.progress.read_at_s
+        if idle_s < self._send_s and traffic_of(self._transport) is None:  # only the client's pongs show progress
             self._watchdog.guard()
             return
         log.warning("stream.stuck", seconds=self._send_s)

@@ -80,6 +80,7 @@ class MemberIdentity(NamedTuple):
     instance_id: str | None = None
     names_itself_in_fetch: bool = True  # only members of the consumer protocol do
     is_joining: bool = False  # a classic member waits for a JoinGroup response, which brings the next generation
+    has_just_joined: bool = False  # its assignment is that of its first heartbeat, which it sent a moment ago
 
 
 class Commits:
@@ -239,20 +240,23 @@ class Commits:
             failure.retriable = True
         raise failure
 
-    async def fetch(self, keys: Iterable[TopicPartition]) -> dict[TopicPartition, FetchedOffset]:
+    async def fetch(
+        self, keys: Iterable[TopicPartition], *, are_new: bool = False
+    ) -> dict[TopicPartition, FetchedOffset]:
         """Fetch the committed offsets of these partitions, without retries.
 
         The request names the member if its protocol allows that, so that a fenced member notices. Raises OttlaError,
-        which is retriable if the member's epoch is old or the coordinator is moving.
+        which is retriable if the member's epoch is old or the coordinator is moving. ``are_new`` means that the
+        partitions are being assigned, so nobody has committed them since the assignment.
         """
         found: dict[TopicPartition, FetchedOffset] = {}
         for some in pieces(sorted(keys), PIECE):
-            found |= await self._fetch_piece(some)
+            found |= await self._fetch_piece(some, are_new)
         if self.resumes_expired:
             found |= {key: replace(it, offset=it.expired) for key, it in found.items() if it.expired is not None}
         return found
 
-    async def _fetch_piece(self, keys: Iterable[TopicPartition]) -> dict[TopicPartition, FetchedOffset]:
+    async def _fetch_piece(self, keys: Iterable[TopicPartition], are_new: bool) -> dict[TopicPartition, FetchedOffset]:
         who = self._identity()
         named = who.names_itself_in_fetch and who.epoch is not None
         request = OffsetFetchRequest(
@@ -261,6 +265,7 @@ class Commits:
             who.member_id if named else "",
             who.epoch if named else None,
             require_stable=True,
+            as_of_join=are_new and who.has_just_joined,
         )
         response = await self._coordinator.ask(request, OffsetFetchResponse, timeout_s=ATTEMPT_S)
         self._check(response.error, response.message)
@@ -306,7 +311,9 @@ class NoCommits(Commits):
     async def commit(self, offsets: Mapping[TopicPartition, OffsetAndMetadata], *, timeout_s: float) -> None:
         pass
 
-    async def fetch(self, keys: Iterable[TopicPartition]) -> dict[TopicPartition, FetchedOffset]:
+    async def fetch(
+        self, keys: Iterable[TopicPartition], *, are_new: bool = False
+    ) -> dict[TopicPartition, FetchedOffset]:
         return {}
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Callable, Coroutine
 from typing import Any
 
@@ -23,6 +24,8 @@ from .membership import PartitionNames, RebalanceListener, as_ottla_error
 
 HEARTBEAT_TIMEOUT_S = 5.0
 LEAVE_TIMEOUT_S = 2.0
+JUST_JOINED_S = 1.0
+"""Far less than a session, so the partitions of the join cannot have gone to another member."""
 
 
 class ConsumerMembership:
@@ -44,6 +47,7 @@ class ConsumerMembership:
         self._subscription = subscription
         self._reader = reader
         self._member = MemberStateMachine(new_id(self._cluster.rng), subscription, self._cluster.clock.monotonic())
+        self._first_sent_s = -math.inf  # of the first heartbeat, until a second one is sent
         self._names: dict[TopicId, str] = {}
         self._wakeup = asyncio.Event()  # wakes the heartbeats
         self._work = asyncio.Event()  # wakes the task for partitions
@@ -54,7 +58,10 @@ class ConsumerMembership:
         return self._keys(self._member.owned)
 
     def identity(self) -> MemberIdentity:
-        return MemberIdentity(self._member.member_id, self._member.epoch, self._subscription.instance_id)
+        member, instance_id = self._member, self._subscription.instance_id
+        # A static member can lose its partitions at any time, to a process with the same instance id.
+        is_new = instance_id is None and self._cluster.clock.monotonic() - self._first_sent_s < JUST_JOINED_S
+        return MemberIdentity(member.member_id, member.epoch, instance_id, has_just_joined=is_new)
 
     def start(self) -> None:
         for work, name in ((self._beat, "heartbeats"), (self._reconcile, "partitions")):
@@ -99,6 +106,7 @@ class ConsumerMembership:
                 await self._wait(member.due_s)
                 continue
             pause_s = backoff_s(attempt, self._cluster.rng)
+            self._first_sent_s = -math.inf if attempt or is_answered else clock.monotonic()
             attempt += 1
             try:
                 response = await self._coordinator.ask(

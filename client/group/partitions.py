@@ -366,7 +366,7 @@ class GroupPartitions:
         for some in pieces(sorted(keys), PIECE):  # LATE_S is for each request, or a large assignment would never start
             requested_s = self._cluster.clock.monotonic()
             try:
-                committed |= await self.commits.fetch(some)
+                committed |= await self.commits.fetch(some, are_new=True)
             except OttlaError as error:
                 if not error.retriable and error.code != "OTTLA-COMMIT-FAILED":
                     raise

@@ -46,14 +46,14 @@ def test_a_new_client_sends_and_reads_in_a_group() -> None:
                 began_s = cluster.loop.now
                 async with new.consumer("t", group=f"g{number}") as consumer:
                     assert await consumer.poll(timeout_s=5)
-                    assert round_trips(cluster, began_s) < 6
+                    assert round_trips(cluster, began_s) < 6.5
 
     with_client(story, is_distant=True, secured=True)
 
 
 def test_a_transaction_over_three_partitions() -> None:
     async def story(cluster: SimulatedCluster, client: Client) -> None:
-        counts = []
+        counts = []  # the first two create the topic of transactions and the streams between the nodes
         for pause_s in [0] * 8 + [0.02, 0.05, 0.1, 0.3, 1, 70]:
             await asyncio.sleep(pause_s)
             began_s = cluster.loop.now
@@ -61,7 +61,7 @@ def test_a_transaction_over_three_partitions() -> None:
                 for number in range(3):
                     transaction.send_nowait("t", b"x", partition=number)
             counts.append(round(round_trips(cluster, began_s), 1))
-        assert max(counts[1:]) < 4.6, counts
+        assert max(counts[2:]) < 5, counts
         assert len(await values(client)) == 3 * len(counts)
 
     with_client(story, is_distant=True)

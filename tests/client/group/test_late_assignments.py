@@ -28,7 +28,7 @@ class Stopped:
         self.clock, self.late_s = clock, late_s
         self.stored: dict[TopicPartition, int] = {}
 
-    async def fetch(self, keys: frozenset[TopicPartition]) -> dict[TopicPartition, Any]:
+    async def fetch(self, keys: frozenset[TopicPartition], *, are_new: bool) -> dict[TopicPartition, Any]:
         self.clock.now_s, self.late_s = self.clock.now_s + self.late_s, 0.0
         return {key: FetchedOffset(*key, 7) for key in keys}
 
