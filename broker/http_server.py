@@ -13,6 +13,7 @@ from aiohttp.typedefs import Handler
 from ottla.common.errors import OttlaError
 from ottla.common.tasks import wait_at_most
 from ottla.protocol.frames import STREAM_PATH
+from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.nodes import PlainClient
 from ottla.protocol.requests import Response
 from ottla.raft.consensus.snapshot_transfer import SNAPSHOT_PATH
@@ -25,7 +26,7 @@ from ottla.raft.membership.unsafe_recovery import RECOVERY_PATH, RecoveryHandler
 from .http.authentication import AuthMiddleware, current_caller, show_session
 from .http.console_pages import ConsolePages
 from .http.event_format import retry_reconnects
-from .http.external import external_response, is_external, live_addresses, mark_external
+from .http.external import external_response, is_external, mark_external
 from .http.memory import within_budget
 from .http.middleware import measuring, refuse_conditions, within_quota
 from .http.permissions import (
@@ -126,9 +127,7 @@ class HttpServer:
         self._worker_certificates = WorkerCertificates()
         self._quiet_until_s = 0.0
         self._logins = logins
-        self._auth_middleware = AuthMiddleware(
-            logins, settings.handshake_timeout_ms / 1000, settings.http_hosts, self._live_addresses
-        )
+        self._auth_middleware = AuthMiddleware(logins, settings.handshake_timeout_ms / 1000, settings.http_hosts)
         self._streams = SdkAcceptor(settings, metrics, budgets.memory, logins)
         self._app = self._make_app(handler, joining, recovery)
 
@@ -308,9 +307,6 @@ class HttpServer:
 
     # --- Requests of clients ------------------------------------------------------------------------------------------
 
-    def _live_addresses(self) -> list[tuple[str, int]]:
-        return [] if self._node.components is None else live_addresses(self._node.components.manager.image)
-
     def _ready_components(self) -> Components | None:
         return self._node.components if self._node.ready else None
 
@@ -323,7 +319,14 @@ class HttpServer:
         return self._not_ready() if components is None else await self._streams.serve_node(request, components)
 
     async def _log_in(self, request: web.Request) -> web.StreamResponse:
-        return self._not_ready() if self._ready_components() is None else await self._auth_middleware.log_in(request)
+        if (components := self._ready_components()) is None:
+            return self._not_ready()
+
+        async def brokers() -> object:
+            response, _ = await components.api.begin(MetadataRequest(()), memoryview(b""))
+            return external_response(response, components.manager.image) if is_external() else response
+
+        return await self._auth_middleware.log_in(request, brokers)
 
     async def _console(self, pages: ConsolePages, request: web.Request) -> web.StreamResponse:
         """Return the console's page. While the browser loads it, this node prepares the data that it will request."""

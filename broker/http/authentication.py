@@ -160,19 +160,11 @@ class _Open(NamedTuple):
 class AuthMiddleware:
     """Middleware that authenticates and authorizes HTTP requests.
 
-    The body of a login must arrive within ``login_s``. ``hosts`` are the node's advertised names. ``nodes`` returns
-    the addresses of the live nodes, to which a distant client connects as soon as it has logged in.
+    The body of a login must arrive within ``login_s``. ``hosts`` are the node's advertised names.
     """
 
-    def __init__(
-        self,
-        logins: HttpLogins,
-        login_s: float,
-        hosts: Sequence[str],
-        nodes: Callable[[], Sequence[tuple[str, int]]] = tuple,
-    ) -> None:
+    def __init__(self, logins: HttpLogins, login_s: float, hosts: Sequence[str]) -> None:
         self._logins = logins
-        self._nodes = nodes
         self._hosts = hosts
         self._login_s = login_s
         self._open: dict[int, _Open] = {}  # by the request's id
@@ -289,8 +281,8 @@ class AuthMiddleware:
         response = {"token": self._logins.console_token(login), "expires_s": CONSOLE_LIFE_MS // 1000}
         return web.json_response(response, headers={"Cache-Control": "no-store"})
 
-    async def log_in(self, request: web.Request) -> web.Response:
-        """Handle one message of a SCRAM login."""
+    async def log_in(self, request: web.Request, brokers: Callable[[], Awaitable[object]]) -> web.Response:
+        """Handle one message of a SCRAM login. A client that succeeds may ask for the metadata of ``brokers`` too."""
         if self._logins.access.is_exposed(request.remote or "", has_tls=request.secure):
             return _tls_required()
         try:
@@ -308,7 +300,9 @@ class AuthMiddleware:
         try:
             if sent.last:
                 proved = await self._logins.prove(sent.first, sent.made_ms, sent.last, request.remote or "")
-                reply: dict[str, object] = {"last": proved.text, "token": proved.token, "nodes": self._nodes()}
+                reply: dict[str, object] = {"last": proved.text, "token": proved.token}
+                if "metadata" in request.query:
+                    reply["metadata"] = await brokers()
             else:
                 challenge = self._logins.challenge(sent.first)
                 reply = {"first": challenge.text, "made_ms": challenge.made_ms}

@@ -55,12 +55,6 @@ def external_endpoint(broker: BrokerEndpoint, image: MetadataImage) -> BrokerEnd
     return replace(broker, host=host, port=port, http_internal=(broker.host, broker.port))
 
 
-def live_addresses(image: MetadataImage) -> list[tuple[str, int]]:
-    """Return the addresses of the unfenced brokers, for the client of the request that is being handled."""
-    live = [each for each in image.brokers.values() if not each.fenced]
-    return [_address(image, it.broker_id, it.host, it.port) if is_external() else (it.host, it.port) for it in live]
-
-
 def _coordinator(coordinator: Coordinator, image: MetadataImage) -> Coordinator:
     if coordinator.node_id is None:
         return coordinator

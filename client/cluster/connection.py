@@ -484,7 +484,7 @@ class ConnectionPool:
     """The connection pool. It has one connection per address and purpose, and reopens lost ones on demand.
 
     ``on_open`` is called whenever a connection was opened. ``login`` and ``dial`` are as in ``Connection.open``. With
-    ``tls``, all connections use TLS.
+    ``tls``, all connections use TLS. ``bootstrap`` has the addresses that the user has named.
     """
 
     def __init__(
@@ -495,6 +495,7 @@ class ConnectionPool:
         login: Login | None = None,
         dial: Dial | None = None,
         tls: ssl.SSLContext | None = None,
+        bootstrap: Sequence[Address] = (),
     ) -> None:
         self._tls = tls
         self._login = login
@@ -509,8 +510,8 @@ class ConnectionPool:
         self._failed_s: dict[Address, float] = {}
         self._closed = False
         self._connector: MeasuringConnector | None = None
-        if login is not None:
-            login.on_nodes = self.open_ahead
+        self._bootstrap = bootstrap
+        self._warming: dict[Address, asyncio.Task[None]] = {}
 
     @property
     def is_distant(self) -> bool:
@@ -531,6 +532,20 @@ class ConnectionPool:
             for address in addresses:
                 if self.find(address, purpose) is None:
                     self._begin_open((address, purpose))
+
+    def _warm_up(self) -> None:
+        """While the login at one distant node runs, do the handshakes of TCP and TLS with the other named ones."""
+        if self._login is not None and self._login.needs_handshake and not self._closed:
+            for address in self._bootstrap[:OPEN_AHEAD_MAX]:
+                if (address, "main") not in self._opening:
+                    self._warming[address] = asyncio.create_task(self._warm(address), name=f"warm-{address}")
+
+    async def _warm(self, address: Address) -> None:
+        assert self._session is not None
+        url = f"{scheme_of(self._tls)}://{address}/health/live"  # the session keeps the connection for the next request
+        with suppress(aiohttp.ClientError, OSError):
+            async with asyncio.timeout(CONNECT_TIMEOUT_S), self._session.get(url, allow_redirects=False) as response:
+                await response.read()
 
     def is_open(self, address: Address) -> bool:
         return self.find(address, "main") is not None
@@ -572,11 +587,13 @@ class ConnectionPool:
     async def _open(self, key: tuple[Address, ConnectionPurpose]) -> Connection:
         address, _ = key
         if self._session is None:
-            self._connector = MeasuringConnector(limit=0, ssl=True if self._tls is None else self._tls)
+            self._connector = MeasuringConnector(self._warm_up, limit=0, ssl=True if self._tls is None else self._tls)
             self._session = aiohttp.ClientSession(connector=self._connector, trust_env=False)
         old = self._connections.pop(key, None)
         if old is not None:
             await old.close()
+        if (warming := self._warming.pop(address, None)) is not None:
+            await warming
         is_congested = any(each.is_transferring for each in self._connections.values())
         timeout_s = CONGESTED_CONNECT_TIMEOUT_S if is_congested else CONNECT_TIMEOUT_S
         try:
@@ -618,7 +635,7 @@ class ConnectionPool:
     async def close(self) -> None:
         """Close all connections, or abort them if this call is cancelled. Idempotent."""
         self._closed = True
-        opening = list(self._opening.values())
+        opening: list[asyncio.Task[object]] = [*self._opening.values(), *self._warming.values()]
         for task in opening:
             task.cancel()
         try:

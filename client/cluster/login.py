@@ -21,8 +21,10 @@ import msgspec
 from ottla.common.randomness import RandomSource
 from ottla.common.text_files import NotText, read_text
 from ottla.protocol.addresses import Address
+from ottla.protocol.metadata import MetadataResponse
 
 from ..errors import AuthenticationFailed, ConfigError, OttlaError
+from .distance import MeasuringConnector
 from .tls import tls_problem
 
 LOGIN_PATH = "/v1/login"
@@ -136,7 +138,13 @@ class Login:
         self._token = credentials.token
         self._renewed_at_s = math.inf
         self._turn = asyncio.Lock()
-        self.on_nodes: Callable[[list[Address]], None] = lambda nodes: None  # gets the live nodes that a login names
+        # Gets the brokers with which a distant node confirms a login.
+        self.on_metadata: Callable[[MetadataResponse], None] = lambda metadata: None
+
+    @property
+    def needs_handshake(self) -> bool:
+        """Whether the next token takes a login with a password."""
+        return not self._token and self._credentials.new_token is None
 
     async def token(self, session: aiohttp.ClientSession, address: Address, rng: RandomSource) -> str:
         """Return a token, logging in at ``address`` if necessary. Raises AuthenticationFailed or LoginTimeout."""
@@ -145,7 +153,7 @@ class Login:
             if self._credentials.new_token is not None:
                 return await _called(self._credentials.new_token)
             if not self._token or now_s >= self._renewed_at_s:
-                self._token = await self._log_in(_Node(session, self._scheme, address, self.on_nodes), rng)
+                self._token = await self._log_in(_Node(session, self._scheme, address, self.on_metadata), rng)
                 self._renewed_at_s = now_s + RENEWED_S
             return self._token
 
@@ -198,7 +206,7 @@ class _Node(NamedTuple):
     session: aiohttp.ClientSession
     scheme: str
     address: Address
-    on_nodes: Callable[[list[Address]], None]
+    on_metadata: Callable[[MetadataResponse], None]
 
 
 async def _log_in(node: _Node, rng: RandomSource, known: Credentials) -> str:
@@ -208,8 +216,8 @@ async def _log_in(node: _Node, rng: RandomSource, known: Credentials) -> str:
     ended = await _request(node, {"first": scram.first, "made_ms": begun.get("made_ms"), "last": last})
     if not scram.is_proven(str(ended.get("last"))):
         raise AuthenticationFailed(f"{node.address} does not know this user, and may be no node of the cluster.")
-    with suppress(msgspec.ValidationError):  # releases up to 0.4.0 name none
-        node.on_nodes(msgspec.convert(ended.get("nodes"), list[Address]))
+    with suppress(msgspec.ValidationError):  # releases up to 0.4.0 send none
+        node.on_metadata(msgspec.convert(ended.get("metadata"), MetadataResponse))
     return str(ended.get("token"))
 
 
@@ -252,6 +260,8 @@ async def _request(node: _Node, message: Mapping[str, Any]) -> dict[str, Any]:
     """POST one message of a login, and return the node's reply. Raises AuthenticationFailed or LoginTimeout."""
     session, scheme, address, _ = node
     url, timeout = f"{scheme}://{address}{LOGIN_PATH}", aiohttp.ClientTimeout(total=LOGIN_S)
+    if isinstance(session.connector, MeasuringConnector) and session.connector.is_distant:
+        url += "?metadata"
     try:
         async with session.post(url, json=message, timeout=timeout, allow_redirects=False) as response:
             status, reply = response.status, await response.json(content_type=None)

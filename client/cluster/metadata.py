@@ -274,7 +274,10 @@ class Cluster:
         self._outage = Outage(self.clock)
         self._reachability = Reachability(self.clock)
         self._is_of_node = dial is not None
-        self._streams = ConnectionPool(self.clock, self.rng, self._connected, login, dial, tls)
+        self._streams = ConnectionPool(self.clock, self.rng, self._connected, login, dial, tls, self._servers)
+        self._from_login: MetadataResponse | None = None  # spares the first request for the brokers
+        if login is not None:
+            login.on_metadata = self._logged_in
         self.moved_at_s, self.uploaded_at_s = self._streams.moved_at_s, self._streams.uploaded_at_s
         self._refreshing: _Refresh | None = None
         self._cross_checking: asyncio.Task[None] | None = None
@@ -518,7 +521,7 @@ class Cluster:
 
         If all clients bootstrap from the same node, it would otherwise keep a connection from each of them.
         """
-        nodes = [Address(broker.host, broker.port) for broker in self.brokers.values() if not broker.fenced]
+        nodes = _live_addresses(self.brokers.values())
         chosen = nodes[self.rng.randbelow(len(nodes))] if len(nodes) > 1 else named
         if chosen != named:
             self._moving = asyncio.create_task(self._streams.move(named, chosen), name="leave-named-node")
@@ -606,12 +609,18 @@ class Cluster:
         raise AssertionError("unreachable")
 
     async def _send_to_address(self, address: Address, request: Request, timeout_s: float) -> Response:
+        began_s = self.clock.monotonic()
         try:
             connection = await self._streams.connect(address, "control")
         except LoginRefused:
             raise
         except ConnectionLost as lost:
             raise _NotConnected(str(lost)) from lost
+        if (known := self._from_login) is not None:
+            self._from_login = None
+            if self.latest is None and request == MetadataRequest(()):
+                self.time.note(known.time_ms, began_s)
+                return known
         sent_s = self.clock.monotonic()
         try:
             response = (await connection.request(request, timeout_s=timeout_s)).message
@@ -645,7 +654,7 @@ class Cluster:
 
     def _addresses(self, avoided: Address | None = None) -> list[Address]:
         """Return all addresses to try: open connections first, nodes that failed or are out of service last."""
-        candidates = [Address(b.host, b.port) for b in self.brokers.values() if not b.fenced]
+        candidates = _live_addresses(self.brokers.values())
         candidates += [Address(b.host, b.port) for b in self.brokers.values() if b.fenced]
         candidates += self._servers
         unique = list(dict.fromkeys(candidates))
@@ -665,7 +674,12 @@ class Cluster:
 
     def open_ahead(self, purpose: ConnectionPurpose) -> None:
         """Begin to connect to all live brokers, if the cluster is distant."""
-        self._streams.open_ahead([Address(b.host, b.port) for b in self.brokers.values() if not b.fenced], purpose)
+        self._streams.open_ahead(_live_addresses(self.brokers.values()), purpose)
+
+    def _logged_in(self, metadata: MetadataResponse) -> None:
+        if self.latest is None:
+            self._from_login = metadata
+            self._streams.open_ahead(_live_addresses(metadata.brokers))
 
     async def connection(self, broker: BrokerId, purpose: ConnectionPurpose) -> Connection:
         """Return the connection to a broker, opened if necessary. Raises ConnectionLost."""
@@ -733,6 +747,10 @@ class Cluster:
             await cancel_and_wait(self._moving, self._following_time, self._checking, self._cross_checking, refreshing)
         finally:
             await self._streams.close()
+
+
+def _live_addresses(brokers: Iterable[BrokerEndpoint]) -> list[Address]:
+    return [Address(broker.host, broker.port) for broker in brokers if not broker.fenced]
 
 
 def _login_failed(refused: LoginRefused) -> AuthenticationFailed:

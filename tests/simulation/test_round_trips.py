@@ -39,10 +39,10 @@ def test_a_new_client_sends_and_reads_in_a_group() -> None:
         add_tls_handshakes(cluster)
         for number in range(3):
             began_s = cluster.loop.now
-            async with connect(cluster.servers[0], user="ann", password=PASSWORD) as new, new.producer() as producer:
+            async with connect(cluster.servers, user="ann", password=PASSWORD) as new, new.producer() as producer:
                 await producer.send("t", b"x", partition=number)
-                assert round_trips(cluster, began_s) < 9.8
-            async with connect(cluster.servers[0], user="ann", password=PASSWORD) as new:
+                assert round_trips(cluster, began_s) < 9.5  # 8, and up to one until the followers fetch
+            async with connect(cluster.servers, user="ann", password=PASSWORD) as new:
                 began_s = cluster.loop.now
                 async with new.consumer("t", group=f"g{number}") as consumer:
                     assert await consumer.poll(timeout_s=5)
