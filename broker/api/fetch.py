@@ -200,6 +200,11 @@ def _read_shared(
     return found
 
 
+def _wide_budget(request: FetchRequest, first: FetchPartition, pacer: FetchPacer) -> int:
+    """Return the limit of a response to a reader that asks for much of one partition, such as a distant mirror."""
+    return min(request.max_bytes, first.max_bytes, PASS_BYTES, pacer.response_bytes_max() // 4)
+
+
 def _is_urgent(result: FetchResult) -> bool:
     """Return whether this result must be sent at once, even if the fetch could wait for more data."""
     is_refused = bool(result.error) and result.error is not ErrorCode.REPLICA_NOT_AVAILABLE  # of the remote store
@@ -460,6 +465,8 @@ class LongPoll:
         if not turn:
             turn = [*dirty] if self._order is None or len(dirty) < 2 else [*filter(dirty.__contains__, self._order)]
             self._budget = min(request.max_bytes, reader.pacer.response_bytes_max(), RESPONSE_BYTES_MAX)
+            if turn and turn[0].fetch.max_bytes > RESPONSE_BYTES_MAX:
+                self._budget = max(self._budget, _wide_budget(request, turn[0].fetch, reader.pacer))
             self._size, self._progress, self._outcome = 0, _SCHEDULED, _ORDINARY
         if len(turn) > TURN or self._unread:
             turn, self._unread = turn[:TURN], turn[TURN:]

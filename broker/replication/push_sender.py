@@ -3,7 +3,8 @@
 A fetch moves one read of a partition per round trip, and whatever follows on the stream waits behind the response. So
 the fetch session (replica_session.py) hands two kinds of partitions to its ``PushSender``:
 
-* One that is **in sync**, and has more records than its response had. The next reads are pushed at once.
+* One that is **in sync**, and has more records than its response had. The next reads are pushed at once. A distant
+  follower also gets large appends in this way, while an earlier one is in flight.
 * One that is **catching up**. Its reads are staged in memory, and sent in small pieces within a window that keeps the
   link's queue short (push_windows.py). Responses pass between the pieces, even between those of one batch.
 
@@ -126,8 +127,14 @@ class PushSender:
 
     def read_ahead(self, entry: "CachedPartition", offset: Offset, size: int) -> None:
         """Take over an in-sync partition, of which the next response has the ``size`` bytes below ``offset``."""
-        self._response_bytes += size
-        self._begin(entry, offset)
+        if offset < entry.leader.log_end or self._in_sync_window.is_distant:
+            self._response_bytes += size
+            self._begin(entry, offset)
+
+    def appended(self, backlog: Backlog) -> None:
+        """Note that a partition's log has grown. After a small read, further appends collect until the next fetch."""
+        if not backlog.reads or backlog.reads[-1][1] >= PUSH_BYTES_MIN:
+            self._enqueue(backlog)
 
     def continues(self, backlog: Backlog, offset: Offset) -> bool:
         """Apply a fetch at ``offset``. Returns False if the partition returns to the session."""

@@ -13,6 +13,7 @@ from ottla.log.model import BrokerId
 WINDOW_BYTES_MAX = 8 << 20
 IN_SYNC_ROUND_TRIP_S = 0.4
 """In-sync partitions are read ahead only as far as the link delivers in this time."""
+DISTANT_S = 0.02
 CATCH_UP_BYTES_MIN, CATCH_UP_BYTES_FIRST = 4 << 10, 32 << 10
 PIECE_BYTES_MIN, PIECE_BYTES_MAX = 2 << 10, 256 << 10
 QUEUE_S = 0.025
@@ -34,6 +35,7 @@ class InSyncWindow:
 
     def __init__(self) -> None:
         self.size = 0.0
+        self.is_distant = True  # the last receipt took DISTANT_S, or none has come yet
         self.in_flight = 0
 
     def sent(self, size: int, now_s: float) -> Flight:
@@ -43,6 +45,7 @@ class InSyncWindow:
     def confirmed(self, flight: Flight, now_s: float) -> None:
         self.in_flight -= flight.size
         took_s = max(now_s - flight.sent_s, 1e-6)
+        self.is_distant = took_s >= DISTANT_S
         shown = min(flight.in_flight * IN_SYNC_ROUND_TRIP_S / took_s, WINDOW_BYTES_MAX)
         self.size = shown if took_s > IN_SYNC_ROUND_TRIP_S else max(self.size, shown)
 
@@ -86,9 +89,10 @@ class CatchUpWindow:
             return
         base_s = sorted(self._probes_s)[len(self._probes_s) // 2]
         aim_s = base_s + max(QUEUE_S, base_s / 2) / self.senders
-        if took_s <= aim_s:  # it doubles in each round while there is no queue
-            goal = max(self.size, flight.in_flight * (1 + 2 * min(1.0, (aim_s - took_s) / (aim_s - base_s))))
-        elif flight.sent_s < self._probed_s and took_s <= aim_s + base_s:
+        if took_s <= aim_s:
+            headroom = min(1.0, (aim_s - took_s) / (aim_s - base_s))
+            goal = max(self.size, flight.in_flight * (1 + 2 * headroom / self.senders))
+        elif flight.sent_s < self._probed_s and took_s <= aim_s + base_s / self.senders:
             return  # the first window after a probe is sent at once, so its end waits for a round trip
         else:
             goal = max(self.size / 4, min(self.size, flight.in_flight * aim_s / took_s))

@@ -23,7 +23,7 @@ get no fetch and no receipt, so the leader sends no more.
 
 Invariants:
 
-* At most two requests are outstanding, and responses come in order.
+* At most two requests are outstanding, or OUTSTANDING_MAX to acknowledge pushes. Responses come in order.
 * The fetch offset is the log's end. With ``flush=ack`` it is sent only when the log is durable up to there.
 * A response is applied in one step, so no role changes in between. Data of another leader epoch is dropped.
 * Damaged batches are not appended. The first time, the stream is replaced. The second time, the leader is told.
@@ -79,6 +79,7 @@ log = structlog.get_logger(__name__)
 
 NAMED_AT_ONCE = min(250, MAX_REQUEST_PARTITIONS)
 """Most partitions that a request in the full form adds, and most that it removes. Each may need a truncation."""
+OUTSTANDING_MAX = 8
 RETRY_S = 0.05
 """Pause before a partition that failed is fetched again."""
 RETRIES_PER_S, RETRY_S_MAX = 1_000, 2.0
@@ -215,7 +216,7 @@ class ReplicaFetcher:
         self._numbers = PartitionNumbers()
         self._named: dict[int, _Named] = {}  # what the leader knows from this stream, by number
         self._link: ReplicaLink | None = None
-        self._outstanding = 0  # requests without a response on the current stream; at most 2
+        self._outstanding = 0  # requests without a response on the current stream
         self._got_response = False  # on the current stream
         self._is_silent = False  # no message has arrived since the last check
         self._send_scheduled = False  # a call of _send_changes is scheduled
@@ -500,6 +501,8 @@ class ReplicaFetcher:
                 self._later(named.key)
         pause_s = 0.0 if self._follower_throttle is None else self._follower_throttle.wait_s()
         link.send_receipt(Receipt(self._senders.note(self.leader, self._clock.monotonic()), pause_s))
+        if push.results and self._to_fetch and self._outstanding < OUTSTANDING_MAX:
+            self._send(link)
 
     def _replicate(
         self, named: "_Named", batches: Buffer, high_watermark: Offset, log_start: Offset | None, now_ms: int | None

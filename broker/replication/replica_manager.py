@@ -528,7 +528,7 @@ class ReplicaManager:
         follower_list = throttled_partitions(topic.configs, FOLLOWER_REPLICAS, self.local)
         is_listed = follower_list is not None and replica.partition in follower_list
         chosen = is_listed or (self.local in state.adding and (follower_list is None or bool(state.move)))
-        chosen = chosen or (follower_list is None and len(state.isr) >= min_insync)
+        chosen = chosen or (follower_list is None and len(state.isr) >= min_insync and not self.health.is_degraded)
         replica.is_throttled = chosen and self.local not in state.isr
         if replica.leader is not None:
             leader_list = throttled_partitions(topic.configs, LEADER_REPLICAS, self.local)

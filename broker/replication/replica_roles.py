@@ -314,9 +314,11 @@ class PartitionLeader:
         """Return whether replication to ``replica`` is throttled (KIP-73).
 
         A replica in the ISR never is. For others, ``throttles`` (from the topic's config) decides. If that is None, the
-        replicas that a reassignment adds are throttled, and so are all others unless writes wait for their return.
+        replicas that a reassignment adds are throttled, and so are all others, unless writes wait for their return or
+        their node is degraded.
         """
-        chosen = (replica in self.adding or self.enough_replicas()) if self.throttles is None else self.throttles
+        returns = self.enough_replicas() and replica not in self.health.degraded
+        chosen = (replica in self.adding or returns) if self.throttles is None else self.throttles
         return chosen and replica not in self.isr.committed
 
     def isr_resolved(self) -> bool:

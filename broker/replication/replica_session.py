@@ -126,6 +126,8 @@ class CachedPartition:
             if not session.ready:  # otherwise the stream is awake, or has no fetch to respond to
                 session.on_ready()
             session.ready[self] = None
+        elif self.backlog is not None and self.session.pushes is not None and self.is_in_sync():
+            self.session.pushes.appended(self.backlog)
 
     def advanced(self, replica: Replica) -> None:
         """Have the next response carry the replica's new high watermark. This does not wake the stream."""
@@ -320,7 +322,7 @@ class ReplicaSession:
             if not entry.is_in_sync():
                 return self._read_out_of_sync(entry, budget, is_first)
             data = self._read_fitting(entry, budget, budget, is_first)
-            if 2 * len(data) > fetch.max_bytes:
+            if 4 * len(data) > fetch.max_bytes:
                 self._read_ahead(entry, data)
             return data
         except ReadPending as pending:
@@ -337,11 +339,9 @@ class ReplicaSession:
         return data
 
     def _read_ahead(self, entry: CachedPartition, data: Content) -> None:
-        """Have the records after ``data`` pushed, if there are any."""
+        """Have the records after ``data`` pushed."""
         if self.pushes is not None:
-            end = entry.end_of(Offset(entry.fetch.fetch_offset), data)
-            if end < entry.leader.log_end:
-                self.pushes.read_ahead(entry, end, len(data))
+            self.pushes.read_ahead(entry, entry.end_of(Offset(entry.fetch.fetch_offset), data), len(data))
 
     def _read_out_of_sync(self, entry: CachedPartition, budget: int, is_first: bool) -> Content:
         """Read a partition that no write waits for. With pushes, a response has only a small rest of a log."""

@@ -221,7 +221,7 @@ class MemoryBudget:
 
     def response_bytes_max(self) -> int:
         """Return how many bytes of records the next response may have. A larger first batch is still sent."""
-        if (free := self._queue_bytes_max - self.used) >= SIZE_CLASSES[-1]:  # the fast path: no response is larger
+        if (free := self._queue_bytes_max - self.used) >= SIZE_CLASSES[-1]:  # the fast path: few responses are larger
             return free
         free = min(self._queue_bytes_max - self.held_bytes("responses"), self._large_bytes_max - self.used)
         return free if free > RESPONSE_BYTES_MIN else RESPONSE_BYTES_MIN

@@ -8,7 +8,7 @@ from contextlib import nullcontext
 from unittest import mock
 
 from tests.mirror.distance import mirrored_rate
-from tests.simulation.distant_replicas import MB, distant_rate, node_returns
+from tests.simulation.distant_replicas import MB, acknowledged_rate, distant_rate, node_returns
 
 ROUND_TRIP_S = 0.06
 
@@ -21,7 +21,8 @@ def main() -> None:
             for state, is_in_sync in (("in sync", True), ("catching up", False)):
                 rate = distant_rate(ROUND_TRIP_S, 100, is_in_sync=is_in_sync)
                 print(f"  one partition at 60 ms, {state}: {rate / MB:.0f} MB/s")
-            for mbit, megabytes in ((40, 48), (6, 12), (1, 4)):
+            print(f"  one partition at 60 ms, acks=all: {acknowledged_rate(ROUND_TRIP_S, 60) / MB:.0f} MB/s")
+            for mbit, megabytes in ((40, 48), (6, 12)):
                 found = node_returns(mbit, megabytes)
                 print(
                     f"  a node returns at {mbit} Mbit/s: it uses {found.bytes_per_s * 8 / MB / mbit:.0%} of the link;"

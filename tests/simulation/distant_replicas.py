@@ -136,3 +136,18 @@ def distant_rate(round_trip_s: float, megabytes: float, *, is_in_sync: bool) -> 
         return (s.stored() - before) / (s.cluster.loop.now - began_s)
 
     return play(story)
+
+
+def acknowledged_rate(round_trip_s: float, megabytes: int) -> float:
+    """Return the bytes per second of a producer with five batches of 1 MB in flight, if one follower is distant."""
+
+    async def story(s: Scene) -> float:
+        await s.create()
+        s.cluster.delay(s.follower, round_trip_s)
+        async with s.client.producer(max_in_flight=5) as producer:
+            await producer.send("bulk", bytes(MB))
+            began_s = s.cluster.loop.now
+            await asyncio.gather(*(producer.send("bulk", bytes(MB)) for _ in range(megabytes)))
+            return megabytes * MB / (s.cluster.loop.now - began_s)
+
+    return play(story)

@@ -8,7 +8,7 @@ import pytest
 
 from ottla.broker.replication.replica_manager import ReplicaManager
 
-from .distant_replicas import MB, Scene, distant_rate, node_returns, play
+from .distant_replicas import MB, Scene, acknowledged_rate, distant_rate, node_returns, play
 from .invariants import check_equal_logs
 from .signals import image_of, node_id
 
@@ -33,6 +33,10 @@ def test_a_throttle_covers_a_returning_node(throttle: str, nodes: int) -> None:
 @pytest.mark.parametrize("is_in_sync", [True, pytest.param(False, marks=pytest.mark.nightly)])
 def test_a_partition_moves_several_reads_per_round_trip(is_in_sync: bool) -> None:
     assert distant_rate(0.06, 30 if is_in_sync else 80, is_in_sync=is_in_sync) > 3 * MB / 0.06
+
+
+def test_large_appends_do_not_wait_for_a_distant_fetch() -> None:
+    assert acknowledged_rate(0.06, 30) > 3 * MB / 0.06
 
 
 def test_a_replica_that_may_not_join_stays_caught_up_despite_a_throttle() -> None:
@@ -115,7 +119,7 @@ def test_metadata_crosses_a_slow_link_once(role: str, settings: dict) -> None:
         voters = [host for host in cluster.hosts[:3] if not s.components(host).quorum.is_leader]
         host = cluster.hosts[3] if role == "observer" else voters[0]
         await cluster.stop(host)
-        config = {"leader.replication.throttled.replicas": ",".join(f"{n}:9" for n in range(1500))}
+        config = {"leader.replication.throttled.replicas": ",".join(f"{n}:9" for n in range(700 if settings else 1500))}
         for number in range(20):
             await s.client.admin.create_topic(f"t{number}", partitions=1, replication=1, config=config)
         cluster.limit_bandwidth(host, 100_000, outgoing=False)

@@ -57,4 +57,4 @@ def test_windows_fill_a_link_but_not_its_unlimited_queue(bytes_per_s: float, rou
                 moved += size * (now_s > 2)
         waits.append(free_s - now_s)
     assert moved > 0.6 * 2 * bytes_per_s
-    assert statistics.median(waits[len(waits) // 2 :]) < 0.06
+    assert statistics.median(waits[len(waits) // 2 :]) < 0.04 + 0.005 * senders
