@@ -13,7 +13,9 @@ PROGRESS_S = 30.0
 LATENCY_RATIO_MAX = 2.0
 ISR_CHANGES_MAX = 6
 """For one partition and one fault. A few attempts to take the node back are no flapping."""
-OVERHEAD_RATIO_MAX, OVERHEAD_SLACK_BYTES = 2.0, 500_000
+OVERHEAD_RATIO_MAX = 2.0
+PROBING_BYTES_PER_S = 5_000
+"""For each node, beside that ratio: the links of an outlier are probed more often."""
 
 
 def nodes_of(cluster: SimulatedCluster) -> dict[str, Components]:
@@ -93,10 +95,11 @@ class Judge:
 
     def check_resent_bytes(self) -> None:
         overhead = self._overhead_bytes() - self._began_bytes
-        healthy = self._healthy_bytes_per_s * (self._cluster.loop.now - self._began_s)
+        seconds = self._cluster.loop.now - self._began_s
+        healthy, probing = self._healthy_bytes_per_s * seconds, PROBING_BYTES_PER_S * len(self._cluster.hosts) * seconds
         self._note_maximum("overhead_ratio", overhead / healthy)
         text = f"the nodes have received {overhead} bytes that they did not store, instead of {healthy:.0f}"
-        self.require(overhead <= OVERHEAD_RATIO_MAX * healthy + OVERHEAD_SLACK_BYTES, "resent", text)
+        self.require(overhead <= OVERHEAD_RATIO_MAX * healthy + probing, "resent", text)
 
     def _check_change(self, before: MetadataImage, image: MetadataImage) -> None:
         degraded = degraded_hosts(image)
