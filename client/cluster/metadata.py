@@ -361,7 +361,7 @@ class Cluster:
     def is_out_of_service(self, broker: BrokerId) -> bool:
         """Return whether the cluster keeps leaderships away from this broker."""
         known = self.brokers.get(broker)
-        return known is None or known.fenced or known.drained
+        return known is None or known.fenced or known.drained or known.degraded
 
     def may_read_from(self, broker: BrokerId, target: TopicIdPartition) -> bool:
         """Return whether a follower is in service and in the partition's ISR."""

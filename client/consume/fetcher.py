@@ -40,7 +40,7 @@ from ottla.protocol.offsets import EARLIEST, OffsetResult
 
 from ..cluster.backoff import LONGEST_S, backoff_s
 from ..cluster.connection import ConnectionLost
-from ..cluster.metadata import CROSS_CHECK_S, Cluster, ClusterReplaced
+from ..cluster.metadata import Cluster, ClusterReplaced
 from ..cluster.tasks import TaskSupervisor
 from ..errors import AuthenticationFailed, NotAuthorized, OttlaError, TopicNotFound
 from ..grants import Need, advise_grants, to_consume
@@ -51,6 +51,8 @@ from .options import ConsumerOptions, FetchedBatch, FetchFailure, PartitionState
 log = logging.getLogger("ottla.client")
 
 LOOKUP_TIMEOUT_S = 5.0
+DOUBTED_REPLICA_S = 2.0
+"""If the metadata shows a read replica as out of sync, its leader is asked again after this time."""
 ENDS_AGE_S = 3.0
 """How often the ends of partitions are looked up that no fetch updates: paused, held back, or with a full buffer."""
 SHARD_PARTITIONS = min(2 * PIECE, MAX_REQUEST_PARTITIONS)
@@ -359,11 +361,10 @@ class Fetcher:
         follower = partition.replica
         if follower is not None and (now_s >= partition.replica_until_s or follower == leader):
             partition.replica = follower = None
-        if follower is not None:
-            if self._cluster.may_read_from(follower, partition.target):
-                return FetchTarget(follower, self._rack, shard)
-            partition.back_to_leader(now_s + CROSS_CHECK_S)
-            self._cluster.cross_check()  # the leader may know a newer ISR
+        if follower is not None and follower in self._cluster.brokers:
+            if not self._cluster.may_read_from(follower, partition.target):
+                partition.replica_until_s = min(partition.replica_until_s, now_s + DOUBTED_REPLICA_S)
+            return FetchTarget(follower, self._rack, shard)
         return FetchTarget(leader, self._rack if now_s >= partition.replica_banned_until_s else "", shard)
 
     @staticmethod
