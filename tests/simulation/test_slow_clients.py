@@ -76,6 +76,7 @@ def test_heartbeats_commits_and_lookups_succeed_beside_an_upload() -> None:
     with_client(story)
 
 
+@pytest.mark.nightly
 def test_large_jobs_are_delivered_once() -> None:
     async def story(cluster: SimulatedCluster, client: Client) -> None:
         await fill(client)

@@ -280,6 +280,17 @@ async def test_deadlines_first_byte_whole_request_idle() -> None:
     assert story.connection.deadline_s - loop.time() <= LIMITS.frame_timeout_s
 
 
+async def test_a_request_that_keeps_arriving_gets_more_time_but_a_trickle_does_not() -> None:
+    story = Story()
+    story.receive(struct.pack(">i", 500_000) + b"part")
+    for _ in range(3):
+        story.connection.deadline_s = 0.0
+        story.receive(b"x")
+        assert not story.connection.deadline_s
+        story.receive(bytes(PROGRESS_MIN))
+        assert story.connection.deadline_s
+
+
 async def test_a_connection_is_idle_without_a_request_since_its_last_response() -> None:
     story, loop = Story(), asyncio.get_running_loop()
     story.send(ApiKey.HEARTBEAT, 1)
