@@ -197,7 +197,7 @@ _LAST_SENT_AT, _LAST_SENT_MS = 44, struct.Struct("=I")
 _ACKED_AND_RECEIVED = struct.Struct("=QQ")
 _ACKED_AT = 120
 """The offset of ``tcpi_bytes_acked`` and ``tcpi_bytes_received`` in Linux's ``struct tcp_info``."""
-_MIN_RTT_AT, _MIN_RTT_US = 148, struct.Struct("=I")
+_RTT_AT, _MIN_RTT_AT, _RTT_US = 68, 148, struct.Struct("=I")
 _ACTIVITY = struct.Struct("=I4xII60xQ16xI")
 """``tcpi_last_data_sent``, ``last_data_recv``, ``last_ack_recv``, ``bytes_acked`` and ``notsent_bytes``."""
 
@@ -240,8 +240,24 @@ def tcp_activity(connection: socket.socket) -> TcpActivity | None:
 
 def tcp_round_trip_s(connection: socket.socket) -> float | None:
     """Return a TCP connection's shortest round-trip time, which busy processes do not affect, or None if unknown."""
-    found = _tcp_info(connection, _MIN_RTT_US, _MIN_RTT_AT)
+    found = _tcp_info(connection, _RTT_US, _MIN_RTT_AT)
     return None if found is None or found[0] == 0xFFFFFFFF else found[0] / 1e6
+
+
+def forget_shorter_path(connection: socket.socket) -> None:
+    """Restart CUBIC if the round-trip time of a connection without a backlog has grown, as after a change of route.
+
+    CUBIC would take the difference for a queue, leave slow start at once, and need many seconds to fill the link.
+    """
+    found, least_s = _tcp_info(connection, _RTT_US, _RTT_AT), tcp_round_trip_s(connection)
+    if found is None or least_s is None or found[0] / 1e6 < 2 * least_s + 0.004:
+        return
+    option = socket.IPPROTO_TCP, socket.TCP_CONGESTION
+    with suppress(OSError), socket.socket() as unused:
+        if connection.getsockopt(*option, 16).rstrip(b"\0") == b"cubic":
+            unused.setsockopt(*option, b"cubic")  # fails if this process could not switch back
+            connection.setsockopt(*option, b"reno")
+            connection.setsockopt(*option, b"cubic")
 
 
 def probe_when_idle(connection: socket.socket) -> None:

@@ -15,6 +15,7 @@ cdef class WebSocketStream(ExtensionBase):
     cdef public MaskingKeys _keys
     cdef public Keepalive _keepalive
     cdef public bint writable, _plain, _held, _reading_stopped, _broken, _dropping, _close_sent, _close_received
+    cdef public bint _has_sent_large
     cdef public object _transport, _loop, _on_message, _parts, _http, _on_lost, _queue, _on_end, _arrived, _writable
     cdef public object _ended, server_certificate, close_code, reason, progress
     cdef object __weakref__

@@ -11,6 +11,7 @@ from typing import Any, Final, Protocol
 from weakref import WeakKeyDictionary
 
 from ottla.common.randomness import RandomSource
+from ottla.common.system import forget_shorter_path
 
 from .frames import (
     CONTROL_BYTES_MAX,
@@ -170,6 +171,7 @@ class WebSocketStream(ExtensionBase, asyncio.BufferedProtocol):
         self._plain = False  # fast path: messages go to a callback, and neither side is closing the stream
         self._broken = False  # the peer has violated the protocol
         self._dropping = False  # this side is closing the stream, so further messages are ignored
+        self._has_sent_large = False
         self._close_sent = False
         self._close_received = False
         self.server_certificate = server_certificate(transport)  # as this side sees it; b"" without TLS
@@ -235,6 +237,10 @@ class WebSocketStream(ExtensionBase, asyncio.BufferedProtocol):
             apply_mask(key, masked)
             head, parts = head + key, (masked,)
         if size > JOIN_BYTES_MAX:
+            if not self._has_sent_large:
+                self._has_sent_large = True
+                if (connection := self._transport.get_extra_info("socket")) is not None:
+                    forget_shorter_path(connection)
             self._parts.write((head, *parts))
         elif self.writable:
             self._transport.write(b"".join((head, *parts)))

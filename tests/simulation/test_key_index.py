@@ -168,6 +168,7 @@ def test_a_condition_is_decided_against_uncommitted_records() -> None:
         async with scene.client.producer() as producer, connect(scene.cluster.servers) as other:
             await producer.send("t", b"other", key=b"other", after=NEW)
             await scene.nodes(lambda: scene.cluster.pause(followers[1].host))
+            scene.client.cluster.suspect(int(followers[1].host[1:]))  # or it may wait there for a producer id
             first = asyncio.create_task(producer.send("t", b"first", key=b"k", after=NEW))
             await scene.cluster.until(lambda: replica_on(leader).log.log_end_offset == 2, "appended")
             second = asyncio.create_task(other.producer().send("t", b"second", key=b"k", after=NEW))
