@@ -13,6 +13,7 @@ from aiohttp.typedefs import Handler
 from ottla.common.errors import OttlaError
 from ottla.common.tasks import wait_at_most
 from ottla.protocol.frames import STREAM_PATH
+from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.nodes import PlainClient
 from ottla.protocol.requests import Response
 from ottla.raft.consensus.snapshot_transfer import SNAPSHOT_PATH
@@ -318,7 +319,14 @@ class HttpServer:
         return self._not_ready() if components is None else await self._streams.serve_node(request, components)
 
     async def _log_in(self, request: web.Request) -> web.StreamResponse:
-        return self._not_ready() if self._ready_components() is None else await self._auth_middleware.log_in(request)
+        if (components := self._ready_components()) is None:
+            return self._not_ready()
+
+        async def brokers() -> object:
+            response, _ = await components.api.begin(MetadataRequest(()), memoryview(b""))
+            return external_response(response, components.manager.image) if is_external() else response
+
+        return await self._auth_middleware.log_in(request, brokers)
 
     async def _console(self, pages: ConsolePages, request: web.Request) -> web.StreamResponse:
         """Return the console's page. While the browser loads it, this node prepares the data that it will request."""

@@ -110,6 +110,10 @@ PATTERN_IDENTITIES_LEVEL = 5
 
 # --- level 6 ---------------------------------------------------------------------------------------------------------
 
+KEPT_PARTITIONS_LEVEL = 6
+"""A transaction coordinator may keep the partitions of a committed transaction for the producer's next one."""
+REPLICA_PUSH_LEVEL = 6
+"""Leaders push backlogs to their followers, which confirm them with receipts."""
 DEMOTION_LEVEL = 6
 """Nodes probe each other, and the metadata marks a half-working node as degraded."""
 LAST_TIME_LEVEL = 6

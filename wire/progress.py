@@ -30,29 +30,35 @@ class TransferProgress:
     def __init__(self, transport: asyncio.BaseTransport) -> None:
         self._transport = transport
         self._time = asyncio.get_running_loop().time
-        self._read_at_s = self._window_at_s = self._time()
+        self.read_at_s = self._window_at_s = self._time()
         self._waited_s = 0.0  # in the middle of messages, since ``_window_at_s``
         self._received_at_s = self._sent_at_s = -math.inf
         self._kernel_received_at_s = -math.inf
         self._acknowledged_bytes = 0
         self._had_unsent = False
+        self.was_slow = False  # whether any of these times is set; reading it needs no system call
 
     def note_read(self, continues_message: bool) -> bool:
         """Note that bytes have arrived. Returns whether the peer is due a PROGRESS_PONG."""
-        before_s, self._read_at_s = self._read_at_s, self._time()
+        before_s, self.read_at_s = self.read_at_s, self._time()
         if not continues_message:
             return False
         if before_s - self._window_at_s > WINDOW_S:
             self._window_at_s, self._waited_s = before_s, 0.0
-        self._waited_s += self._read_at_s - before_s
+        self._waited_s += self.read_at_s - before_s
         if self._waited_s < WINDOW_S / 2:
             return False
-        self._received_at_s = self._window_at_s = self._read_at_s
-        self._waited_s = 0.0
+        self._received_at_s = self._window_at_s = self.read_at_s
+        self._waited_s, self.was_slow = 0.0, True
         return True
 
     def note_progress_pong(self) -> None:
-        self._sent_at_s = self._time()
+        self._sent_at_s, self.was_slow = self._time(), True
+
+    @property
+    def known_sent_at_s(self) -> float:
+        """What ``sent_at_s`` returns, without asking the kernel again. Any thread may read it."""
+        return self._sent_at_s
 
     def sent_at_s(self) -> float:
         """Return when a slow transfer to the peer last moved. This costs a system call."""
@@ -61,6 +67,7 @@ class TransferProgress:
             now_s = self._time()
             if (tcp.unsent_bytes or self._had_unsent) and tcp.acknowledged_bytes > self._acknowledged_bytes:
                 self._sent_at_s = max(self._sent_at_s, now_s - tcp.sent_ago_s)
+                self.was_slow = True
             self._acknowledged_bytes, self._had_unsent = tcp.acknowledged_bytes, tcp.unsent_bytes > 0
             self._kernel_received_at_s = now_s - tcp.received_ago_s
         return self._sent_at_s

@@ -281,8 +281,8 @@ class AuthMiddleware:
         response = {"token": self._logins.console_token(login), "expires_s": CONSOLE_LIFE_MS // 1000}
         return web.json_response(response, headers={"Cache-Control": "no-store"})
 
-    async def log_in(self, request: web.Request) -> web.Response:
-        """Handle one message of a SCRAM login."""
+    async def log_in(self, request: web.Request, brokers: Callable[[], Awaitable[object]]) -> web.Response:
+        """Handle one message of a SCRAM login. A client that succeeds may ask for the metadata of ``brokers`` too."""
         if self._logins.access.is_exposed(request.remote or "", has_tls=request.secure):
             return _tls_required()
         try:
@@ -300,7 +300,9 @@ class AuthMiddleware:
         try:
             if sent.last:
                 proved = await self._logins.prove(sent.first, sent.made_ms, sent.last, request.remote or "")
-                reply: dict[str, str | int] = {"last": proved.text, "token": proved.token}
+                reply: dict[str, object] = {"last": proved.text, "token": proved.token}
+                if "metadata" in request.query:
+                    reply["metadata"] = await brokers()
             else:
                 challenge = self._logins.challenge(sent.first)
                 reply = {"first": challenge.text, "made_ms": challenge.made_ms}

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from functools import partial
 from typing import Any, Generic, TypeVar
 
 import aiohttp
@@ -37,7 +36,7 @@ RequestT = TypeVar("RequestT")
 ResponseT = TypeVar("ResponseT")
 
 RESPONSE_TIMEOUT_S = 6.0
-"""A request without a response for this long fails with LinkLost. This is longer than a proposal may take."""
+"""A request fails after this long without a response or a moving transfer. No proposal takes so long."""
 
 
 class RpcChannel(Generic[RequestT, ResponseT]):
@@ -70,7 +69,15 @@ class RpcChannel(Generic[RequestT, ResponseT]):
         number = self._number
         future: asyncio.Future[ResponseT] = self._loop.create_future()
         self._waiting[number] = future
-        deadline = self._deadlines.add(RESPONSE_TIMEOUT_S, partial(_expire, future))
+
+        def expire() -> None:
+            nonlocal deadline
+            if (left_s := self.moved_at_s() + RESPONSE_TIMEOUT_S - self._loop.time()) > 0.001:
+                deadline = self._deadlines.add(left_s, expire)
+            elif not future.done():
+                future.set_exception(TimeoutError())
+
+        deadline = self._deadlines.add(RESPONSE_TIMEOUT_S, expire)
         try:
             self._stream.send(self._encode(number, request))
             return await future
@@ -79,6 +86,10 @@ class RpcChannel(Generic[RequestT, ResponseT]):
         finally:
             self._deadlines.discard(deadline)
             self._waiting.pop(number, None)
+
+    def moved_at_s(self) -> float:
+        """Return the event loop's time at which a slow transfer last moved on this stream."""
+        return self._stream.progress.moved_at_s()
 
     def _take(self, frame: Payload) -> None:
         try:
@@ -102,11 +113,6 @@ class RpcChannel(Generic[RequestT, ResponseT]):
         hang_up(self._stream)
 
 
-def _expire(response: asyncio.Future[Any]) -> None:
-    if not response.done():
-        response.set_exception(TimeoutError())
-
-
 def hang_up(stream: WebSocketStream) -> None:
     """Close a stream in the background, without waiting for a peer that may be gone."""
     closing = asyncio.create_task(stream.close())
@@ -127,6 +133,10 @@ PATHS: Mapping[StreamPurpose, str] = {
     "client": CLIENT_PATH,
 }
 CONNECT_TIMEOUT_S = 2.0
+PING_S = 2.75
+"""The dialling end pings after this much silence, which also keeps a NAT from forgetting an idle stream."""
+UNHEARD_S = 2 * PING_S
+"""The accepting end pings only if the other end's pings are missing."""
 
 
 class Dialer:
@@ -145,11 +155,11 @@ class Dialer:
         self._local = local
         self._secret = secret
         self._rng = rng
-        self._frame_max = frame_max
+        self.frame_max = frame_max
         self._cluster_level = cluster_level
 
     async def dial(
-        self, host: str, port: int, node_id: int | None, purpose: StreamPurpose, *, ping_s: float | None = None
+        self, host: str, port: int, node_id: int | None, purpose: StreamPurpose, *, ping_s: float = PING_S
     ) -> WebSocketStream:
         """Return an authenticated stream to ``node_id``, or to any node if that is None.
 
@@ -163,7 +173,7 @@ class Dialer:
                     self._session,
                     url,
                     self._rng,
-                    message_bytes_max=self._frame_max,
+                    message_bytes_max=self.frame_max,
                     ping_interval_s=ping_s,
                     pong_wait_s=ping_s,
                 )

@@ -148,7 +148,7 @@ class FollowerState:
         self.log_end: Offset | None = None  # it has everything below; None until its first fetch of this epoch
         self.log_start = Offset(0)  # start offset of its log
         self.session: SessionClock | None = None  # of its last fetch
-        # The leader's log end at that fetch, and its time. Under constant load a healthy follower may never fetch at
+        # The leader's log end at a fetch, and its time. Under constant load a healthy follower may never fetch at
         # the current log end. So it counts as caught up as of this time once it reaches this offset.
         self.seen_log_end = Offset(0)
         self.seen_at_s = caught_up_at_s
@@ -198,7 +198,7 @@ class PartitionLeader:
             replica: FollowerState(now_s, self.health.timers[replica]) for replica in replicas if replica != local
         }
         self.adding = frozenset(adding)  # replicas that a reassignment adds
-        self.throttles: bool | None = None  # the topic's choice for all replicas not in sync; None: for adding ones
+        self.throttles: bool | None = None  # the topic's choice for all replicas not in sync; None: no choice
         self._lag_s_max = lag_s_max
         self._advance()
 
@@ -266,9 +266,10 @@ class PartitionLeader:
             if now_s > follower.caught_up_at_s:
                 follower.caught_up_at_s = now_s
         elif offset >= follower.seen_log_end:
-            # It now has everything that the leader had at the time of the previous fetch.
+            # It now has everything that the leader had at the time of an earlier fetch.
             follower.caught_up_at_s = max(follower.caught_up_at_s, follower.seen_at_s)
-        follower.seen_log_end, follower.seen_at_s = log_end, now_s
+        if offset >= follower.seen_log_end:  # with pushes in flight, that takes several fetches
+            follower.seen_log_end, follower.seen_at_s = log_end, now_s
         follower.log_end, follower.session = offset, session
         timer = follower.timer
         if timer.awaited is follower and offset >= timer.offset:
@@ -313,9 +314,11 @@ class PartitionLeader:
         """Return whether replication to ``replica`` is throttled (KIP-73).
 
         A replica in the ISR never is. For others, ``throttles`` (from the topic's config) decides. If that is None, the
-        replicas that a reassignment adds are throttled.
+        replicas that a reassignment adds are throttled, and so are all others, unless writes wait for their return or
+        their node is degraded.
         """
-        chosen = replica in self.adding if self.throttles is None else self.throttles
+        returns = self.enough_replicas() and replica not in self.health.degraded
+        chosen = (replica in self.adding or returns) if self.throttles is None else self.throttles
         return chosen and replica not in self.isr.committed
 
     def isr_resolved(self) -> bool:
