@@ -61,7 +61,8 @@ class _Peer:
     def is_watched(self) -> bool:
         samples = [each for each in self.window.samples if each]
         has_varied = bool(samples) and max(samples) >= 2 * min(samples) + NOTICEABLE_S
-        return has_varied or self.asked_s is not None or self.broker.degradation is not None
+        mark = self.broker.degradation
+        return has_varied or self.asked_s is not None or (mark is not None and mark.cause in ("network", "link_slow"))
 
 
 class PeerProbes:

@@ -95,10 +95,7 @@ def observe(
     rows = [_row(number, address, probe, ready, unsettled, account.get("cluster_id")) for number, address in nodes]
     leader = account.get("quorum_leader")
     outliers = {row["node"]: row["outlier"] for row in rows if row["outlier"]} | _outliers(account)
-    clusters: dict[str, list[str]] = {}
-    for (host, port), each in accounts:
-        if each.get("cluster_id"):
-            clusters.setdefault(each["cluster_id"], []).append(f"{host}:{port}")
+    clusters = _by_cluster(accounts)
     return {
         "healthy": leader is not None and len(clusters) <= 1 and not outliers and all(row["settled"] for row in rows),
         "clusters": clusters,
@@ -107,6 +104,14 @@ def observe(
         "nodes": [{**row, "outlier": outliers.get(row["node"])} for row in rows],
         "problems": [*outliers.values()],
     }
+
+
+def _by_cluster(accounts: list[tuple[HostAndPort, dict[str, Any]]]) -> dict[str, list[str]]:
+    clusters: dict[str, list[str]] = {}
+    for (host, port), each in accounts:
+        if each.get("cluster_id"):
+            clusters.setdefault(each["cluster_id"], []).append(f"{host}:{port}")
+    return clusters
 
 
 def _outliers(account: dict[str, Any]) -> dict[int | None, str]:

@@ -27,7 +27,7 @@ FUNCTIONS = {
     "predict_linear",
     "rate",
 }
-FROM_PROMETHEUS = {"up", "sum", "le", "id", "version", "user", "token", "obstacle", "reason", "mirror"}
+FROM_PROMETHEUS = {"up", "sum", "le", "id", "version", "user", "token", "obstacle", "reason", "mirror", "cause"}
 
 
 def rules() -> list[dict[str, Any]]:

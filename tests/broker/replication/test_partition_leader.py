@@ -231,3 +231,27 @@ class LeaderHistory(RuleBasedStateMachine):
 
 TestLeaderHistory = pytest.mark.interpreted(LeaderHistory.TestCase)
 TestLeaderHistory.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+
+
+def commit_proposal(leader: PartitionLeader, now_s: float) -> set[BrokerId]:
+    leader.fetched(B, leader.log_end, stream(now_s))
+    if (members := leader.propose_isr(now_s, anyone)) is not None:
+        leader.isr_committed(members, PartitionEpoch(leader.isr.partition_epoch + 1))
+    return set(leader.isr.committed)
+
+
+def test_a_silent_follower_of_an_idle_partition_does_not_rejoin():
+    leader = make_leader()
+    leader.fetched(C, Offset(0), stream())
+    assert commit_proposal(leader, LAG_S + 1) == commit_proposal(leader, LAG_S + 2) == {A, B}
+
+
+@pytest.mark.parametrize(("min_insync", "waits_s"), [(2, [1, 10, 20, 40, 60]), (3, [1] * 5)])
+def test_a_follower_that_keeps_falling_behind_waits_longer_unless_it_is_needed(min_insync, waits_s):
+    leader, now_s = make_leader(min_insync=min_insync), 0.0
+    for wait_s in waits_s:
+        now_s = removed_s = now_s + LAG_S + 1
+        while C not in commit_proposal(leader, now_s):
+            now_s += 1
+            leader.fetched(C, Offset(0), stream(now_s))
+        assert now_s - removed_s == wait_s

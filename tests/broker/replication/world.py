@@ -493,8 +493,8 @@ class World:
         for node in self.nodes:
             if not node.alive:
                 self.start(node, unclean=node.damaged)
-        for _ in range(60):
-            self.clock.seconds += 0.05
+        for turn in range(60):
+            self.clock.seconds += 0.05 if turn < 20 else LAG_S / 4  # a follower may have to wait for its backoff
             for node in self.nodes:
                 self.answer_isr(node)
                 self.observe(node, 1 << 30)
