@@ -200,9 +200,9 @@ def _read_shared(
     return found
 
 
-def _wide_budget(request: FetchRequest, first: FetchPartition, pacer: FetchPacer) -> int:
+def _wide_budget(request: FetchRequest, first: FetchPartition, free_bytes: int) -> int:
     """Return the limit of a response to a reader that asks for much of one partition, such as a distant mirror."""
-    return min(request.max_bytes, first.max_bytes, PASS_BYTES, pacer.response_bytes_max() // 4)
+    return min(request.max_bytes, first.max_bytes, PASS_BYTES, free_bytes // 4)
 
 
 def _is_urgent(result: FetchResult) -> bool:
@@ -464,9 +464,10 @@ class LongPoll:
         reader, request, dirty, turn = self._reader, self._request, self._session.dirty, self._unread
         if not turn:
             turn = [*dirty] if self._order is None or len(dirty) < 2 else [*filter(dirty.__contains__, self._order)]
-            self._budget = min(request.max_bytes, reader.pacer.response_bytes_max(), RESPONSE_BYTES_MAX)
-            if turn and turn[0].fetch.max_bytes > RESPONSE_BYTES_MAX:
-                self._budget = max(self._budget, _wide_budget(request, turn[0].fetch, reader.pacer))
+            free_bytes = reader.pacer.response_bytes_max()
+            self._budget = min(request.max_bytes, free_bytes, RESPONSE_BYTES_MAX)
+            if turn and request.max_bytes > RESPONSE_BYTES_MAX and turn[0].fetch.max_bytes > RESPONSE_BYTES_MAX:
+                self._budget = max(self._budget, _wide_budget(request, turn[0].fetch, free_bytes))
             self._size, self._progress, self._outcome = 0, _SCHEDULED, _ORDINARY
         if len(turn) > TURN or self._unread:
             turn, self._unread = turn[:TURN], turn[TURN:]

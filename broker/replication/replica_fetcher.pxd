@@ -35,4 +35,7 @@ cdef class ReplicaFetcher:
 
     @cython.locals(named=_Named)
     cdef _apply_short(self, list response)
+
+    @cython.locals(named=_Named)
+    cdef _apply_push(self, push, link)
     cdef _replicate(self, _Named named, batches, i64 high_watermark, log_start, now_ms)

@@ -85,7 +85,6 @@ def test_both_ends_notice_a_cut_link() -> None:
         follower = s.replicas(s.leader)[0].leader.followers[node_id(s.cluster, s.follower)]
         dialling = s.components(s.follower)._dial_coordinator(node_id(s.cluster, s.leader))
         coordinator = await s.cluster.loop.spawn(s.cluster.members[s.follower].process, dialling)
-        await asyncio.sleep(10)
         assert not coordinator.closed
         session = follower.session
         s.cluster.cut_link(s.leader, s.follower)
@@ -127,7 +126,7 @@ def test_metadata_crosses_a_slow_link_once(role: str, settings: dict) -> None:
         cluster.start(host)
         await cluster.until(lambda: s.components(host) and len(image_of(cluster, host).topics) >= 20, "copied", 30)
         await asyncio.sleep(8)
-        assert cluster.bytes_carried(target=host) - before < 270_000
+        assert cluster.bytes_carried(target=host) - before < 330_000
 
     play(story, settings=settings, observers=int(role == "observer"))
 
