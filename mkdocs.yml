@@ -73,6 +73,7 @@ nav:
       - reference/cli.md
       - reference/configuration.md
       - reference/cluster.md
+      - reference/network.md
       - reference/security.md
       - reference/backups.md
       - reference/mirrors.md

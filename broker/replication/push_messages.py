@@ -2,7 +2,7 @@
 
     piece    | 0x83, is first: u8 | bytes ... |
     push     | 0x84, has pieces: u8 | n: u16 | n * offset: i64 | a short response with n results (protocol/frames.py) |
-    receipt  | 0x85, confirms: u8 | senders: u16 | pause in ms: u16 |
+    receipt  | 0x85, confirms: u8 | senders: u16 | pause in ms: u16 | allowance: u32 |
 
 Each offset is where the follower's log must end for the batches of that result. The batches of a push either are in
 it, or have come before it in pieces. A first piece discards earlier ones, and an empty piece only asks for a receipt.
@@ -27,8 +27,9 @@ FIRST_PIECE, NEXT_PIECE = bytes((PIECE, True)), bytes((PIECE, False))
 NO_PARTITION = 0xFFFFFFFF
 """The number in a result whose batches the follower must skip."""
 _PUSH = struct.Struct(">B?H")
-_RECEIPT = struct.Struct(">B?HH")
+_RECEIPT = struct.Struct(">B?HHI")
 _U16_MAX = 0xFFFF
+UNLIMITED = 0xFFFFFFFF
 
 
 class Push(NamedTuple):
@@ -42,7 +43,8 @@ class Receipt(NamedTuple):
     """A follower's confirmation of a piece or push."""
 
     senders: int  # the leaders that share the follower's link at present
-    pause_s: float  # until the follower's throttle permits more
+    pause_s: float = 0.0  # until the follower's throttle permits more
+    allowance: int = UNLIMITED  # the bytes that it permits now
     confirms: bool = True  # False: the follower only shows that it is alive, while it waits for its disk
 
 
@@ -55,15 +57,17 @@ def encode_push(offsets: list[Offset], results: list[ShortResult], *, has_pieces
 def encode_receipt(receipt: Receipt) -> bytes:
     """Encode a receipt. Values that are too large for their fields are capped."""
     pause_ms = min(math.ceil(receipt.pause_s * 1000), _U16_MAX)
-    return _RECEIPT.pack(RECEIPT, receipt.confirms, min(receipt.senders, _U16_MAX), pause_ms)
+    return _RECEIPT.pack(
+        RECEIPT, receipt.confirms, min(receipt.senders, _U16_MAX), pause_ms, min(receipt.allowance, UNLIMITED)
+    )
 
 
 def decode_receipt(message: Buffer) -> Receipt:
     """Raises BadFrame."""
     if len(message) != _RECEIPT.size:
         raise BadFrame(f"a receipt has {_RECEIPT.size} bytes, not {len(message)}")
-    _, confirms, senders, pause_ms = _RECEIPT.unpack(message)
-    return Receipt(max(1, senders), pause_ms / 1000, confirms)
+    _, confirms, senders, pause_ms, allowance = _RECEIPT.unpack(message)
+    return Receipt(max(1, senders), pause_ms / 1000, allowance, confirms)
 
 
 class PushDecoder:

@@ -110,7 +110,7 @@ class PushSender:
         self._staged_batches = b""
         self._staged_position = 0  # of the next piece
         self._response_bytes = 0  # of the reads in a response that are continued here, until they count as in flight
-        self._pause_s = 0.0  # of the last receipt
+        self._pause_s, self._allowance = 0.0, 0  # of the follower's throttle, in the last receipt
         self._step: asyncio.Handle | None = None
         self._release_timer: asyncio.TimerHandle | None = None
 
@@ -163,6 +163,7 @@ class PushSender:
         window.confirmed(flight, self._loop.time())
         for backlog in backlogs:
             backlog.unconfirmed -= 1
+        self._allowance = receipt.allowance
         was_paused, self._pause_s = self._pause_s, receipt.pause_s
         if was_paused and not receipt.pause_s:
             self._release()
@@ -329,11 +330,11 @@ class PushSender:
         return self._pause_s > 0 and entry.is_throttled()
 
     def _allowed(self, backlog: Backlog, budget: int) -> int:
-        """Return how many bytes of a partition the throttles of both nodes permit. At 0, it is held back."""
+        """Return how many bytes of a partition the throttles of both nodes permit. At 0, it gets a later turn."""
         entry = backlog.entry
-        # A topic may list a replica only for the follower's throttle, which then delays its fetches.
-        is_paused = self.is_paused(entry) or (self._pause_s > 0 and bool(backlog.reads))
-        allowed = 0 if is_paused else self._session.allowance(entry, budget)
+        if backlog.unacknowledged_bytes > self._allowance:
+            return 0  # until the next fetch, which the follower delays if its throttle covers the partition
+        allowed = 0 if self.is_paused(entry) else self._session.allowance(entry, budget)
         if not allowed:
             self._held_back[backlog] = None
             if self._release_timer is None:

@@ -336,7 +336,7 @@ class ReplicaFetcher:
             try:
                 await wait_at_most(self._wait_ms_max / 1000, self._handle_oldest(held))
                 if held and self._gets_pushes and self._link is not None:  # idle partitions are still in sync
-                    self._link.send_receipt(Receipt(1, 0.0, confirms=False))
+                    self._link.send_receipt(Receipt(1, confirms=False))
             except (LinkLost, StorageFailed) as error:
                 self._end(LinkLost(str(error)))
                 return
@@ -499,8 +499,11 @@ class ReplicaFetcher:
                 self._replicate(named, batches, committed, log_start, None)
             else:
                 self._later(named.key)
-        pause_s = 0.0 if self._follower_throttle is None else self._follower_throttle.wait_s()
-        link.send_receipt(Receipt(self._senders.note(self.leader, self._clock.monotonic()), pause_s))
+        senders, throttle = self._senders.note(self.leader, self._clock.monotonic()), self._follower_throttle
+        if throttle is None or (allowance := throttle.allowance()) is None:
+            link.send_receipt(Receipt(senders))
+        else:
+            link.send_receipt(Receipt(senders, throttle.wait_s(), allowance))
         if push.results and self._to_fetch and self._outstanding < OUTSTANDING_MAX:
             self._send(link)
 
