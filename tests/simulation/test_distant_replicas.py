@@ -125,7 +125,7 @@ def test_metadata_crosses_a_slow_link_once(role: str, settings: dict) -> None:
         before = cluster.bytes_carried(target=host)
         cluster.start(host)
         await cluster.until(lambda: s.components(host) and len(image_of(cluster, host).topics) >= 20, "copied", 30)
-        await asyncio.sleep(8)
+        await asyncio.sleep(8 if role == "observer" else 12)  # any copies follow
         assert cluster.bytes_carried(target=host) - before < 330_000
 
     play(story, settings=settings, observers=int(role == "observer"))
