@@ -24,7 +24,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
@@ -32,15 +32,15 @@ from ottla.log.environment.file_region import Content, content_bytes
 from ottla.log.environment.page_cache import ReadPending
 from ottla.log.errors import LogError
 from ottla.log.model import Offset
+from ottla.protocol.fetch import FetchPartition, FetchResult
 from ottla.protocol.frames import BadFrame, ShortResult
 from ottla.wire.zero_copy import MessagePart
 
 from .push_messages import FIRST_PIECE, NEXT_PIECE, NO_PARTITION, Receipt, encode_push
 from .push_windows import CatchUpWindow, Flight, InSyncWindow
-from .throttle import HELD_BACK_S_MAX
-
-if TYPE_CHECKING:
-    from .replica_session import CachedPartition, ReplicaSession
+from .replica import Replica
+from .replica_roles import PartitionLeader
+from .throttle import HELD_BACK_S_MAX, TokenBucket
 
 PUSH_BYTES_MIN, PUSH_BYTES_MAX = 64 << 10, 1 << 20
 """A staged push has a window's bytes within these limits. Its last batch may exceed them."""
@@ -50,12 +50,49 @@ HELD_BACK_S_MIN = 0.02
 """A throttle collects tokens for at least this long, or each batch would be a push of its own."""
 
 
+class PushedPartition(Protocol):
+    """What pushes need of a ``CachedPartition``."""
+
+    replica: Replica
+    leader: PartitionLeader
+    fetch: FetchPartition
+    backlog: "Backlog | None"
+    sent: bool
+    sent_high_watermark: int
+    refused_offset: int
+
+    def is_in_sync(self) -> bool: ...
+
+    def is_throttled(self) -> bool: ...
+
+    def end_of(self, offset: Offset, data: Content) -> Offset: ...
+
+    def result(self, size: int) -> ShortResult: ...
+
+
+class PushedSession(Protocol):
+    """What pushes need of a ``ReplicaSession``. It gets back only the entries that it has handed over."""
+
+    ready: dict[Any, None]
+    errors: dict[int, FetchResult]
+    throttle: TokenBucket
+    on_ready: Callable[[], None]
+
+    def read(self, entry: Any, fetch: FetchPartition, size: int) -> Content: ...
+
+    def fail(self, entry: Any, offset: Offset, error: LogError | OSError) -> None: ...
+
+    def allowance(self, entry: Any, budget: int) -> int: ...
+
+    def charge(self, entry: Any, size: int, end: Offset) -> None: ...
+
+
 class Backlog:
     """The pushed reads of one partition. It is current for as long as it is its entry's ``backlog``."""
 
     __slots__ = ("entry", "is_staged", "offset", "reads", "unacknowledged_bytes", "unconfirmed")
 
-    def __init__(self, entry: "CachedPartition", offset: Offset) -> None:
+    def __init__(self, entry: PushedPartition, offset: Offset) -> None:
         self.entry = entry
         self.offset = offset  # the records below were sent
         self.is_staged = False  # the read at ``offset`` is being sent in pieces
@@ -91,7 +128,7 @@ class PushSender:
 
     def __init__(
         self,
-        session: "ReplicaSession",
+        session: PushedSession,
         send: Callable[[bytes, MessagePart], None],
         on_error: Callable[[], None],
     ) -> None:
@@ -121,11 +158,11 @@ class PushSender:
         """How many bytes of a response the partitions that are not in sync may have."""
         return int(self._catch_up_window.size / 2)
 
-    def catch_up(self, entry: "CachedPartition") -> None:
+    def catch_up(self, entry: PushedPartition) -> None:
         """Take over a partition that is not in sync, from its fetch offset."""
         self._begin(entry, Offset(entry.fetch.fetch_offset))
 
-    def read_ahead(self, entry: "CachedPartition", offset: Offset, size: int) -> None:
+    def read_ahead(self, entry: PushedPartition, offset: Offset, size: int) -> None:
         """Take over an in-sync partition, of which the next response has the ``size`` bytes below ``offset``."""
         if offset < entry.leader.log_end or self._in_sync_window.is_distant:
             self._response_bytes += size
@@ -176,7 +213,7 @@ class PushSender:
 
     # --- turns -------------------------------------------------------------------------------------------------------
 
-    def _begin(self, entry: "CachedPartition", offset: Offset) -> None:
+    def _begin(self, entry: PushedPartition, offset: Offset) -> None:
         backlog = entry.backlog = Backlog(entry, offset)
         entry.sent = True
         self._enqueue(backlog)
@@ -325,7 +362,7 @@ class PushSender:
 
     # --- throttles ---------------------------------------------------------------------------------------------------
 
-    def is_paused(self, entry: "CachedPartition") -> bool:
+    def is_paused(self, entry: PushedPartition) -> bool:
         """Return whether the partition waits for the follower's throttle."""
         return self._pause_s > 0 and entry.is_throttled()
 
