@@ -80,6 +80,7 @@ class TransactionVerifier:
         transaction = TransactionOf(request.transactional_id, producer, waiting.epoch, begins=request.begins)
         join = partial(self._shared.join, replica) if request.begins else self._join
         try:
+            replica.require_leader()  # first, or an unreachable coordinator would hide the new leader from the client
             await join_transaction(join, replica, transaction, retry=ErrorCode.NOT_ENOUGH_REPLICAS)
         except ApiError as refused:
             return refused

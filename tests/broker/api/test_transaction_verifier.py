@@ -134,3 +134,13 @@ async def test_a_late_batch_of_an_earlier_transaction_shares_nothing(leader: Lea
 async def test_old_clients_add_their_partitions_themselves(leader: Leader) -> None:
     await leader.produce(0, [0, 1], begins=False)
     assert leader.asked == [[0], [1]]
+
+
+async def test_a_former_leader_says_so_although_it_cannot_reach_the_coordinator(leader: Leader) -> None:
+    """After any other error, librdkafka retries at the same broker until the transaction times out."""
+    leader.error = ErrorCode.COORDINATOR_NOT_AVAILABLE
+    leader._broker.replica(TOPIC, 0).leader = None
+    [refused] = await leader.produce(0, [0])
+    assert refused is not None
+    assert refused.error is ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert not leader.asked
