@@ -33,6 +33,8 @@ LATENCY_FROM_S = 60.0
 SECOND_FAULT_S = 45.0
 RETURN_S_MAX = 600.0
 """This includes the backoff of a node that was demoted several times."""
+JOB_LOCK_S = 30.0
+"""After an outage, a job may be locked for a worker whose request has timed out."""
 PAUSE_S = 1.5
 
 
@@ -199,6 +201,9 @@ class _Story:
         named = {f"b{found[1]}" for text in problems if (found := re.search(r"\bn(\d+)\b", text))}
         is_right = named <= judge.suspects and (named or self._case.role in self._fault.harmless_at)
         judge.require(is_right, "diagnosis", f"{sorted(judge.suspects)} is faulty, and the doctor says {problems}")
+        has_controller = any(node.quorum.is_leader for node in nodes_of(self._cluster).values())
+        denies_it = any("quorum has no leader" in text for text in problems)
+        judge.require(not (has_controller and denies_it), "diagnosis", "the doctor finds no leader of the quorum")
 
     async def _second_fault(self) -> None:
         cluster, judge, second = self._cluster, self._judge, self._case.second
@@ -255,7 +260,7 @@ class _Story:
         cluster, judge = self._cluster, self._judge
         cluster.mend()
         mended_s = cluster.loop.now
-        judge.progress_from_s = min(judge.progress_from_s, mended_s)
+        judge.progress_from_s = min(judge.progress_from_s, mended_s + JOB_LOCK_S)
         await cluster.until(lambda: not degraded_hosts(newest_image(cluster)), "taken back", RETURN_S_MAX)
         await cluster.until(cluster.in_sync, "in sync")
         judge.figures["returned_s"] = round(cluster.loop.now - mended_s, 1)
