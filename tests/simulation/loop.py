@@ -53,6 +53,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         self.trace = Trace(lambda: self.now)
         self.network = Network(self, random.Random(f"network {seed}"))
         self.slow_disks: dict[str, float] = {}  # host -> seconds more at most, for any call of an executor there
+        self.slow_disk_probability = SLOW_DISK_PROBABILITY  # for a call of an executor on a healthy host
         self.slowed: Counter[str] = Counter()  # host -> executor calls that its slow disk held up
         self.disks: dict[str, Disk] = {}  # of the hosts that have had a lasting fault of theirs
         self.processors: dict[str, Processor] = {}  # of the hosts with too little CPU
@@ -220,7 +221,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         """
         future: asyncio.Future[T] = self.create_future()
         begin_s, end_s = self._rng.uniform(*EXECUTOR_DELAY_S), self._rng.uniform(*EXECUTOR_DELAY_S)
-        if self._rng.random() < SLOW_DISK_PROBABILITY:
+        if self._rng.random() < self.slow_disk_probability:
             begin_s += self._rng.uniform(0, SLOW_DISK_S)
         slow_s = self.slow_disks.get(host_of(PROCESS.get()))
         if slow_s is not None:

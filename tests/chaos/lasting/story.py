@@ -105,6 +105,8 @@ class _Story:
 
     async def _start_nodes(self) -> None:
         cluster = self._cluster
+        if self._case.fault in FAULTS:  # such delays hit so many transactions that a median of a few would be random
+            cluster.loop.network.loss = cluster.loop.slow_disk_probability = 0.0
         if self._case.fault == "far-rack":
             for number, member in enumerate(cluster.members.values()):
                 member.settings["rack"] = f"rack-{number % 3}"
