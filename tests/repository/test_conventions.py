@@ -89,6 +89,7 @@ POLLING_LOOPS = {
     "tests/helpers/polling.py: wait_until",
     # These produce load between the calls.
     "tests/benchmarks/bench_cluster.py: latencies",
+    "tests/chaos/lasting/probes.py: _repeat",
     "tests/connect/connectors/parquet/test_parquet_faults.py: produce_until",
     "tests/processes/crowd.py: write_until",
 }
