@@ -36,5 +36,7 @@ class Timings:
         return statistics.median(self._durations_s(since_s))
 
     def _durations_s(self, since_s: float) -> list[float]:
+        if self._began_s is None:  # a probe without work, such as a consumer without records, keeps its last duration
+            since_s = min(since_s, self._ended[-1][1])
         ended = [ended_s - began_s for began_s, ended_s in self._ended if ended_s >= since_s]
         return ended if self._began_s is None else [*ended, self.waiting_s()]
