@@ -128,7 +128,7 @@ class Probes:
     def check(self) -> None:
         """Raise the error of a probe that has ended."""
         for task in (*self._tasks, *self._workers):
-            if task.done():
+            if task.done() and not task.cancelled():  # a client that closes after an error cancels its workers
                 task.result()
 
     async def stop(self) -> None:
