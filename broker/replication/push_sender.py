@@ -139,6 +139,7 @@ class PushSender:
         self._in_sync_window, self._catch_up_window = InSyncWindow(), CatchUpWindow()
         self._flights: deque[tuple[InSyncWindow | CatchUpWindow, Flight, list[Backlog]]] = deque()
         # The backlogs that wait for their next read, in turn.
+        self._follow_ups: list[Backlog] = []
         self._in_sync: dict[Backlog, None] = {}
         self._catching_up: dict[Backlog, None] = {}
         self._held_back: dict[Backlog, None] = {}  # by a throttle
@@ -172,6 +173,12 @@ class PushSender:
         """Note that a partition's log has grown. After a small read, further appends collect until the next fetch."""
         if not backlog.reads or backlog.reads[-1][1] >= PUSH_BYTES_MIN:
             self._enqueue(backlog)
+
+    def follow_up(self, entry: "CachedPartition", offset: Offset) -> None:
+        """Take over an in-sync partition whose response ends at ``offset``. One small read needs no open window."""
+        self._begin(entry, offset)
+        assert entry.backlog is not None
+        self._follow_ups.append(entry.backlog)
 
     def continues(self, backlog: Backlog, offset: Offset) -> bool:
         """Apply a fetch at ``offset``. Returns False if the partition returns to the session."""
@@ -239,6 +246,7 @@ class PushSender:
         self._step = None
         try:
             self._return_joined()
+            self._push_follow_ups()
             if self._response_bytes:
                 self._transmit(self._in_sync_window, self._response_bytes, NEXT_PIECE)
                 self._response_bytes = 0
@@ -258,6 +266,15 @@ class PushSender:
                 self._session.ready[entry] = None
             elif entry.fetch.fetch_offset < entry.leader.high_watermark:
                 del self._may_join[backlog]
+
+    def _push_follow_ups(self) -> None:
+        backlogs, self._follow_ups = self._follow_ups[:PUSH_PARTITIONS_MAX], []
+        window = self._in_sync_window
+        for backlog in backlogs:
+            room = PUSH_BYTES_MIN - window.in_flight
+            found = self._read(backlog, room, is_copied=False) if room > 0 and backlog.may_read else None
+            if found is not None and found[0].size <= room:
+                self._push(window, [found[0]], found[1])
 
     def _push_in_sync(self) -> bool:
         """Push one read of an in-sync partition. Returns False if there is none, or no room for it."""

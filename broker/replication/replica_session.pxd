@@ -16,7 +16,7 @@ cdef class CachedPartition:
     cdef public Replica replica
     cdef public PartitionLeader leader
     cdef public object fetch, number, backlog
-    cdef public i64 sent_high_watermark, sent_log_start, refused_offset
+    cdef public i64 sent_end, sent_high_watermark, sent_log_start, refused_offset
     cdef public bint sent, has_caught_up
 
     cpdef bint is_in_sync(self)

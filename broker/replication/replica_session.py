@@ -66,6 +66,8 @@ log = structlog.get_logger(__name__)
 
 RESPONSE_BYTES_MAX = 4 << 20
 """Limit of one response; a single larger batch may exceed it."""
+MARKER_BYTES = 78
+"""The size of a transaction marker. The next transaction follows within a round trip, so its first batch is pushed."""
 RESPONSE_PARTITIONS_MAX = 500
 """Limit of the partitions with batches in one response. The follower appends all of them in one step."""
 
@@ -82,6 +84,7 @@ class CachedPartition:
         "refused_offset",
         "replica",
         "sent",
+        "sent_end",
         "sent_high_watermark",
         "sent_log_start",
         "session",
@@ -96,6 +99,7 @@ class CachedPartition:
         self.leader = leader
         self.fetch = fetch
         self.sent = False  # data was sent for this fetch; no more until the follower names its next offset
+        self.sent_end = -1  # of a response in flight that has only a marker
         self.sent_high_watermark = self.sent_log_start = -1
         self.backlog: Backlog | None = None  # while it is pushed
         self.refused_offset = -1  # the follower has not appended a push at this offset
@@ -128,6 +132,10 @@ class CachedPartition:
             session.ready[self] = None
         elif self.backlog is not None and self.session.pushes is not None and self.is_in_sync():
             self.session.pushes.appended(self.backlog)
+        elif self.sent_end >= 0:
+            end, self.sent_end = Offset(self.sent_end), -1
+            if self.backlog is None and self.session.pushes is not None and end > self.fetch.fetch_offset:
+                self.session.pushes.follow_up(self, end)
 
     def advanced(self, replica: Replica) -> None:
         """Have the next response carry the replica's new high watermark. This does not wake the stream."""
@@ -237,7 +245,7 @@ class ReplicaSession:
 
     def _acknowledge(self, entry: CachedPartition, offset: Offset, log_start: Offset | None) -> None:
         """Apply a fetch: the follower has everything below ``offset``."""
-        backlog = entry.backlog
+        backlog, entry.sent_end = entry.backlog, -1
         entry.sent = backlog is not None and self.pushes is not None and self.pushes.continues(backlog, offset)
         entry.replica.follower_fetched(self.follower, offset, self.clock, log_start)
         if offset < entry.leader.log_end and not entry.sent:
@@ -324,6 +332,8 @@ class ReplicaSession:
             data = self._read_fitting(entry, budget, budget, is_first)
             if 4 * len(data) > fetch.max_bytes:
                 self._read_ahead(entry, data)
+            elif len(data) == MARKER_BYTES:
+                entry.sent_end = entry.end_of(Offset(fetch.fetch_offset), data)
             return data
         except ReadPending as pending:
             pending.call_when_ready(replica.wake_followers)

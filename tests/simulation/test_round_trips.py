@@ -62,6 +62,7 @@ def test_a_transaction_over_three_partitions() -> None:
                     transaction.send_nowait("t", b"x", partition=number)
             counts.append(round(round_trips(cluster, began_s), 1))
         assert max(counts[2:]) < 5, counts
+        assert max(counts[3:8]) < 4.4, counts
         assert len(await values(client)) == 3 * len(counts)
 
     with_client(story, is_distant=True)
