@@ -189,7 +189,7 @@ class SafeSyncObj(ReadIndexRounds):
         self._leader = leader
         self._pre_votes = None
         self._set_role(Role.FOLLOWER)
-        self._leader_heard_at = now
+        self._leader_heard_at, self._campaigns = now, 0
         if not self._transfer:
             self._rearm(now)
 

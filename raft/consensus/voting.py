@@ -5,6 +5,8 @@ from pysyncobj.node import Node
 from .codec import PreVote, RequestVote, ResponsePreVote, ResponseVote, TimeoutNow
 from .pysyncobj_core import PySyncObjCore, Role
 
+ELECTION_DOUBLINGS_MAX = 4
+
 
 class Elections(PySyncObjCore):
     """A voter that takes part in elections. Subclasses implement what a leader does."""
@@ -13,6 +15,7 @@ class Elections(PySyncObjCore):
     _transfer = False  # the leader asked this node to start the next election
     _pre_votes: set[Node] | None = None  # None: no pre-vote in progress
     _votes: frozenset[Node] = frozenset()  # votes of other nodes in this term
+    _campaigns = 0  # since this node last knew a leader
 
     def _rearm(self, now: float) -> None:
         self._deadline = now + self._timeout()
@@ -42,8 +45,8 @@ class Elections(PySyncObjCore):
         if not self._votes_itself:
             self._leader, self._transfer = None, False  # a learner waits for another leader
             return
-        if self._is_candidate and not self._wal.hard_state_synced:
-            return  # the disk is slow, and another term would have to wait for this one
+        if (self._is_candidate or self._leader is None) and not self._wal.hard_state_synced:
+            return  # the disk is slow, and another term would void the vote that waits for it
         if self._others and not any(node in self._connected_nodes for node in self._others):
             self._leader = None  # no node can be asked, and there is no leader to follow
             self._transfer = False  # the old leader's request must not depose a later leader
@@ -77,6 +80,7 @@ class Elections(PySyncObjCore):
         if not self._is_candidate or not self._wal.hard_state_synced:
             return
         if self._is_majority(self._votes):
+            self._campaigns = 0
             self._become_leader(now)
 
     def _become_leader(self, now: float) -> None:
@@ -134,5 +138,8 @@ class Elections(PySyncObjCore):
         elif self._pre_votes is not None and message.term == self.term + 1:
             self._pre_votes.add(node)
             if self._is_majority(self._pre_votes):
-                self._rearm(now)
+                # A vote needs a sync, which may outlast the timeout. One failure is usually just a split vote.
+                doublings = min(max(0, self._campaigns - 1), ELECTION_DOUBLINGS_MAX)
+                self._deadline = now + self._timeout() * (1 << doublings)
+                self._campaigns += 1
                 self._campaign()
