@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from msgspec.structs import replace
 
@@ -533,9 +533,16 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
         """Describe the quorum and all nodes, with details from each reachable node."""
         metadata = await self._metadata(())
         await self._cluster.refresh_brokers()
+        views: list[MetadataResponse] = []
         nodes = await asyncio.gather(
-            *(self._describe_node(endpoint, metadata.cluster_id) for endpoint in metadata.brokers)
+            *(self._describe_node(endpoint, metadata.cluster_id, views) for endpoint in metadata.brokers)
         )
+        informed = [each for each in views if each.quorum_leader and each.metadata_index > metadata.metadata_index]
+        if metadata.quorum_leader is None and informed:  # the first node is cut off from the quorum's leader
+            metadata = max(informed, key=lambda each: each.metadata_index)
+            self._cluster.saw_index(metadata.metadata_index)
+            endpoints = {each.broker_id: each for each in metadata.brokers}
+            nodes = [replace(each, endpoint=endpoints.get(each.endpoint.broker_id, each.endpoint)) for each in nodes]
         return ClusterDescription(
             cluster_id=metadata.cluster_id,
             metadata_index=metadata.metadata_index,
@@ -545,7 +552,10 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
             nodes=tuple(nodes),
         )
 
-    async def _describe_node(self, endpoint: BrokerEndpoint, cluster_id: str) -> NodeDescription:
+    async def _describe_node(
+        self, endpoint: BrokerEndpoint, cluster_id: str, views: list[MetadataResponse]
+    ) -> NodeDescription:
+        """Describe one node, and add its view of the cluster to ``views``."""
         try:
             connection = await self._cluster.connection(endpoint.broker_id, "main")
             async with asyncio.timeout(2 * NODE_TIMEOUT_S):
@@ -568,6 +578,8 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
         if isinstance(response, DescribeNodeResponse):
             if response.node_id != endpoint.broker_id:
                 return NodeDescription(endpoint, None, f"n{response.node_id} answers at its address")
+            if isinstance(around.message, MetadataResponse):
+                views.append(around.message)
             return NodeDescription(endpoint, response, None)
         if isinstance(response, ErrorResponse):
             refused = response.error is ErrorCode.CLUSTER_AUTHORIZATION_FAILED

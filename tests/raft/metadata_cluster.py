@@ -10,11 +10,13 @@ from ottla.raft.metadata.commands import (
     CreateTopic,
     DrainBroker,
     FenceBroker,
+    OpenLevel,
     RegisterBroker,
     RegisterBroker2,
     RegisterBroker3,
     RegisterBroker4,
     Requester,
+    SetLevel,
     UnfenceBroker,
     encode_command,
 )
@@ -146,6 +148,13 @@ class Cluster:
         """Return the leader, the ISR and the ELR."""
         partition = self.partition()
         return partition.leader, partition.isr, partition.elr
+
+
+def upgraded(cluster: Cluster, newest: int = 6) -> Cluster:
+    for level in range(2, newest + 1):
+        cluster(SetLevel(level))
+        cluster(OpenLevel(level))
+    return cluster
 
 
 def code(result: CommandResult) -> str | None:

@@ -147,10 +147,23 @@ def test_a_node_that_is_cut_off_from_the_controller_ends_its_leaderships():
         await cluster.until(
             lambda: [each.peer for each in own.health.outliers()] == [node_id(cluster, controller)], "named", 12
         )
+        described = await as_client(cluster, lambda client: client.admin.describe_cluster(), [sick])
+        assert (described.quorum_leader, [*described.outliers]) == (node_id(cluster, controller), [own.node_id])
         cluster.heal()
         await cluster.until(cluster.in_sync, "in sync", 20)
         await asyncio.sleep(10)
         assert diagnosis(cluster) == {}
+
+    check(story)
+
+
+def test_a_voter_with_slow_syncs_can_elect_a_leader():
+    async def story(cluster):
+        controller, sick, other = await begin(cluster)
+        number = node_id(cluster, controller)
+        cluster.slow_syncs(sick, 1.5)
+        cluster.kill(controller)
+        await cluster.until(lambda: image_of(cluster, other).brokers[number].fenced, "failed over", 25)
 
     check(story)
 

@@ -10,8 +10,7 @@ from ottla.raft.controller.evidence import Delay, HealthReport, PeerReport, Wind
 from ottla.raft.controller.outliers import find_outliers
 from ottla.raft.metadata.image import ALL_BROKERS
 
-from ..metadata.test_degraded import upgraded
-from ..metadata_cluster import Cluster
+from ..metadata_cluster import Cluster, upgraded
 
 
 def lasting(seconds: float) -> Delay:

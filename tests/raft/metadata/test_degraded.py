@@ -4,21 +4,14 @@ from random import Random
 
 import pytest
 
-from ottla.raft.metadata.commands import CreateTopic, OpenLevel, SetDegraded, SetDrained, SetLevel
+from ottla.raft.metadata.commands import CreateTopic, SetDegraded, SetDrained
 from ottla.raft.metadata.image import Degradation
 from ottla.raft.metadata.image_codec import decode_image, encode_image
 
-from ..metadata_cluster import TOPIC, Cluster, code
+from ..metadata_cluster import TOPIC, Cluster, code, upgraded
 from .random_histories import History, check_replay_from_scratch, check_second_machine
 
 SLOW = Degradation("network", "it is slow")
-
-
-def upgraded(cluster: Cluster) -> Cluster:
-    for level in range(2, 7):
-        cluster(SetLevel(level))
-        cluster(OpenLevel(level))
-    return cluster
 
 
 @pytest.fixture
