@@ -1,10 +1,11 @@
 """The admin client: topics, configs, partitions, groups, nodes, users and permissions."""
 
 import asyncio
+import dataclasses
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from msgspec.structs import replace
 
@@ -542,7 +543,10 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
             metadata = max(informed, key=lambda each: each.metadata_index)
             self._cluster.saw_index(metadata.metadata_index)
             endpoints = {each.broker_id: each for each in metadata.brokers}
-            nodes = [replace(each, endpoint=endpoints.get(each.endpoint.broker_id, each.endpoint)) for each in nodes]
+            nodes = [
+                dataclasses.replace(each, endpoint=endpoints.get(each.endpoint.broker_id, each.endpoint))
+                for each in nodes
+            ]
         return ClusterDescription(
             cluster_id=metadata.cluster_id,
             metadata_index=metadata.metadata_index,

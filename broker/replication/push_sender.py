@@ -174,7 +174,7 @@ class PushSender:
         if not backlog.reads or backlog.reads[-1][1] >= PUSH_BYTES_MIN:
             self._enqueue(backlog)
 
-    def follow_up(self, entry: "CachedPartition", offset: Offset) -> None:
+    def follow_up(self, entry: PushedPartition, offset: Offset) -> None:
         """Take over an in-sync partition whose response ends at ``offset``. One small read needs no open window."""
         self._begin(entry, offset)
         assert entry.backlog is not None
