@@ -85,6 +85,7 @@ class TransferProgress:
 async def stall_timeout(timeout_s: float, moved_at_s: Callable[[], float]) -> AsyncIterator[None]:
     """Like ``asyncio.timeout``, but the time counts from ``moved_at_s()`` if that is after the start of the block."""
     loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
 
     def check(since_s: float) -> None:
         nonlocal timer

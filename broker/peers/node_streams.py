@@ -69,6 +69,7 @@ class RpcChannel(Generic[RequestT, ResponseT]):
         number = self._number
         future: asyncio.Future[ResponseT] = self._loop.create_future()
         self._waiting[number] = future
+        deadline: int
 
         def expire() -> None:
             nonlocal deadline

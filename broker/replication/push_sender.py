@@ -296,7 +296,8 @@ class PushSender:
         if not self._staged:
             return bool(self._catching_up)
         self._probe_if_drained()
-        while window.is_open:
+        is_open = True
+        while is_open:
             start = self._staged_position
             piece = memoryview(self._staged_batches)[start : start + window.piece_bytes]
             self._staged_position += len(piece)
@@ -305,6 +306,7 @@ class PushSender:
                 reads, self._staged, self._staged_batches = self._staged, [], b""
                 self._push(window, reads, b"")
                 return True
+            is_open = window.is_open
         return False
 
     def _probe_if_drained(self) -> None:

@@ -50,7 +50,7 @@ class KeptPartitions:
     def note_marker(self, replica: Replica, written: PartitionMarker) -> None:
         """Note a marker that keeps its partition. It must be a new one, since a repeated one may be outdated."""
         producer, epoch = written.marker.producer_id, written.marker.producer_epoch
-        grants = self._grants[producer] = self._grants.pop(producer, None) or WeakKeyDictionary()
+        grants = self._grants[producer] = self._grants.pop(producer, WeakKeyDictionary())
         grants[replica] = _grant(replica, written.kept_for, producer, epoch)
         if len(self._grants) > PRODUCERS_MAX:
             del self._grants[next(iter(self._grants))]
