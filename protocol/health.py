@@ -20,6 +20,7 @@ Cause = Literal[
     "new",
 ]
 """Why a node is an outlier, the most harmful cause first. ``new`` is a joining node that others cannot reach."""
+CANNOT_VOTE = frozenset({"disk_hung", "unreachable"})
 
 _FIREWALL = "Check firewalls, routes and the MTU in both directions, and the address in --advertise."
 _REMEDIES: dict[str, str] = {
@@ -53,4 +54,5 @@ class Outlier(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def remedy(self) -> str:
-        return _REMEDIES.get(self.cause, "Check its machine.")
+        removal = f" If it cannot be repaired, add a node, and then: ottla node decommission {self.node}"
+        return _REMEDIES.get(self.cause, "Check its machine.") + removal * (self.is_degraded and self.peer is None)

@@ -14,6 +14,7 @@ from ottla.common import compiled
 from ottla.common.clock import Clock
 from ottla.common.scheduling import AT_ONCE, RunBlocking, in_slices
 from ottla.protocol.balance import OBSTACLES, PAUSES, REASONS, BalanceDescription
+from ottla.protocol.health import CANNOT_VOTE
 from ottla.protocol.security.requests import token_id_of
 from ottla.raft.consensus.wal import WriteAheadLog
 from ottla.raft.metadata.feature_levels import NEWEST, level_to_use
@@ -164,7 +165,8 @@ def spare_voters(view: ClusterView) -> int:
     """Return how many more voters may fail before the quorum loses its majority. Without a leader, this is 0."""
     if not view.has_leader:
         return 0
-    active = sum(number in view.voters and not broker.fenced for number, broker in view.image.brokers.items())
+    running = (broker for number, broker in view.image.brokers.items() if number in view.voters and not broker.fenced)
+    active = sum(each.degradation is None or each.degradation.cause not in CANNOT_VOTE for each in running)
     return max(0, active - (len(view.voters) // 2 + 1))
 
 

@@ -40,6 +40,7 @@ from .status import (
     awaits_upgrade,
     describe_stranger,
     describe_takeover,
+    idle_voters,
     is_behind,
     lost_voters,
     replaced_nodes,
@@ -742,6 +743,8 @@ def _quorum(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
         yield DoctorFinding(ADVICE, what, "Start one more node: it becomes a voter automatically.")
     if len(voters) > 2 and spare_voters(cluster) <= 0:
         then = "Start the inactive voters, or a new node: it replaces a voter that is unreachable for 5 min."
+        if cluster.outliers.keys() >= {*idle_voters(cluster)}:
+            then = "Stop no other voter until the half-working one is repaired."
         yield DoctorFinding(WARNING, f"None of the quorum's {len(voters)} voters may fail.", then)
 
 

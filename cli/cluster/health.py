@@ -42,7 +42,9 @@ def check(servers: str, *, watch: bool, exit_when_healthy: bool, timeout_s: floa
         done = _is_done(health["healthy"], watch, exit_when_healthy, deadline_s)
         if done or not waiting:
             _show(health, output)
-        elif time.monotonic() >= explain_s and (message := _describe_unreachable(health)):
+        elif time.monotonic() >= explain_s and (
+            message := "\n".join(health["problems"]) or _describe_unreachable(health)
+        ):
             explain_s = math.inf
             eprint(message)
         if done:

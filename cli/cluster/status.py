@@ -10,6 +10,7 @@ from ottla.client.errors import OttlaError
 from ottla.common.messages import counted
 from ottla.protocol.balance import REASONS, TURN_ON
 from ottla.protocol.features import AUTO_BALANCE_LEVEL
+from ottla.protocol.health import CANNOT_VOTE
 from ottla.protocol.nodes import SECURE_REMEDY, describe_unprotected
 from ottla.protocol.remote_storage import remote_problems
 
@@ -162,9 +163,10 @@ def voters_of(cluster: "ClusterDescription") -> dict[int, str]:
 
 
 def idle_voters(cluster: "ClusterDescription") -> list[int]:
-    """Return the inactive voters: they do not respond, are fenced, or another node is at their address."""
+    """Return the inactive voters: they do not respond, are fenced or stalled, or another node is at their address."""
     active = {number for number, _ in responses_of(cluster)}
     active -= {int(node.endpoint.broker_id) for node in cluster.nodes if node.endpoint.fenced}
+    active -= {number for number, each in cluster.outliers.items() if each.cause in CANNOT_VOTE}
     return sorted(voters_of(cluster).keys() - active)
 
 

@@ -34,6 +34,7 @@ BACKOFF_S, BACKOFF_S_MAX, BACKOFF_RESET_S = 30.0, 3_600.0, 86_400.0
 LOAD_DEPENDENT, LOAD_DEPENDENT_FACTOR = frozenset({"cpu", "leader"}), 4
 """A demotion takes away the load that has shown these faults, so a lack of evidence says less."""
 STOPS_WRITES = frozenset({"disk_hung", "unreachable", "link_cut"})
+JUDGED_ALONE = frozenset({"disk_hung", "flapping"})
 FENCINGS, FENCINGS_S = 3, 60.0
 JOIN_S = 3.0
 """A new node that has waited so long to be reached is reported."""
@@ -156,11 +157,18 @@ class Demotions:
         self._found = {number: each for number, each in named.items() if number in self._named or number in known}
         self._named = set(named)
         self._faulty_s = {
-            number: now if number in named or number not in reports else self._faulty_s.get(number, now)
+            number: self._faulty_s.get(number, now) if number not in named and self._can_judge(image, number) else now
             for number in degraded
         }
         self._past = {number: past for number, past in self._past.items() if now - past.degraded_s < BACKOFF_RESET_S}
         self._past |= {number: _Past(_mark(image, number).count, now) for number in degraded}
+
+    def _can_judge(self, image: MetadataImage, number: BrokerId) -> bool:
+        """Return whether a degraded node's fault would be seen. Without the nodes to compare it with, it is not."""
+        machines = {each.failure_domain for each in image.brokers.values() if each.broker_id not in image.successors}
+        reporting = {image.brokers[each].failure_domain for each in self._reports}
+        needed = 1 if _mark(image, number).cause in JUDGED_ALONE else min(3, len(machines))
+        return number in self._reports and len(reporting) >= needed
 
     def _flapping(self, image: MetadataImage, now: float) -> Iterator[Outlier]:
         """Yield the nodes that were fenced repeatedly without a restart, unless several machines were."""

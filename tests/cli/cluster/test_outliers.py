@@ -27,8 +27,9 @@ def naming(outlier: Outlier, by=(1, 2, 3)):
 def test_all_interfaces_name_the_node(is_degraded, by):
     outlier = Outlier(3, "unreachable", "n1 cannot reach it", is_degraded=is_degraded)
     cluster, text = naming(outlier, by), f"{outlier.describe()} {outlier.remedy}"
-    first, starved = examine(cluster, (topic((1,)),), {})
+    first, voters, starved = examine(cluster, (topic((1,)),), {})
     assert first == (WARNING if is_degraded else ERROR, outlier.describe(), outlier.remedy)
+    assert voters.what == "None of the quorum's 3 voters may fail."
     assert starved.then.endswith("there. Repair n3: see the finding about it.")
     assert describe_all(cluster, ())["problems"] == [text]
     assert [f"{each.text} {each.hint}" for each in _node_problems(cluster)] == [text]

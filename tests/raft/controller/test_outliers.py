@@ -120,6 +120,13 @@ def test_each_demotion_doubles_the_backoff():
         assert nodes.degraded_after(1) == []
 
 
+def test_a_node_does_not_return_while_nothing_can_be_compared():
+    nodes = Nodes()
+    assert nodes.far(2).degraded_after(10) == [2]
+    nodes.cluster.fence(3)
+    assert nodes.degraded_after(100) == [2]
+
+
 def test_only_a_more_harmful_fault_takes_the_place_of_a_degraded_machine():
     nodes = Nodes(5)
     assert nodes.far(2).degraded_after(10) == [2]
