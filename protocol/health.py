@@ -29,7 +29,7 @@ _REMEDIES: dict[str, str] = {
     "link_cut": _FIREWALL,
     "flapping": "Check its network, and whether its process is paused or swapped out.",
     "cpu": "Check its CPU limit, other processes on its machine, and swapping.",
-    "network": "Check its network for delay and packet loss. If it is meant to be far away, give it its own --rack.",
+    "network": "Check its network for delay and packet loss. If it is meant to be far away, give it a new --rack.",
     "disk_slow": "Check its disk, and other programs that use it.",
     "follower": "Check the bandwidth of its network, and the speed and free space of its disk.",
     "leader": "Check the bandwidth and the MTU of its network.",

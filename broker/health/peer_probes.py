@@ -94,7 +94,8 @@ class PeerProbes:
                 continue
             peer = before.get(number)
             if peer is None or peer.broker.broker_epoch != broker.broker_epoch:
-                peer = _Peer(broker, math.inf)
+                # A restart, which an operator tries first, must not turn a fault into the usual distance.
+                peer = _Peer(broker, peer.usual_s if peer and peer.broker.rack == broker.rack else math.inf)
                 if broker.never_served:
                     self._start(peer, 1)
             elif was_fenced or (peer.broker.fenced, peer.broker.fenced_index) != (broker.fenced, broker.fenced_index):

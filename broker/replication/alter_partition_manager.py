@@ -22,7 +22,8 @@ Invariants:
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from functools import partial
 from typing import NamedTuple
 
 import structlog
@@ -143,14 +144,20 @@ class AlterPartitionManager:
                 # Before the command is sent: the high watermark must wait for a new member as soon as the quorum could
                 # elect it.
                 leader.isr.propose(members)
-            if leader.isr.pending is not None or len(leader.isr.committed) + len(spare) <= len(leader.followers):
-                is_whole = False
+            is_short = len(leader.isr.committed) + len(spare) <= len(leader.followers)
+            if leader.candidates or (is_short and leader.isr.pending is None):
+                excluded = spare if leader.isr.pending is None else self._manager.health.degraded
+                replica.choose_candidates(now_s, partial(self._is_wanted, excluded))
+            is_whole = is_whole and leader.isr.pending is None and not is_short
         at_once = MAX_ISR_CHANGES if level_to_use(self._manager.image) >= ISR_BATCHES_LEVEL else 1
         for first in range(0, len(proposals), at_once):
             self._requests.begin(
                 self._submit(proposals[first : first + at_once]), f"isr-{proposals[first].replica.name}"
             )
         return is_whole
+
+    def _is_wanted(self, excluded: Collection[BrokerId], follower: BrokerId) -> bool:
+        return follower not in excluded and self._manager.may_join_isr(follower)
 
     def _spare_followers(
         self, replica: Replica, leader: PartitionLeader, proposed: frozenset[BrokerId] | None

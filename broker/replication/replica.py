@@ -533,6 +533,11 @@ class Replica:
             self._committed()
         self._wake(self._trims)
 
+    def choose_candidates(self, now_s: float, eligible: Callable[[BrokerId], bool]) -> None:
+        """See ``PartitionLeader.choose_candidates``."""
+        if self.require_leader().choose_candidates(now_s, eligible):
+            self._committed()
+
     @failpoint("leader.acknowledge")
     def _committed(self) -> None:
         """Acknowledge everything below the high watermark, if this leader epoch is still valid in the newest image."""

@@ -33,7 +33,7 @@ cdef class SessionClock:
 
 @cython.final
 cdef class FollowerState:
-    cdef public double caught_up_at_s, seen_at_s, removed_at_s
+    cdef public double caught_up_at_s, seen_at_s, removed_at_s, candidate_at_s
     cdef public i64 seen_log_end, removals
     cdef public bint is_lagging
     cdef public AckTimer timer
@@ -47,7 +47,7 @@ cdef class PartitionLeader:
     cdef public InSyncReplicas isr
     cdef public ReplicationHealth health
     cdef public dict followers
-    cdef public frozenset adding
+    cdef public frozenset adding, candidates
     cdef public object local, leader_epoch, throttles, epoch_start
     cdef double _lag_s_max
     cdef object __weakref__

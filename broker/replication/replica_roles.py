@@ -74,6 +74,8 @@ class InSyncReplicas:
 
 SAMPLE_S_MAX = 1.0
 REJOIN_S_MAX, REJOIN_RESET_S = 60.0, 300.0
+CANDIDATE_LAG_S, CANDIDATE_S, CANDIDATE_PAUSE_S = 1.0, 1.5, 10.0
+"""A follower with at most the first lag is a candidate for the second time, and then not again for the third."""
 
 
 class AckTimer:
@@ -127,6 +129,7 @@ class FollowerState:
     """A follower's state as the leader knows it in this epoch."""
 
     __slots__ = (
+        "candidate_at_s",
         "caught_up_at_s",
         "is_lagging",
         "log_end",
@@ -141,6 +144,7 @@ class FollowerState:
 
     def __init__(self, caught_up_at_s: float, timer: AckTimer) -> None:
         self.timer = timer
+        self.candidate_at_s = caught_up_at_s - CANDIDATE_PAUSE_S
         self.is_lagging = False  # this leader has removed it from the ISR, and it has not joined since
         self.removals = 0  # how often that has happened recently ...
         self.removed_at_s = 0.0  # ... and when last
@@ -199,6 +203,7 @@ class PartitionLeader:
         }
         self.adding = frozenset(adding)  # replicas that a reassignment adds
         self.throttles: bool | None = None  # the topic's choice for all replicas not in sync; None: no choice
+        self.candidates: frozenset[BrokerId] = frozenset()  # see ``choose_candidates``
         self._lag_s_max = lag_s_max
         self._advance()
 
@@ -366,7 +371,28 @@ class PartitionLeader:
         """
         if not self._has_caught_up(replica) or now_s - self.caught_up_at_s(replica) > self._lag_s_max:
             return False
-        follower = self.followers[replica]
+        return self._is_past_backoff(self.followers[replica], now_s)
+
+    def choose_candidates(self, now_s: float, eligible: Callable[[BrokerId], bool]) -> bool:
+        """Let the high watermark briefly wait for followers that keep up, but cannot reach it. True if it rose.
+
+        Under continuous writes, the near replicas raise it before a distant follower's acknowledgement arrives.
+        """
+        chosen = []
+        for replica, follower in self.followers.items():
+            if replica in self.isr.maximal or not follower.live or not eligible(replica):
+                continue
+            # Before its first progress, ``caught_up_at_s`` is only the start of this epoch.
+            keeps_up = (follower.log_end or 0) > self.epoch_start and now_s - follower.caught_up_at_s <= CANDIDATE_LAG_S
+            is_due = now_s - follower.candidate_at_s >= CANDIDATE_PAUSE_S and self._is_past_backoff(follower, now_s)
+            if keeps_up and is_due:
+                follower.candidate_at_s = now_s
+            if now_s - follower.candidate_at_s < CANDIDATE_S:
+                chosen.append(replica)
+        self.candidates = frozenset(chosen)
+        return self._advance()
+
+    def _is_past_backoff(self, follower: FollowerState, now_s: float) -> bool:
         if follower.removals < 2 or len(self.isr.committed) < max(2, self.min_insync):
             return True
         return now_s - follower.removed_at_s >= min(
@@ -423,6 +449,8 @@ class PartitionLeader:
             return False
         # The quorum may already have committed the pending change, and may then elect a replica that it adds.
         members = isr.committed if isr.pending is None else isr.maximal
+        if self.candidates:
+            members = members | self.candidates
         for replica in members:
             if replica == self.local:
                 continue

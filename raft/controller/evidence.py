@@ -54,7 +54,7 @@ class PeerReport(NamedTuple):
     """The results of a node's probes of one peer."""
 
     round_trip: Delay
-    usual_s: float  # the lowest round-trip time that has lasted for a window, since either node started
+    usual_s: float  # the lowest round-trip time that has lasted for a window, since this node's start
     silent_s: float = 0.0  # for how long no probe has had a response
 
 

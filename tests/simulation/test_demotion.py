@@ -38,7 +38,7 @@ async def begin(cluster: SimulatedCluster, hosts=None) -> list[str]:
 
 
 @contextlib.asynccontextmanager
-async def writing(cluster: SimulatedCluster, size=100):
+async def writing(cluster: SimulatedCluster, size=100, pause_s=0.5):
     """Write to each partition during the block. Yields the number of acknowledgements of each."""
     counts = [0, 0, 0]
 
@@ -47,7 +47,7 @@ async def writing(cluster: SimulatedCluster, size=100):
             while True:
                 await producer.send("t", cluster.loop._rng.randbytes(size), partition=partition)
                 counts[partition] += 1
-                await asyncio.sleep(0.5)
+                await asyncio.sleep(pause_s)
 
         async with client.producer() as producer, asyncio.TaskGroup() as tasks:
             for partition in range(3):
@@ -193,7 +193,25 @@ def test_a_distant_rack_is_demoted_only_if_it_gets_much_slower_than_it_was():
             await asyncio.sleep(25)
         assert diagnosis(cluster) == {}
         cluster.delay("b3", 0.4)
-        await until_demoted(cluster, node_id(cluster, "b3"))
+        await until_demoted(cluster, number := node_id(cluster, "b3"))
+        await cluster.stop("b3")
+        cluster.start("b3")
+        await asyncio.sleep(60)
+        assert degraded(cluster) == [number]
+
+    check(story)
+
+
+@pytest.mark.slow
+def test_a_distant_follower_rejoins_under_continuous_writes():
+    async def story(cluster):
+        _, far, _ = await begin(cluster)
+        await cluster.stop(far)
+        cluster.members[far].settings["rack"] = "far"
+        cluster.delay(far, 0.3)
+        async with writing(cluster, pause_s=0.03):
+            cluster.start(far)
+            await cluster.until(cluster.in_sync, "in sync", 20)
 
     check(story)
 
