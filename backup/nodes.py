@@ -183,16 +183,18 @@ class Nodes:
                 raise
 
     async def behind(self, topic_partitions: Collection[TopicIdPartition]) -> dict[TopicIdPartition, list[BrokerId]]:
-        """Return, for each partition, the nodes whose replicas lag behind the leader or are outside the ISR."""
+        """Return, for each partition, the nodes whose replicas lag or are outside the ISR, unless they are degraded."""
         topics = [
             self.topics[topic_id] for topic_id in {topic_partition.topic_id for topic_partition in topic_partitions}
         ]
         states = await self._client.admin.replica_states(topics)
+        assert self._client.cluster.latest is not None
+        degraded = {each.broker_id for each in self._client.cluster.latest.brokers if each.degraded}
         return {
             topic_partition: [
                 replica.broker
                 for replica in states[self.topics[topic_partition.topic_id].name, topic_partition.partition]
-                if replica.lag != 0 or not replica.in_sync
+                if (replica.lag != 0 if replica.in_sync else replica.broker not in degraded)
             ]
             for topic_partition in topic_partitions
         }

@@ -191,7 +191,7 @@ class BackupApi:
         self._controller = controller
         self._store_handler = store_handler
         self._manager = manager
-        self._hold = hold
+        self.hold = hold
         self._transactions = transactions
         self._states = states
         self._read_metadata = read_metadata
@@ -208,7 +208,7 @@ class BackupApi:
             case ReadMetadataRequest():
                 return MetadataRead(*await self._read_metadata()), []
             case BackupMadeRequest():
-                self._hold.backup_completed()
+                self.hold.backup_completed()
                 return MadeNoted(), []
             case RestoreLogRequest():
                 replica = self._manager.require(request.topic_id, request.partition)
@@ -238,7 +238,7 @@ class BackupApi:
         return QueueRestored()
 
     async def _begin_hold(self, request: HoldForBackupRequest) -> HeldForBackup:
-        kept, commits_waited = self._hold.begin(request.keep_ms / 1000, request.commits_ms / 1000, request.holder)
+        kept, commits_waited = self.hold.begin(request.keep_ms / 1000, request.commits_ms / 1000, request.holder)
         until_s = self._manager.clock.monotonic() + request.commits_ms / 2000
         while (ending := self._ending()) != () and self._manager.clock.monotonic() < until_s:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)

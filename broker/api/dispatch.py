@@ -267,7 +267,7 @@ class Api:
                 return await list_offsets_when_open(self._manager, request, self.new_partitions)
             case DeleteRecordsRequest():
                 await self.new_partitions.wait_for_logs(request.partitions)
-                return await delete_records(self._manager, request)
+                return await delete_records(self._manager, request, is_backing_up=self._backups.hold.keeps)
             case InitProducerIdRequest():
                 return await self.producer_ids.init_producer_id(request)
             case CreateTopicRequest():

@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from functools import partial
 
 from ottla.common.scheduling import AT_ONCE, in_turns
+from ottla.common.streams_topics import REPARTITION_SUFFIX
 from ottla.log.model import Offset, ProducerId, TopicId
 from ottla.log.segment.producer_snapshot import SnapshotEntry
 from ottla.protocol.admin import (
@@ -215,10 +216,13 @@ WAIT_S_MAX = 300.0
 """Limit of the time that a request can wait for the followers."""
 
 
-async def delete_records(manager: ReplicaManager, request: DeleteRecordsRequest) -> DeleteRecordsResponse:
+async def delete_records(
+    manager: ReplicaManager, request: DeleteRecordsRequest, *, is_backing_up: bool = False
+) -> DeleteRecordsResponse:
     """Advance log start offsets, and wait for the live replicas to follow. Returns the results in request order."""
     validate_only = isinstance(request, ValidateDeleteRecordsRequest)
-    pending = [_Trim(manager, target, validate_only) for target in request.partitions]  # all before any waiting
+    # All begin before any waits.
+    pending = [_Trim(manager, target, validate_only, is_backing_up) for target in request.partitions]
     try:
         if any(trim.wanted is not None for trim in pending):
             await manager.run_blocking(manager.logs.checkpoint_log_starts)
@@ -232,13 +236,18 @@ async def delete_records(manager: ReplicaManager, request: DeleteRecordsRequest)
 class _Trim:
     """One partition of a DeleteRecords request. ``wanted`` is the new log start, or None if refused or a dry run."""
 
-    def __init__(self, manager: ReplicaManager, target: DeleteRecordsPartition, validate_only: bool) -> None:
+    def __init__(
+        self, manager: ReplicaManager, target: DeleteRecordsPartition, validate_only: bool, is_backing_up: bool
+    ) -> None:
         self.wanted: Offset | None = None
         self._manager = manager
         self._target = target
         self._changed = asyncio.Event()
         try:
             self._replica = manager.require(target.topic_id, target.partition)
+            if is_backing_up and self._replica.name.topic.endswith(REPARTITION_SUFFIX):
+                # A restored application continues at the offsets of the backup's cut. Streams trims again later.
+                raise ApiError(ErrorCode.POLICY_VIOLATION, f"{self._replica.name} is not trimmed while a backup runs")
             offset = None if target.offset is None else Offset(target.offset)
             wanted = self._replica.delete_below(offset, validate_only=validate_only)
         except ApiError as refused:

@@ -223,3 +223,22 @@ async def test_offsets_of_a_commit_that_cannot_end_count(client: ottla.Client, t
     assert not (await read_progress(DirectoryLocation(tmp_path), made)).offsets["shipping"]
     offsets = (await read_progress(DirectoryLocation(tmp_path), replace(made, ending=(producer,)))).offsets
     assert offsets["shipping"]["orders", 0].offset == 1
+
+
+@limited
+async def test_streams_cannot_trim_what_the_backup_has_yet_to_copy(client, tmp_path, monkeypatch):
+    await client.admin.create_topic("app-repartition", partitions=1)
+    async with client.producer() as producer:
+        await producer.send("app-repartition", b"tea")
+    choose = create.RetentionHold.choose
+
+    async def choose_and_trim(*arguments):
+        found = await choose(*arguments)
+        with pytest.raises(ottla.OttlaError, match="while a backup runs"):
+            await client.admin.delete_records("app-repartition", {0: 1})
+        return found
+
+    monkeypatch.setattr(create.RetentionHold, "choose", choose_and_trim)
+    _, made, _ = await make_backup(client, DirectoryLocation(tmp_path), BackupSelection())
+    assert [(log.log_start, log.end) for log in topic_of(made, "app-repartition").logs] == [(0, 1)]
+    await client.admin.delete_records("app-repartition", {0: 1})
