@@ -111,8 +111,17 @@ class VoterManager:
             self._quorum.set_learners(step.learners)
         if step.transfers_leadership:
             self._quorum.transfer_leadership()
-        elif step.voters is not None:
+        elif step.voters is not None and self._could_commit(step.voters):
             self._changing = asyncio.create_task(self._change(step.voters, step.reason), name="quorum-voters")
+
+    def _could_commit(self, voters: VoterSet) -> bool:
+        """Return False if a removal would leave a majority that lacks entries. A voter whose syncs hang still responds.
+
+        The removal takes effect at once, so not even the return of the removed voter would repair the quorum.
+        """
+        quorum = self._quorum
+        current = {number for number in voters if number == quorum.leader_id or quorum.behind(number) == 0}
+        return len(voters) >= len(quorum.voters) or voters.is_majority(current)
 
     def _has_better_leader(self, image: MetadataImage) -> bool:
         """Return whether this leader is degraded, and another voter is not about to stop."""

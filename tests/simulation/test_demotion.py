@@ -168,6 +168,21 @@ def test_a_voter_with_slow_syncs_can_elect_a_leader():
     check(story)
 
 
+@pytest.mark.slow
+def test_a_stopped_voter_is_not_removed_beside_one_whose_syncs_hang():
+    async def story(cluster):
+        controller, sick, other = [host for host in await begin(cluster) if host != "b4"]
+        await as_client(cluster, lambda client: client.admin.alter_broker_config(None, {"quorum.replace.ms": 5_000}))
+        cluster.hang_syncs(sick)
+        cluster.kill(other)
+        await asyncio.sleep(20)
+        assert len(cluster.members[controller].node.components.voters) == 3
+        cluster.start(other)
+        await cluster.until_ready(20)
+
+    check(story, observers=1)
+
+
 def test_a_new_node_gets_nothing_until_the_others_reach_it():
     async def story(cluster):
         await begin(cluster, cluster.hosts[:3])
