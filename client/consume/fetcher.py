@@ -179,6 +179,8 @@ class Fetcher:
             if not self._fetches_again:
                 memory.release()
             return
+        if item.pieces is not None:
+            return  # a batch keeps its memory: after a refetch, skipping its first pieces could use up each turn
         self._fetches_again = not memory.reserve(item.batch)
         del item  # this reference would keep the dropped batch in memory during the wait
         if self._fetches_again:

@@ -6,6 +6,7 @@ from tests.soak.inconclusive import require_coverage
 
 from .planted.recovery import RECOVERY
 from .recovery import run_seed
+from .world import free_silently
 
 pytestmark = pytest.mark.slow
 
@@ -28,3 +29,4 @@ def test_the_recovered_quorum_keeps_what_it_has_and_old_nodes_do_no_harm(seed: i
 def test_a_planted_bug_is_found(name: str) -> None:
     with RECOVERY[name].plant():
         assert any(run_seed(seed).error is not None for seed in SEEDS)
+    free_silently()  # a failed run leaves its clients open

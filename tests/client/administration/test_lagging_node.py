@@ -68,7 +68,7 @@ def prefer(client, server, *, is_preferred):
     def is_avoided(address):
         return (str(address) == server) != is_preferred
 
-    client.cluster._addresses = lambda: sorted(Cluster._addresses(client.cluster), key=is_avoided)
+    client.cluster._addresses = lambda *given: sorted(Cluster._addresses(client.cluster, *given), key=is_avoided)
 
 
 @pytest.fixture
@@ -225,7 +225,7 @@ async def test_a_leader_that_does_not_respond_does_not_fail_a_change(servers, ot
 async def test_every_node_shows_a_drain_once_the_command_has_ended(servers, client, lagging, monkeypatch, patient):
     avoided, addresses = servers.servers[lagging - 1], Cluster._addresses
     monkeypatch.setattr(
-        Cluster, "_addresses", lambda self: sorted(addresses(self), key=lambda each: str(each) == avoided)
+        Cluster, "_addresses", lambda *given: sorted(addresses(*given), key=lambda each: str(each) == avoided)
     )
     await client.cluster.refresh()
     for verb in ("drain", "undrain"):
