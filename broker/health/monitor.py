@@ -3,7 +3,7 @@
 import asyncio
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import NamedTuple, TypeVar, get_args
+from typing import NamedTuple, get_args
 
 import structlog
 from msgspec.structs import replace
@@ -12,7 +12,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from ottla.log.model import BrokerId
 from ottla.protocol.health import Outlier
 from ottla.raft.controller.demotions import FRESH_S, marked_outliers
-from ottla.raft.controller.evidence import PEERS_MAX, WINDOW_SAMPLES, HealthReport, Window
+from ottla.raft.controller.evidence import WINDOW_SAMPLES, HealthReport, Window, to_report
 from ottla.raft.controller.outliers import cut_off
 
 from ..metrics.node_metrics import Metrics
@@ -24,8 +24,6 @@ from .peer_probes import PeerProbes
 from .stale_metadata import StaleMetadata
 
 log = structlog.get_logger(__name__)
-
-T = TypeVar("T")
 
 SAMPLE_S = 0.963
 """Not a round number, or all samples could fall into the same phase of a CPU quota's period."""
@@ -101,15 +99,15 @@ class HealthMonitor:
         span_s, cpu_s, disk_bytes, network_bytes = (
             b - a for a, b in zip(self._totals[0], self._totals[-1], strict=True)
         )
-        span_s = max(span_s, SAMPLE_S)
+        span_s, brokers = max(span_s, SAMPLE_S), self._manager.image.brokers
         return HealthReport(
             unfinished_s=unfinished_s,
             unfinished_kind=kind,
             disk_work=self._disk_work.summary(),
             awaited_syncs=self._awaited_syncs.summary(),
             loop_lag=self._loop_lag.summary(),
-            peers=_worst(self._probes.sample(), lambda each: each.round_trip.worst_s),
-            followers=_worst(followers, lambda each: each.worst_s),
+            peers=to_report(brokers, self._probes.sample(), lambda each: each.round_trip.worst_s),
+            followers=to_report(brokers, followers, lambda each: each.worst_s),
             reached=self._probes.reached,
             cpu_share=cpu_s / span_s,
             disk_rate=disk_bytes / span_s,
@@ -121,7 +119,8 @@ class HealthMonitor:
         timers, brokers = self._manager.health.timers, self._manager.image.brokers
         for number, timer in list(timers.items()):
             self._followers[number].samples.append(timer.take_sample(self._clock.monotonic()))
-            if number not in brokers or not brokers[number].active:
+            # With stale metadata, this node may wait for followers that have another leader.
+            if number not in brokers or not brokers[number].active or self.metadata.is_stale:
                 del self._followers[number]
             if number not in brokers:
                 del timers[number]
@@ -185,10 +184,6 @@ class HealthMonitor:
         )
         degraded = sum(each.is_degraded for each in outliers)
         yield GaugeMetricFamily("ottla_nodes_degraded", "Nodes of the cluster that are degraded", degraded)
-
-
-def _worst(results: dict[BrokerId, T], delay_s: Callable[[T], float]) -> dict[BrokerId, T]:
-    return dict(sorted(results.items(), key=lambda item: -delay_s(item[1]))[:PEERS_MAX])
 
 
 def _gauges(name: str, description: str, labels: list[str], values: Mapping[tuple[str, ...], float]) -> Metric:

@@ -1,18 +1,22 @@
 """The evidence about health that heartbeats carry, and the sliding window in which a node summarizes it. No I/O."""
 
-from collections import deque
-from collections.abc import Iterator
-from typing import Annotated, NamedTuple
+from collections import Counter, deque
+from collections.abc import Callable, Iterator, Mapping
+from typing import Annotated, NamedTuple, TypeVar
 
 import msgspec
 
 from ottla.log.model import BrokerId
 
+from ..metadata.image import Broker
+
+T = TypeVar("T")
+
 PART_SAMPLES, PARTS = 5, 3
 WINDOW_SAMPLES = PART_SAMPLES * PARTS
 """A node takes about one sample a second."""
-PEERS_MAX = 16
-"""A report has only the worst peers and followers, so that its size does not grow with the cluster."""
+PEERS_MAX, BEST_PEERS = 16, 4
+"""A report has only some peers and followers, so that its size does not grow with the cluster."""
 NOTICEABLE_S = 0.025
 """A shorter delay is never a fault."""
 UNREACHABLE_S = 10.0
@@ -74,3 +78,18 @@ class HealthReport(msgspec.Struct, frozen=True, omit_defaults=True):
     disk_rate: float = 0.0
     network_rate: float = 0.0
     network_rate_peak: float = 0.0  # of about the last hour
+
+
+def to_report(
+    brokers: Mapping[BrokerId, Broker], results: dict[BrokerId, T], delay_s: Callable[[T], float]
+) -> dict[BrokerId, T]:
+    """Return up to PEERS_MAX results: the worst of each machine in turn, and a few of the best as a reference."""
+    if len(results) <= PEERS_MAX:
+        return results
+    ranked = sorted(results, key=lambda number: delay_s(results[number]), reverse=True)
+    counts, turns = Counter[str | BrokerId](), {}
+    for number in ranked[:-BEST_PEERS]:
+        machine = brokers[number].failure_domain
+        turns[number] = counts[machine] = counts[machine] + 1
+    worst = sorted(turns, key=turns.__getitem__)[: PEERS_MAX - BEST_PEERS]
+    return {number: results[number] for number in (*worst, *ranked[-BEST_PEERS:])}

@@ -19,7 +19,7 @@ A node that is already a *known* outlier is judged by its worst delay instead of
 import math
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from statistics import median_high, median_low
+from statistics import median_low
 from typing import NamedTuple
 
 from ottla.log.model import BrokerId
@@ -46,14 +46,22 @@ COMPARABLE_SHARE = 0.7
 class _Link(NamedTuple):
     ends: tuple[BrokerId, BrokerId]
     delay: Delay
-    explained_s: float  # by distance or load
+    distance_s: float  # the usual round-trip time, if the ends are in different racks
+    explained_s: float  # by load
     unreachable: tuple[BrokerId, ...]  # the ends that the other one cannot reach
 
     def other(self, node: BrokerId) -> BrokerId:
         return self.ends[self.ends[0] == node]
 
-    def exceeds(self, delay_s: float, reference_s: float) -> bool:
-        return bool(self.unreachable) or delay_s >= FACTOR * reference_s + NOTICEABLE_S + self.explained_s
+    @property
+    def reference_s(self) -> float:
+        """What this link contributes to a reference: its worst delay beyond the distance."""
+        return max(0.0, self.delay.worst_s - self.distance_s)
+
+    def exceeds(self, delay_s: float, reference_s: float, distance_s: float | None = None) -> bool:
+        """Return whether the link is bad. It may vary in proportion to ``distance_s``, by default its own distance."""
+        usual_s = self.distance_s + (FACTOR - 1) * (self.distance_s if distance_s is None else distance_s)
+        return bool(self.unreachable) or delay_s >= usual_s + FACTOR * reference_s + NOTICEABLE_S + self.explained_s
 
 
 def find_outliers(
@@ -95,7 +103,7 @@ class _Comparison:
         for link in self._links:
             for end in link.ends:
                 self._links_of[end].append(link)
-        self._best_s = min((link.delay.worst_s for link in self._links), default=0.0)
+        self._best_s = min((link.reference_s for link in self._links), default=0.0)
 
     # --- disks -------------------------------------------------------------------------------------------------------
 
@@ -136,7 +144,8 @@ class _Comparison:
             return Outlier(node, "unreachable", self._unreachable_text(node, cut))
         delay_s = median_low(self._level(link.delay, node) for link in bad)
         peers = names(link.other(node) for link in bad)
-        evidence = f"its round trips to {peers} take {_against(delay_s, reference_s)} between other nodes"
+        reference_s += median_low(link.distance_s for link in bad)
+        evidence = f"its round trips to {peers} take {_against(delay_s, reference_s)} normally"
         return self._lacks_cpu(node, delay_s) or Outlier(node, "network", evidence)
 
     def single_links(self, faulty: Collection[BrokerId], controller: BrokerId | None) -> Iterator[Outlier]:
@@ -149,7 +158,7 @@ class _Comparison:
             beside = [
                 each for end in link.ends for each in self._links_of[end] if self._machines(each.ends) != machines
             ]
-            reference_s = max((each.delay.worst_s for each in beside), default=math.inf)
+            reference_s = max((each.reference_s for each in beside), default=math.inf)
             if not link.exceeds(delay_s, reference_s) or any(map(self._is_being_cut_off, link.ends)):
                 continue
             node = self._end_to_name(link, controller)
@@ -157,7 +166,9 @@ class _Comparison:
             if link.unreachable:
                 yield Outlier(node, "link_cut", self._unreachable_text(node, [link]), peer)
             else:
-                evidence = f"its round trips to n{peer} take {_against(delay_s, reference_s)} on the other links"
+                evidence = (
+                    f"its round trips to n{peer} take {_against(delay_s, reference_s + link.distance_s)} normally"
+                )
                 yield Outlier(node, "link_slow", evidence, peer)
 
     def is_fault_emerging(self) -> bool:
@@ -169,15 +180,17 @@ class _Comparison:
     def _most_links(self, node: BrokerId, level: Callable[[_Link], float]) -> tuple[list[_Link], float]:
         """Return a node's bad links if they are the majority and lead to several machines, and their reference."""
         own = self._links_of[node]
-        if not any(link.exceeds(level(link), self._best_s) for link in own):
+        # A node that is near another rack is not excused by the distance of a third one.
+        nearest_s = min((link.distance_s for link in own if link.distance_s), default=0.0)
+        if not any(link.exceeds(level(link), self._best_s, 0.0) for link in own):
             return [], 0.0
         ignored = self._machines([node])
         others = [link for link in self._links if ignored.isdisjoint(self._machines(link.ends))]
         others = [link for link in others if not any(end in self._known for end in link.ends)] or others
-        if not (delays := [link.delay.worst_s for link in others if not link.unreachable]):
+        if not (delays := [link.reference_s for link in others if not link.unreachable]):
             return [], 0.0
-        reference_s = median_low(delays) if node in self._known else median_high(delays)
-        bad = [link for link in own if link.exceeds(level(link), reference_s)]
+        reference_s = median_low(delays)
+        bad = [link for link in own if link.exceeds(level(link), reference_s, min(nearest_s, link.distance_s))]
         is_most = 2 * len(bad) > len(own) and len(self._machines(link.other(node) for link in bad)) > 1
         return bad if is_most else [], reference_s
 
@@ -205,17 +218,18 @@ class _Comparison:
     def _link(self, first: BrokerId, second: BrokerId) -> _Link:
         directions = {b: each for a, b in ((first, second), (second, first)) if (each := self._reports[a].peers.get(b))}
         delay = Delay(*map(max, zip(*(each.round_trip for each in directions.values()), strict=True)))
-        explained_s = FACTOR * self._distance_s(first, second)
+        explained_s = 0.0
         if delay.worst_s >= NOTICEABLE_S:
             explained_s += self._explained_by_load_s(first) + self._explained_by_load_s(second)
         unreachable = tuple(end for end, each in directions.items() if each.silent_s >= UNREACHABLE_S)
-        return _Link((first, second), delay, explained_s, unreachable)
+        return _Link((first, second), delay, self._distance_s(first, second), explained_s, unreachable)
 
     # --- replication -------------------------------------------------------------------------------------------------
 
     def slow_follower(self, node: BrokerId) -> Outlier | None:
         """Return the node as an outlier if most leaders wait much longer for it than for their other followers."""
         leaders = [leader for leader, report in self._reports.items() if node in report.followers]
+        leaders = [leader for leader in leaders if leader not in self._known]  # the delay may be their own fault
         if all(self._reports[leader].followers[node].worst_s < FOLLOWER_MARGIN_S for leader in leaders):
             return None
         slow, compared = {}, 0

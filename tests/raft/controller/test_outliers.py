@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from ottla.raft.controller.demotions import Demotions
-from ottla.raft.controller.evidence import Delay, HealthReport, PeerReport, Window
+from ottla.raft.controller.evidence import Delay, HealthReport, PeerReport, Window, to_report
 from ottla.raft.controller.outliers import find_outliers
 from ottla.raft.metadata.image import ALL_BROKERS
 
@@ -20,11 +20,11 @@ def lasting(seconds: float) -> Delay:
 class Nodes:
     """A healthy cluster, whose evidence a test changes."""
 
-    def __init__(self, count=3, racks=False) -> None:
+    def __init__(self, count=3, racks=False, processes=1) -> None:
         self.cluster, self.demotions, self.now = upgraded(Cluster()), Demotions(), 0
         self.ids = range(1, count + 1)
         for number in self.ids:
-            self.cluster.start(number, rack=f"r{number}" if racks else None)
+            self.cluster.start(number, rack=f"r{number}" if racks else None, machine=f"m{(number - 1) // processes}")
         self.heal()
 
     def heal(self):
@@ -44,8 +44,8 @@ class Nodes:
                 self.reports[pair[0]].peers[pair[1]] = PeerReport(lasting(seconds), usual_s)
         return self
 
-    def probes(self, source, target, seconds, silent_s=0.0):
-        self.reports[source].peers[target] = PeerReport(lasting(seconds), 0.001, silent_s)
+    def probes(self, source, target, seconds, silent_s=0.0, usual_s=0.001):
+        self.reports[source].peers[target] = PeerReport(lasting(seconds), usual_s, silent_s)
         return self
 
     def acks(self, leaders, followers, seconds=0.5):
@@ -72,6 +72,12 @@ CASES = {
     "healthy": (Nodes, {}),
     "delay": (lambda: Nodes().far(2), {2: "network"}),
     "delay of one in twenty": (lambda: Nodes(20).far(2), {2: "network"}),
+    "delay of two in five": (lambda: Nodes(5).far(2, 3), {2: "network", 3: "network"}),
+    "delay beside a distant rack": (
+        lambda: Nodes(racks=True).far(3, seconds=0.06, usual_s=0.06).probes(1, 2, 0.1).probes(2, 3, 0.16, usual_s=0.06),
+        {2: "network"},
+    ),
+    "a distant rack varies": (lambda: Nodes(racks=True).far(3, seconds=0.18, usual_s=0.06), {}),
     "uniform delay": (lambda: Nodes().far(*ALL), {}),
     "two nodes have no reference": (lambda: Nodes(2).far(2), {}),
     "a distant rack": (lambda: Nodes(racks=True).far(2, usual_s=0.3).acks(ALL, [2], 2).acks([2], ALL, 2), {}),
@@ -109,6 +115,15 @@ def test_a_pause_is_no_sustained_delay(seconds, is_sustained):
         window.samples.append(sample)
         seen.append(window.summary().sustained_s)
     assert any(seen) == is_sustained
+
+
+def test_reports_keep_a_reference_if_a_slow_machine_has_many_nodes():
+    nodes = Nodes(60, processes=20).far(*range(41, 61))
+    brokers = nodes.cluster.image.brokers
+    for number, report in nodes.reports.items():
+        peers = {peer: each for peer, each in report.peers.items() if brokers[peer].machine != brokers[number].machine}
+        nodes.set(number, peers=to_report(brokers, peers, lambda each: each.round_trip.worst_s))
+    assert nodes.found() == dict.fromkeys(range(41, 61), "network")
 
 
 def test_each_demotion_doubles_the_backoff():
