@@ -78,6 +78,9 @@ class HealthMonitor:
         if self._runs:
             self._probes.follow(self._manager.image)
             self._note_reached()
+            for number, broker in self._manager.image.brokers.items():
+                if broker.fenced:  # possibly for less than the time between two samples
+                    self._followers.pop(number, None)
 
     def take_report(self) -> HealthReport | None:
         """Return the evidence for the next heartbeat, or None if an earlier one has carried it."""

@@ -47,6 +47,7 @@ class KafkaClient(BatchSource):
         "gates",
         "granted",
         "has_fetched",
+        "has_metadata",
         "has_tls",
         "is_member",
         "listener",
@@ -67,6 +68,7 @@ class KafkaClient(BatchSource):
         self.number = next(_numbers)
         self.share_sessions: dict[Any, Any] = {}  # see ShareSessions
         self.fetch_session: Any = None  # see apis/fetch.py
+        self.has_metadata = False  # it has asked for metadata on this connection
         self.has_fetched = False  # it got records since an isolated node last checked
         self.software = ""
         self.subject: object = None  # the request that a handler has decoded last, until its RequestTiming takes it

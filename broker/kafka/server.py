@@ -365,8 +365,11 @@ class KafkaServer:
         if header.key in OF_LOGINS:
             assert self._logins is not None
             return await self._logins.handle(caller, header, frame)
-        if header.key in (ApiKey.METADATA, ApiKey.FIND_COORDINATOR) and self._components.has_stale_metadata():
-            raise CloseConnection("this node's metadata is stale, so the client must ask another one")
+        if header.key in (ApiKey.METADATA, ApiKey.FIND_COORDINATOR):
+            # A client's first request gets a response, since it may know no other node yet.
+            if caller.has_metadata and self._components.has_stale_metadata():
+                raise CloseConnection("this node's metadata is stale, so the client must ask another one")
+            caller.has_metadata = True
         if header.key in OF_MEMBERS:
             caller.is_member = True
             await self._members.admit()

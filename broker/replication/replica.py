@@ -839,7 +839,7 @@ def read_replica(leader: PartitionLeader, image: MetadataImage, offset: Offset, 
         broker = image.brokers.get(broker_id)
         if broker is None or broker.rack != rack or broker.fenced or broker_id not in leader.isr.committed:
             continue
-        if follower.live and follower.log_end is not None and follower.log_end >= offset:
+        if not broker.degradation and follower.live and follower.log_end is not None and follower.log_end >= offset:
             near.append((follower.log_end, broker_id))
     return max(near, key=lambda candidate: (candidate[0], -candidate[1]))[1] if near else None
 

@@ -4,6 +4,9 @@ import asyncio
 import contextlib
 
 import pytest
+from msgspec.structs import replace
+
+from ottla.broker.replication.replica import read_replica
 
 from .signals import as_client, check, health, image_of, node_id
 from .world import CLIENT, SimulatedCluster
@@ -104,7 +107,7 @@ def test_each_fault_is_named_with_its_cause(fault):
 
 def test_a_degraded_controller_hands_over_and_serves_again_when_another_node_fails():
     async def story(cluster):
-        sick, other, _ = await begin(cluster)
+        sick, other, third = await begin(cluster)
         number = node_id(cluster, sick)
         cluster.delay(sick, 0.1)
         await until_demoted(cluster, number)
@@ -114,6 +117,12 @@ def test_a_degraded_controller_hands_over_and_serves_again_when_another_node_fai
         cluster.kill(other)
         await cluster.until(lambda: all(number in p.isr != (number,) for p in partitions(cluster)), "needed", 8)
         assert number not in [p.leader for p in partitions(cluster)]
+        manager = cluster.members[third].node.components.manager
+        await cluster.until(lambda: all(number in each.leader.isr.committed for each in manager.led), "applied", 2)
+        image = replace(
+            manager.image, brokers={**manager.image.brokers, number: replace(manager.image.brokers[number], rack="r")}
+        )
+        assert [read_replica(each.leader, image, 0, "r") for each in manager.led] == [None] * 3
         cluster.start(other)
         await until_demoted(cluster, number, 10)
 
