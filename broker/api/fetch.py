@@ -165,7 +165,10 @@ class ConsumerReads:
     ) -> PartitionRead:
         committed, skips_empty = request.committed, request.skips_empty
         if replica.leader is None and self.manager.health.is_degraded:
-            return read(replica, fetch, budget)  # its refusal sends the consumer to the leader
+            result, data = read_as_follower(replica, fetch, 0, committed, skips_empty)
+            if not result.error:  # after an error, librdkafka would stay with this follower for minutes
+                result.preferred_read_replica = replica.known_leader
+            return result, data
         if replica.leader is None:
             return read_as_follower(replica, fetch, budget, committed, skips_empty)
         near = read_replica(replica.leader, self.manager.image, Offset(fetch.fetch_offset), request.rack)

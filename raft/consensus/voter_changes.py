@@ -60,6 +60,8 @@ class VoterChanges(Compaction):
 
     def behind(self, node_id: int) -> int | None:
         """Return how many entries a voter or learner lacks, or None if this leader does not know."""
+        if self.is_leader and node_id == self.selfNode.id:
+            return int(self._wal.last_index - self._wal.synced_index)
         progress = self._progress.get(Node(node_id))
         if not self.is_leader or progress is None or not progress.match:
             return None

@@ -120,7 +120,7 @@ class VoterManager:
         The removal takes effect at once, so not even the return of the removed voter would repair the quorum.
         """
         quorum = self._quorum
-        current = {number for number in voters if number == quorum.leader_id or quorum.behind(number) == 0}
+        current = {number for number in voters if quorum.behind(number) == 0}
         return len(voters) >= len(quorum.voters) or voters.is_majority(current)
 
     def _has_better_leader(self, image: MetadataImage) -> bool:

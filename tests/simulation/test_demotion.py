@@ -178,11 +178,12 @@ def test_a_voter_with_slow_syncs_can_elect_a_leader():
 
 
 @pytest.mark.slow
-def test_a_stopped_voter_is_not_removed_beside_one_whose_syncs_hang():
+@pytest.mark.parametrize("at_controller", [False, True])
+def test_a_stopped_voter_is_not_removed_beside_one_whose_syncs_hang(at_controller):
     async def story(cluster):
         controller, sick, other = [host for host in await begin(cluster) if host != "b4"]
         await as_client(cluster, lambda client: client.admin.alter_broker_config(None, {"quorum.replace.ms": 5_000}))
-        cluster.hang_syncs(sick)
+        cluster.hang_syncs(controller if at_controller else sick)
         cluster.kill(other)
         await asyncio.sleep(20)
         assert len(cluster.members[controller].node.components.voters) == 3
