@@ -73,6 +73,7 @@ nav:
       - reference/cli.md
       - reference/configuration.md
       - reference/cluster.md
+      - reference/degraded-nodes.md
       - reference/network.md
       - reference/security.md
       - reference/backups.md
@@ -86,7 +87,6 @@ nav:
       - reference/sdk-rules.md
       - reference/typed-records.md
       - reference/groups.md
-      - reference/degraded-nodes.md
       - reference/expiry.md
       - reference/queues.md
       - reference/schemas.md
