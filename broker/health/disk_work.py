@@ -11,6 +11,8 @@ from ottla.common.scheduling import RunBlocking
 
 T = TypeVar("T")
 Kind = Literal["sync", "read"]
+SLOW_READ_S = 5.0
+"""Reads run at the lowest priority, so a shorter one may only have waited for a busy CPU."""
 
 
 @dataclass(slots=True, eq=False)
@@ -55,10 +57,14 @@ class DiskWork:
 
     def take_samples(self) -> tuple[float, float]:
         """Return the longest duration since the last call, and the mean of the awaited ones. Unfinished work counts."""
-        longest_s = max([self._longest_s, *map(self._age_s, self._calls)])
+        longest_s = max([self._longest_s, *map(self._blamed_s, self._calls)])
         mean_s = self._awaited_s / max(1, self._awaited_count)
         self._longest_s, self._awaited_s, self._awaited_count = 0.0, 0.0, 0
         return longest_s, mean_s or max((self._age_s(call) for call in self._calls if call.is_awaited), default=0.0)
+
+    def _blamed_s(self, call: _Call) -> float:
+        age_s = self._age_s(call)
+        return 0.0 if call.kind == "read" and age_s < SLOW_READ_S else age_s
 
     def _age_s(self, call: _Call) -> float:
         if call.began_s is not None:
@@ -67,7 +73,7 @@ class DiskWork:
         return self._now_s() - max(call.queued_s, self._finished_s.get(call.pool, call.queued_s))
 
     def _finish(self, call: _Call, _: object) -> None:
-        taken_s = self._age_s(call)
+        taken_s = self._blamed_s(call)
         self._calls.remove(call)
         self._finished_s[call.pool] = self._now_s()
         self._longest_s = max(self._longest_s, taken_s)

@@ -19,7 +19,7 @@ A node that is already a *known* outlier is judged by its worst delay instead of
 import math
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from statistics import median_low
+from statistics import median_high, median_low
 from typing import NamedTuple
 
 from ottla.log.model import BrokerId
@@ -122,7 +122,8 @@ class _Comparison:
             return None
         if own.disk_rate >= BUSY_RATE and self._is_busiest(node, lambda report: report.disk_rate):
             return None
-        lag_s = 2 * own.loop_lag.worst_s  # the event loop notes the end of the work
+        # The event loop notes the end of the work. If it is saturated, the threads also wait for the GIL.
+        lag_s = own.loop_lag.worst_s * (2 * LAGS_PER_ROUND_TRIP if self._is_saturated(node) else 2)
         # A sync cannot be compared while no other node waits for one.
         syncs_s = max(each.awaited_syncs.worst_s for each in others) or math.inf
         for what, delay, reference_s, margin_s in (
@@ -292,10 +293,13 @@ class _Comparison:
     def _is_saturated(self, node: BrokerId) -> bool:
         """Return whether a node's own work keeps its event loop busy."""
         own = self._reports[node]
-        if not BUSY_CPU <= own.cpu_share < SATURATED_CPU:
+        if own.cpu_share >= SATURATED_CPU or own.loop_lag.worst_s < SATURATED_LAG_S:
             return own.cpu_share >= SATURATED_CPU
-        usual = median_low([each.cpu_share for each in self._others(node)] or [0.0])
-        return own.loop_lag.worst_s >= SATURATED_LAG_S and own.cpu_share >= COMPARABLE_SHARE * usual
+        others = self._others(node) or [own]
+        usual = median_low(each.cpu_share for each in others)
+        if median_high(each.loop_lag.worst_s for each in others) >= NOTICEABLE_S:  # the others lack CPU time too
+            return own.cpu_share >= usual / 2
+        return own.cpu_share >= max(BUSY_CPU, COMPARABLE_SHARE * usual)
 
     def _fills_its_link(self, node: BrokerId, rate_min: float = BUSY_RATE) -> bool:
         """Return whether a node moves the most bytes, and no node's link is known to carry much more."""

@@ -86,6 +86,7 @@ CASES = {
     "the busiest CPU": (lambda: Nodes().far(2).acks(ALL, [2]).set(2, loop_lag=LAG, cpu_share=0.9), {}),
     "busy and delayed": (lambda: Nodes().far(2).set(2, cpu_share=0.9), {2: "network"}),
     "a shared CPU": (lambda: Nodes().far(2).set(*ALL, cpu_share=0.3).set(2, loop_lag=LAG), {}),
+    "little CPU for all": (lambda: Nodes().far(2).acks(ALL, [2]).set(*ALL, loop_lag=LAG), {}),
     "a closed port": (lambda: Nodes().probes(1, 2, 9, 11).probes(3, 2, 9, 11), {2: "unreachable"}),
     "a port that is just closing": (lambda: Nodes().probes(2, 1, 9, 11).probes(2, 3, 0.002, 9), {}),
     "closed for one peer": (lambda: Nodes().probes(2, 1, 9, 11), {1: "link_cut"}),
