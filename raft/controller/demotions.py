@@ -22,8 +22,8 @@ from ottla.protocol.health import Cause, Outlier
 from ..metadata.commands import SetDegraded
 from ..metadata.config_tables import AUTO_DEMOTE
 from ..metadata.image import ALL_BROKERS, Broker, Degradation, MetadataImage
-from .evidence import HealthReport
-from .outliers import cannot_reach, find_outliers
+from .evidence import NOTICEABLE_S, HealthReport
+from .outliers import SATURATED_CPU, cannot_reach, find_outliers
 
 JUDGE_S = 1.0
 FRESH_S = 5.0
@@ -144,6 +144,7 @@ class Demotions:
         self, image: MetadataImage, degraded: Collection[BrokerId], controller: BrokerId | None, now: float
     ) -> None:
         brokers = image.brokers
+        named = {each.node: each for each in self._flapping(image, now)}  # first, since it needs a fenced node's report
         self._reports = {
             number: report
             for number, report in self._reports.items()
@@ -151,7 +152,6 @@ class Demotions:
         }
         reports = {number: report.evidence for number, report in self._reports.items()}
         known = {*degraded, *self._found}
-        named = {each.node: each for each in self._flapping(image, now)}
         if now - self._began_s >= SETTLE_S or known:
             named |= {each.node: each for each in find_outliers(brokers, reports, known, controller)}
         self._found = {number: each for number, each in named.items() if number in self._named or number in known}
@@ -175,7 +175,11 @@ class Demotions:
         before = self._fenced_indexes
         self._fenced_indexes = {n: (each.broker_epoch, each.fenced_index) for n, each in image.brokers.items()}
         for number, (epoch, index) in self._fenced_indexes.items():
-            if index != epoch and before.get(number, (epoch, index)) != (epoch, index):
+            if (
+                index != epoch
+                and before.get(number, (epoch, index)) != (epoch, index)
+                and not self._is_overloaded(number)
+            ):
                 self._fencings.append((now, number, epoch))
         self._fencings = [
             (at_s, number, epoch)
@@ -187,6 +191,15 @@ class Demotions:
             for number, count in counts.items():
                 if count >= FENCINGS:
                     yield Outlier(number, "flapping", f"its heartbeats have stopped {count} times within a minute")
+
+    def _is_overloaded(self, number: BrokerId) -> bool:
+        """Return whether load explains a node's missed heartbeats: it has used much CPU time, or others lag too."""
+        return any(
+            each.evidence.cpu_share >= SATURATED_CPU
+            if node == number
+            else each.evidence.loop_lag.worst_s >= NOTICEABLE_S
+            for node, each in self._reports.items()
+        )
 
     # --- decisions ---------------------------------------------------------------------------------------------------
 

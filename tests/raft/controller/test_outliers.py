@@ -175,3 +175,11 @@ def test_a_node_that_is_fenced_again_and_again(fenced, restarts, expected):
         nodes.degraded_after(2)
         (nodes.cluster.start if restarts else nodes.cluster.unfence)(number)
     assert nodes.degraded_after(5) == expected
+
+
+def test_fencings_in_an_overload_accuse_nobody():
+    nodes = Nodes().set(*ALL, loop_lag=LAG)
+    for change in (nodes.cluster.fence, nodes.cluster.unfence) * 4:
+        nodes.degraded_after(2)
+        change(2)
+    assert nodes.degraded_after(5) == []
