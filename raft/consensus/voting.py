@@ -45,7 +45,7 @@ class Elections(PySyncObjCore):
         if not self._votes_itself:
             self._leader, self._transfer = None, False  # a learner waits for another leader
             return
-        if (self._is_candidate or self._leader is None) and not self._wal.hard_state_synced:
+        if self._voted_for is not None and self._leader is None and not self._wal.hard_state_synced:
             return  # the disk is slow, and another term would void the vote that waits for it
         if self._others and not any(node in self._connected_nodes for node in self._others):
             self._leader = None  # no node can be asked, and there is no leader to follow
