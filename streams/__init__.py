@@ -5,7 +5,8 @@ An application describes what happens to records; any number of workers run it. 
 
 from .app import App
 from .dsl.aggregates import Collect, Count, Distinct, First, Last, Max, Mean, Min, Sum, Top
-from .dsl.stream import Stream, Table
+from .dsl.stream import Stream
+from .dsl.tables import Table
 from .errors import Retry, StateRefused, StateTooLarge, StepFailed, StoreUnreadable
 from .rows import Record, Window
 from .state.store import Store

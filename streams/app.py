@@ -12,7 +12,8 @@ from ottla.common.dead_letters import application_topic
 from ottla.common.durations import Duration
 
 from .arguments import check_name, duration_ms, duration_or_zero_ms
-from .dsl.stream import StoreOf, Stream, Table, keep_table, read_global_table, read_topic
+from .dsl.stream import StoreOf, Stream, read_global_table, read_topic
+from .dsl.tables import Table, keep_table
 from .dsl.topic_codecs import TopicKind, codec_of_topic
 from .dsl.topology import Resource, Topology
 from .errors import OnError, check_on_error
