@@ -249,6 +249,11 @@ class SchemaKind(NeedsCluster[T]):
         )
 
 
+def record_format(kind: NeedsCluster[T]) -> RecordFormatCodec[T] | None:
+    """Return the format of ``Avro``, ``Json`` or ``Protobuf``, or None for another codec."""
+    return kind._form if isinstance(kind, SchemaKind) else None
+
+
 def partial_subject(subject: Subject, form: RecordFormatCodec[Any], what: str) -> Callable[[str], str]:
     """Return a function from a topic to its subject, by the strategy ``subject``. ``what`` is "key" or "value"."""
     if callable(subject):
@@ -295,6 +300,10 @@ class BoundCodec(ClusterCodec[T]):
 
     def decode(self, data: bytes, /) -> T:
         """Decode a key or value. ``learn`` must have fetched its schema before. Raises ValueError."""
+        return self.form.decode(*self.split(data))
+
+    def split(self, data: bytes) -> tuple[bytes, KnownSchema]:
+        """Return the payload of a key or value, and its writer's schema. Raises ValueError."""
         schema_id = id_in(data)
         if schema_id is None:
             guess = "; it looks like plain JSON" if data[:1] in (b"{", b"[", b'"') else ""
@@ -304,7 +313,7 @@ class BoundCodec(ClusterCodec[T]):
             raise ValueError(f"its schema {schema_id} {self._registry.why_unknown(schema_id)}")
         if written.kind != self.form.kind:
             raise ValueError(f"its schema {schema_id} is of the type {written.kind}, not {self.form.kind}")
-        return self.form.decode(data[PREFIX_SIZE:], written)
+        return data[PREFIX_SIZE:], written
 
 
 def _copied(value: Any) -> Any:

@@ -38,6 +38,7 @@ class JoinOptions(NamedTuple):
 
 
 def join_options(given: dict[str, Any]) -> JoinOptions:
+    """Return the keyword arguments of a join as its options. Raises ConfigError for an unknown one."""
     known: dict[str, Any] = dict.fromkeys(JoinOptions._fields) | {"grace": 0}
     if unknown := set(given) - set(known):
         raise ConfigError(f"join has no option {min(unknown)}.", hint=f"It has {', '.join(sorted(known))}.")
@@ -112,6 +113,7 @@ def _with_stream(
             keeps_times=True,
             meaning="join",
             contents=(key, value),
+            records=value,
         )
         graph.connect_store(spec, str(stream._types.topic))
         stores.append(spec)

@@ -16,12 +16,13 @@ from ottla.common.streams_topics import REPARTITION_SUFFIX
 from ..arguments import check_name, duration_ms
 from ..errors import OnError
 from ..joins.global_table import GlobalTableSpec
-from ..state.codecs import BYTES, ExactCodec, format_of, store_codec
+from ..state.codecs import BYTES, ExactCodec, format_of, is_same_type, store_codec
+from ..state.own_bytes import OwnBytes
 from ..state.steps import Fold, FoldStep, KeyEncodeStep, KeyRestoreStep, ProcessStep, aggregating, counting, reducing
 from ..state.store import StoreSpec
 from ..state.timers import TIMERS, TimedProcess, TimerView, timer_codecs
 from ..steps.plain import FILTER, FLAT_MAP, FOR_EACH, KEY_BY, MAP, PROCESS, PlainStep, StepOperation, UserFunction
-from ..steps.send import RepartitionSendStep, SendStep
+from ..steps.send import OwnBytesSendStep, RepartitionSendStep, SendStep
 from ..steps.source import InputTopic, SourceStep
 from ..steps.step import Junction, Step, TaskContext
 from ..windows.kinds import WindowKind
@@ -29,7 +30,7 @@ from .aggregates import Aggregate, aggregates_fold
 from .joins import JoinOptions, join, join_options
 from .options import UNKNOWN, StepOptions, StreamTypes, inferred, on_error_with_store, step_maker, step_name
 from .tables import GroupedTable, Table, keep_table
-from .topic_codecs import TopicKind, codec_of_topic, for_stores
+from .topic_codecs import TopicKind, codec_of_topic, for_stores, own_bytes_of
 from .topology import SourceNode, Topology, TopologyNode
 from .windows import Results, Windowed, with_one_key
 
@@ -54,10 +55,11 @@ class Stream(Generic[K, V]):
     Functions get the value. Except in joins and steps with stores, they may be asynchronous; records keep their order.
     """
 
-    def __init__(self, graph: Topology, node: TopologyNode, types: StreamTypes) -> None:
+    def __init__(self, graph: Topology, node: TopologyNode, types: StreamTypes, own: OwnBytes | None = None) -> None:
         self._graph = graph
         self._node = node
         self._types = types
+        self._own = own
 
     @overload
     def map(self, function: Callable[[V], Awaitable[W]], **options: Unpack[StepOptions]) -> "Stream[K, W]": ...
@@ -116,15 +118,15 @@ class Stream(Generic[K, V]):
             app.stream("lines", value=str).key_by(str.lower, key=str).count("repeats").to("line-counts")
         """
         keys = UNKNOWN if key is None else store_codec(key, "key")
-        values = self._types.value if value is None else store_codec(value)
-        return self._then(KEY_BY, function, options, StreamTypes(None, keys, values))
+        typed = self._typed(value)
+        return typed._then(KEY_BY, function, options, StreamTypes(None, keys, typed._types.value))
 
     def repartition(self) -> "Stream[K, V]":
         """Keep the keys, but send the records through a repartition topic before the next store, as after ``key_by``.
 
         The store then does not depend on how the input topic is partitioned, or on its number of partitions.
         """
-        return Stream(self._graph, self._node, self._types._replace(topic=None))
+        return Stream(self._graph, self._node, self._types._replace(topic=None), self._own)
 
     def process(
         self,
@@ -163,6 +165,7 @@ class Stream(Generic[K, V]):
             meaning="timers",
             grouped=shown,
             contents=contents,
+            records=contents[1],
         )
         self._graph.follows_time = True
         partitioned = self._partitioned((*specs, timers))
@@ -271,9 +274,8 @@ class Stream(Generic[K, V]):
 
         ``value`` is the type or codec of the values, which is needed after a step such as ``map``.
         """
-        types = self._types if value is None else self._types._replace(value=store_codec(value))
         history_ms = 0 if history is None else duration_ms("history", history)
-        return keep_table(Stream(self._graph, self._node, types), store, history_ms, ttl)
+        return keep_table(self._typed(value), store, history_ms, ttl)
 
     def merge(self, *others: "Stream[K, V]") -> "Stream[K, V]":
         """Return one stream with the records of this one and the others."""
@@ -388,7 +390,13 @@ class Stream(Generic[K, V]):
     ) -> "Stream[K, Any]":
         on_error = on_error_with_store("a step with a store", fold.add, options)
         spec = self._graph.add_store(
-            name, self._key_codec(name), fold.codec, result=fold.result, meaning=fold.name, ttl=ttl
+            name,
+            self._key_codec(name),
+            fold.codec,
+            result=fold.result,
+            meaning=fold.name,
+            ttl=ttl,
+            records=fold.records,
         )
         partitioned = self._partitioned(
             (spec,), without_values=without_values, commutes=fold.counts and not spec.ttl_ms
@@ -402,10 +410,19 @@ class Stream(Generic[K, V]):
         """Return the stream of the records that another node of this topology emits."""
         return Stream(self._graph, node, types)
 
+    def _typed(self, value: Any) -> "Stream[K, V]":
+        """Return this stream with the type or codec ``value`` for its values. None keeps the known one."""
+        if value is None or is_same_type(codec := store_codec(value), self._types.value):
+            return self
+        return self._at(self._node, self._types._replace(value=codec))
+
     def _then(
         self, operation: StepOperation, function: Any, options: StepOptions, types: StreamTypes
     ) -> "Stream[Any, Any]":
-        return self._with(step_name(operation, function, options), step_maker(operation, function, options), types)
+        stream = self._with(step_name(operation, function, options), step_maker(operation, function, options), types)
+        if self._own is not None and operation in (FILTER, FOR_EACH, KEY_BY):
+            stream._own = self._own._replace(may_differ=True)
+        return stream
 
     def _with(
         self, name: str, make: Callable[[str, TaskContext], Step], types: StreamTypes, uses: Sequence[StoreSpec] = ()
@@ -431,23 +448,31 @@ class Stream(Generic[K, V]):
         return key, value
 
     def _partitioned(
-        self, specs: Sequence[StoreSpec], *, without_values: bool = False, commutes: bool = False
+        self,
+        specs: Sequence[StoreSpec],
+        *,
+        without_values: bool = False,
+        commutes: bool = False,
+        own: OwnBytes | None = None,
     ) -> "Stream[Any, Any]":
         """Return this stream partitioned by key, and connect the stores ``specs`` to its subtopology.
 
         If that needs a repartition topic, ``without_values`` writes only the keys to it, and ``commutes`` skips the
-        merge of its records in event-time order, because the order does not affect the results.
+        merge of its records in event-time order, because the order does not affect the results. With ``own``,
+        the topic gets the records' own bytes.
         """
         self._graph.order_before(self._node)
         partitioned: Stream[Any, Any] = self
         if self._types.topic is None:
-            partitioned = self._repartitioned(specs[0].name, without_values=without_values, commutes=commutes)
+            partitioned = self._repartitioned(specs[0].name, without_values=without_values, commutes=commutes, own=own)
         assert partitioned._types.topic is not None
         for spec in specs:
             self._graph.connect_store(spec, partitioned._types.topic)
         return Stream(partitioned._graph, partitioned._node, partitioned._types)
 
-    def _repartitioned(self, name: str, *, without_values: bool = False, commutes: bool = False) -> "Stream[Any, Any]":
+    def _repartitioned(
+        self, name: str, *, without_values: bool = False, commutes: bool = False, own: OwnBytes | None = None
+    ) -> "Stream[Any, Any]":
         key, value = (self._types.key, None) if without_values else self._codecs(name)
         topic, stream = f"{self._graph.app}-{name}{REPARTITION_SUFFIX}", self
         if without_values:
@@ -458,12 +483,14 @@ class Stream(Generic[K, V]):
         self._graph.formats[topic] = format_of(key), "" if without_values else format_of(value)
         if not commutes:
             self._graph.order(topic)
+        written = (value or BYTES) if own is None else own.codec_for(name)
+        step = RepartitionSendStep if own is None else OwnBytesSendStep
         if not isinstance(key, ExactCodec):
-            stream._send_to(topic, key or BYTES, value or BYTES, RepartitionSendStep)
+            stream._send_to(topic, key or BYTES, written, step)
             return read_topic(self._graph, InputTopic(topic, key, value))
         make = partial(KeyEncodeStep, codec=key, meets_input=partial(self._graph.is_joined_with_input, topic))
         stream = stream._with(f"encode keys for {name}", make, self._types)
-        stream._send_to(topic, BYTES, value or BYTES, RepartitionSendStep)
+        stream._send_to(topic, BYTES, written, step)
         read = read_topic(self._graph, InputTopic(topic, key, value))
         return read._with(f"restore keys for {name}", partial(KeyRestoreStep, codec=key), read._types)
 
@@ -482,9 +509,8 @@ def read_topic(graph: Topology, given: InputTopic) -> "Stream[Any, Any]":
     graph.sources.append(source)
     graph.disorder_ms = max(graph.disorder_ms, given.disorder_ms)
     graph.codecs += [given.key, given.value]
-    return Stream(
-        graph, source, StreamTypes(given.topic, for_stores(given.key, "key"), for_stores(given.value, "value"))
-    )
+    types = StreamTypes(given.topic, for_stores(given.key, "key"), for_stores(given.value, "value"))
+    return Stream(graph, source, types, own_bytes_of(given.value, types.value, may_differ=given.time is not None))
 
 
 def read_global_table(graph: Topology, spec: GlobalTableSpec) -> Table[Any, Any]:

@@ -40,6 +40,7 @@ from ..windows.step import (
 )
 from .aggregates import Aggregate, aggregates_fold
 from .options import UNKNOWN, StepOptions, StreamTypes, inferred, on_error_with_store, step_name
+from .topic_codecs import own_bytes_of
 from .topology import Topology, TopologyNode
 
 if TYPE_CHECKING:
@@ -253,25 +254,30 @@ def keep_table(stream: "Stream[Any, Any]", name: str, history_ms: int, ttl: Dura
         raise ConfigError("a table with history has no ttl.", hint="Leave out one of the two options.")
     graph = stream._graph
     key, value = stream._codecs(name)
+    own = stream._own
+    if own is not None and stream._types.topic is None:  # the repartition topic has the entries
+        own = own_bytes_of(value, value, may_differ=False)
+    stored, records = (value, value) if own is None else (own.codec_for(name), None)
     if history_ms:
         spec = graph.add_store(
             name,
             key,
-            versions_codec(value),
+            versions_codec(stored),
             result=lambda versions: versions[-1][1],
             meaning=VERSIONS,
             framing=FRAMING,
             contents=(key, value),
+            records=records,
         )
     else:
-        spec = graph.add_store(name, key, value, meaning="table", ttl=ttl)
+        spec = graph.add_store(name, key, stored, meaning="table", ttl=ttl, records=records)
     graph.follows_time |= bool(history_ms)
-    partitioned = stream._partitioned((spec,))
+    partitioned = stream._partitioned((spec,), own=stream._own)
     graph.tables.add(str(partitioned._types.topic))
     make: Callable[..., Step] = ExpiringTableStep if spec.ttl_ms else TableStep
     if history_ms:
         make = partial(VersionedTableStep, history_ms=history_ms)
-    node = TopologyNode(graph.name(f"table {name}"), partial(make, spec=spec))
+    node = TopologyNode(graph.name(f"table {name}"), partial(make, spec=spec, keeps_records=own is not None))
     graph.expire_behind(node, (spec,))
     partitioned._node.outputs.append(node)
 
@@ -380,7 +386,9 @@ class GroupedTable(Generic[K, V]):
         groups = graph.add_store(
             f"{name}-groups", changes._types.key, None, meaning="groups", contents=(changes._types.key, self._key)
         )
-        members = graph.add_store(f"{name}-members", None, None, meaning="members", contents=(self._key, value))
+        members = graph.add_store(
+            f"{name}-members", None, None, meaning="members", contents=(self._key, value), records=value
+        )
         grouping = Grouping(self._group_of, value, fold, synchronous(subtract, "subtract"), groups, members, states)
         regroup = partial(RegroupStep, grouping=grouping, on_error=self._on_error)
         moved = changes._partitioned((groups,))._with(

@@ -12,10 +12,11 @@ from typing import Any, TypeVar
 
 from ottla.client import Client, Codec, OttlaError
 from ottla.client.spi.records import ClusterCodec, JsonCodec, NeedsCluster, TypeExpression, codec_for, union_classes
-from ottla.client.spi.schemas import BoundCodec
+from ottla.client.spi.schemas import BoundCodec, record_format
 
 from ..rows import InputBatch
-from ..state.codecs import exact
+from ..state.codecs import exact, format_of
+from ..state.own_bytes import AvroStoreCodec, OwnBytes
 
 T = TypeVar("T")
 TopicKind = TypeExpression[T] | Codec[T] | NeedsCluster[T]
@@ -25,7 +26,7 @@ TopicKind = TypeExpression[T] | Codec[T] | NeedsCluster[T]
 class TopicCodec:
     """The schema codec for the keys or values of one topic.
 
-    ``plain`` encodes the same objects without the schema registry, for stores and tests.
+    ``plain`` encodes the same objects without the schema registry, for tests, and ``stored`` does so for stores.
     """
 
     def __init__(self, kind: NeedsCluster[Any], topic: str, what: str) -> None:
@@ -33,6 +34,10 @@ class TopicCodec:
         self.topic = topic
         self.what = what
         self._kind = kind
+        form = record_format(kind)
+        stored = AvroStoreCodec(form) if form and form.kind == "AVRO" and what == "value" else exact(self.plain, what)
+        assert stored is not None
+        self.stored: Codec[Any] = stored
         self._bound: ClusterCodec[Any] | None = None
 
     def open(self, client: Client) -> None:
@@ -62,6 +67,17 @@ class TopicCodec:
     def decode(self, data: bytes, /) -> Any:
         return self.plain.decode(data) if self._bound is None else self._bound.decode(data)
 
+    def entry_of(self, value: Any, data: bytes) -> bytes:
+        """Return bytes for ``stored`` that have all fields of the record ``data``, whose decoded form is ``value``."""
+        if self._bound is None:
+            return data
+        if isinstance(self._bound, BoundCodec):
+            if isinstance(self.stored, AvroStoreCodec):
+                return self.stored.entry_of(value, *self._bound.split(data))
+            if self._bound.form.kind == "JSON" and self._bound.form.record is not None:
+                return self._bound.split(data)[0]
+        return self.stored.encode(value)
+
 
 def codec_of_topic(given: Any, topic: str, what: str) -> Codec[Any] | None:
     """Return the codec for a topic's keys or values, or None for bytes. Raises ConfigError."""
@@ -88,7 +104,14 @@ def encoded_for_test(codecs: Iterable[Codec[Any] | None], topic: str, what: str,
 
 def for_stores(codec: Codec[Any] | None, what: str) -> Codec[Any] | None:
     """Convert a topic's codec to a state store codec, which needs no schema registry and preserves types exactly."""
-    return exact(without_schema(codec), what)
+    return codec.stored if isinstance(codec, TopicCodec) else exact(codec, what)
+
+
+def own_bytes_of(codec: Codec[Any] | None, stored: Codec[Any] | None, *, may_differ: bool) -> OwnBytes | None:
+    """Return how a table keeps the values of a topic with ``codec``, or None if they have no fields, as numbers."""
+    if stored is None or format_of(stored) not in ("JSON", ""):
+        return None
+    return OwnBytes(stored, codec.entry_of if isinstance(codec, TopicCodec) else lambda _, data: data, may_differ)
 
 
 async def open_codecs(codecs: Iterable[Codec[Any] | None], outputs: Container[str], client: Client) -> list[TopicCodec]:

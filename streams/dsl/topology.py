@@ -18,7 +18,7 @@ from ottla.common.streams_topics import CHANGELOG_SUFFIX, REPARTITION_SUFFIX
 from ..arguments import check_name, duration_ms
 from ..joins.global_table import GlobalTableSpec
 from ..joins.views import VERSIONS
-from ..state.codecs import format_of
+from ..state.codecs import fields_of, format_of
 from ..state.steps import ExpiryStep
 from ..state.store import WRITE_TIMES, Grouped, StoreSpec
 from ..steps.source import SourceStep
@@ -96,10 +96,12 @@ class Topology:
         framing: Codec[Any] | None = None,
         ttl: Duration | None = None,
         contents: Iterable[Codec[Any] | None] = (),
+        records: Codec[Any] | None = None,
     ) -> StoreSpec:
         """Add a store: see StoreSpec. Raises ConfigError for an invalid name or ttl, or a name that is taken.
 
         ``contents`` are the codecs of the program's keys and values, if ``key`` and ``value`` wrap them.
+        ``records`` is the codec with which the store encodes input records again, if it does.
         """
         check_name("the name of a store", name)
         if name in self.stores:
@@ -114,6 +116,7 @@ class Topology:
             grouped=grouped,
             tracks_mutations=tracks_mutations,
             framing=framing,
+            lossy_fields=fields_of(records),
         )
         self.formats[spec.changelog] = tuple(map(format_of, contents or (key, value)))
         if ttl is not None:

@@ -212,7 +212,14 @@ class Windowed(Generic[K, V]):
         key, meaning = stream._key_codec(name), f"{fold.name} in {kind.meaning}"
         shown = WindowView(key, kind, fold)
         spec = stream._graph.add_store(
-            name, window_keys(key), state, keeps_times=True, meaning=meaning, grouped=shown, contents=(key, fold.codec)
+            name,
+            window_keys(key),
+            state,
+            keeps_times=True,
+            meaning=meaning,
+            grouped=shown,
+            contents=(key, fold.codec),
+            records=fold.records,
         )
         stream._graph.follows_time = True
         without_values = without_values and stream._types.topic is None and not isinstance(kind, Until)

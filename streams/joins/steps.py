@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from ..errors import MissingKey, OnError, StoreUnreadable
 from ..rows import Rows, synthetic_rows
+from ..state.own_bytes import with_records
 from ..state.store import StoreSpec
 from ..steps.plain import FLAT_MAP, MAP, PlainStep
 from ..steps.step import Step, TaskContext
@@ -87,26 +88,31 @@ def newest_changes(rows: Rows) -> Rows:
 
 
 class TableStep(PlainStep):
-    """Materializes a table: stores the latest value of each key, and forwards each update as a TableChange."""
+    """Materializes a table: stores the latest value of each key, and forwards each update as a TableChange.
 
-    def __init__(self, name: str, context: TaskContext, spec: StoreSpec) -> None:
+    With ``keeps_records``, the store has the codec of ``OwnBytes``.
+    """
+
+    def __init__(self, name: str, context: TaskContext, spec: StoreSpec, keeps_records: bool) -> None:
         super().__init__(name, context, MAP, self._update)
         self._store = context.store(spec)
         self._misses = misses_of(context, spec)
+        self._keeps_records = keeps_records
 
-    def _update(self, row: tuple[Any, Any, int]) -> TableChange:
+    def _update(self, row: tuple[Any, Any, Any, int]) -> TableChange:
         if row[0] is None:
             raise MissingKey("a record without a key cannot be added to a table")
         return self._put(*row)
 
-    def _put(self, key: Any, value: Any, time_ms: int) -> TableChange:
+    def _put(self, key: Any, value: Any, stored: Any, time_ms: int) -> TableChange:
         before = self._store.get(key)
-        LatestView(self._store).put(key, value, time_ms)
+        LatestView(self._store).put(key, stored, time_ms)
         return TableChange(before, value)
 
     def feed(self, rows: Rows) -> None:
         self._counts.records += len(rows.values)
-        results, rows = self._results(list(zip(rows.keys, rows.values, rows.times, strict=True)), rows)
+        stored = with_records(rows) if self._keeps_records else rows.values
+        results, rows = self._results(list(zip(rows.keys, rows.values, stored, rows.times, strict=True)), rows)
         changes = rows._replace(values=results)
         for misses in self._misses:
             misses.note_changes(changes)
@@ -116,8 +122,8 @@ class TableStep(PlainStep):
 class VersionedTableStep(TableStep):
     """Materializes a versioned table. Lookups can reach at least ``history_ms`` back from the watermark."""
 
-    def __init__(self, name: str, context: TaskContext, spec: StoreSpec, history_ms: int) -> None:
-        super().__init__(name, context, spec)
+    def __init__(self, name: str, context: TaskContext, spec: StoreSpec, keeps_records: bool, history_ms: int) -> None:
+        super().__init__(name, context, spec, keeps_records)
         self._horizon = horizon_of(context, spec)
         self._horizon.delays.append((self, history_ms))
         self._view = VersionedView(self._store, self._horizon)
@@ -127,10 +133,10 @@ class VersionedTableStep(TableStep):
             if versions[-1][1] is None:
                 heappush(self._gone, (versions[-1][0], next(self._numbers), key))
 
-    def _put(self, key: Any, value: Any, time_ms: int) -> TableChange:
+    def _put(self, key: Any, value: Any, stored: Any, time_ms: int) -> TableChange:
         is_newest = self._view.is_newest(key, time_ms)
         before = self._view.get(key, END_OF_TIME) if is_newest else UNKNOWN_VALUE
-        self._view.put(key, value, time_ms)
+        self._view.put(key, stored, time_ms)
         if value is None:
             heappush(self._gone, (time_ms, next(self._numbers), copied(key)))
         return TableChange(before, value, is_newest)
@@ -146,21 +152,21 @@ class ExpiringTableStep(TableStep):
     A key's removal is forwarded once the watermarks of the table and of all joins that read it pass the expiry.
     """
 
-    def __init__(self, name: str, context: TaskContext, spec: StoreSpec) -> None:
-        super().__init__(name, context, spec)
+    def __init__(self, name: str, context: TaskContext, spec: StoreSpec, keeps_records: bool) -> None:
+        super().__init__(name, context, spec, keeps_records)
         self._horizon = horizon_of(context, spec)
         self._horizon.delays.append((self, 0))
         assert self._store.expiry is not None
         self._expiry = self._store.expiry
         self._expiry.on_removed = self._removed
 
-    def _put(self, key: Any, value: Any, time_ms: int) -> TableChange:
+    def _put(self, key: Any, value: Any, stored: Any, time_ms: int) -> TableChange:
         with self._context.journal.without_expiry():  # the next steps have the value until its removal is forwarded
             before = self._store.get(key)
             if value is None:
                 self._store.pop(key, None)
         if value is not None:
-            self._store[key] = value
+            self._store[key] = stored
         return TableChange(before, value)
 
     @property

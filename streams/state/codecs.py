@@ -22,7 +22,7 @@ from ottla.client import Codec, ConfigError
 from ottla.client.spi.records import FunctionCodec, JsonCodec, codec_for
 
 from ..values import JSON_SCALARS, is_same
-from .tagged import INT_END, Tagged, fits, is_storable
+from .tagged import INT_END, Tagged, dotted_fields, fits, is_storable
 
 MARK = b"\0"
 _TEXT = frozenset({str})
@@ -203,6 +203,19 @@ def format_of(codec: Codec[Any] | None) -> str:
         if (simple := codec_for(kind)) is not None and codec.decode == simple.decode:
             return kind.__name__
     return "JSON" if isinstance(getattr(codec.decode, "__self__", codec), ExactCodec | JsonCodec) else ""
+
+
+def fields_of(codec: Codec[Any] | None) -> tuple[str, ...]:
+    """Return the sorted, dotted names of the fields that a store codec keeps. A program's own codec names none."""
+    owner = None if codec is None else getattr(codec.decode, "__self__", None)
+    return tuple(sorted(set(dotted_fields(owner._declared)))) if isinstance(owner, ExactCodec) else ()
+
+
+def is_same_type(one: Codec[Any] | None, other: Codec[Any] | None) -> bool:
+    """Return whether two store codecs were made for the same type, or are the same codec."""
+    if isinstance(one, ExactCodec) and isinstance(other, ExactCodec):
+        return bool(one._declared == other._declared)
+    return one is other
 
 
 def are_plain_keys(codec: Codec[Any] | None, keys: Iterable[Any]) -> bool:

@@ -36,6 +36,11 @@ class Fold(NamedTuple):
     name: str = ""
     result_codec: Codec[Any] | None = None  # if results are not states
 
+    @property
+    def records(self) -> Codec[Any] | None:
+        """The codec of the states if they are input records, as with ``reduce``."""
+        return self.codec if self.name == "reduce" else None
+
 
 def counting() -> Fold:
     """Return the Fold that counts values."""

@@ -176,6 +176,8 @@ class StoreSpec(NamedTuple):
     * ``ttl_ms``, ``write_times``: the ttl, and the store with the event time of each key's last write.
     * ``framing``: for values that are lists of records, the codec that steps use in place of ``value``. It leaves the
       records encoded, so that a step decodes only those that it needs.
+    * ``lossy_fields``: if the store keeps input records encoded again, the sorted, dotted fields of their class. Its
+      entries lack all other fields of the records.
     """
 
     name: str
@@ -190,6 +192,7 @@ class StoreSpec(NamedTuple):
     ttl_ms: int = 0
     write_times: Any = None  # a StoreSpec
     framing: Codec[Any] | None = None
+    lossy_fields: tuple[str, ...] = ()
 
     @property
     def codecs(self) -> tuple[Codec[Any], Codec[Any]]:

@@ -334,6 +334,18 @@ def _classes_in(declared: Any, seen: set[type]) -> Iterator[type]:
         yield from _classes_in(argument, seen)
 
 
+def dotted_fields(declared: Any, within: tuple[type, ...] = ()) -> Iterator[str]:
+    """Yield the fields of the classes in a type, such as "address" and "address.city"."""
+    kind: Any = typing.get_origin(declared) or declared
+    if isinstance(kind, type) and kind not in within and (_is_record(kind) or typing.is_typeddict(kind)):
+        annotations = kind.__annotations__ if typing.is_typeddict(kind) else _annotations(kind)
+        for name in field_names(kind) or annotations:
+            yield name
+            yield from (f"{name}.{inner}" for inner in dotted_fields(annotations.get(name), (*within, kind)))
+    for argument in typing.get_args(declared):
+        yield from dotted_fields(argument, within)
+
+
 def fits(value: Any, declared: Any) -> bool:
     """Return whether a value matches a type annotation, recursively. An int also matches float and Decimal."""
     kind, arguments = typing.get_origin(declared) or declared, typing.get_args(declared)

@@ -12,6 +12,7 @@ from ottla.client.spi.records import encoder_for, header_list
 from ..rows import Headers, InputRecordOrigin, Rows, TimedBatch
 from ..runtime.repartition import ORDER, ORDER_TIMES
 from ..runtime.watermarks import NEVER
+from ..state.own_bytes import with_records
 from .plain import MAP, PlainStep, UserFunction
 from .source import WRITTEN, milliseconds, unless_none
 from .step import TaskContext
@@ -181,6 +182,15 @@ class RepartitionSendStep(SendStep):
 
     def _note_restamped(self, time_ms: int, record: InputRecordOrigin) -> None:
         """Do not count or log the replaced timestamp, because the downstream task restores the event time."""
+
+
+class OwnBytesSendStep(RepartitionSendStep):
+    """Sends the records' own bytes to the repartition topic of a table. Its value codec is that of ``OwnBytes``."""
+
+    def _encoded(
+        self, what: str, codec: Codec[Any] | None, column: Sequence[Any], rows: Rows
+    ) -> tuple[Sequence[Any], Rows]:
+        return super()._encoded(what, codec, with_records(rows) if what == "value" else column, rows)
 
 
 def _listed(headers: Any) -> Any:
