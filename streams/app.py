@@ -235,7 +235,8 @@ class App(Queries):
     def every(self, period: Duration, *, once: bool = False) -> Callable[[Scheduled], Scheduled]:
         """Decorate a function without arguments, which every worker then calls once per ``period``.
 
-        With ``once``, only one of the application's workers calls it.
+        With ``once``, only one of the application's workers calls it. The last period is stored under the function's
+        name, so a restart does not repeat it. Periods that began while no worker ran get one call at the start.
         """
         every_ms = duration_ms("period", period)
 

@@ -205,13 +205,14 @@ class Topology:
                 if topic not in self.repartition_topics
             }
             partners.update({topic: partners.get(topic, frozenset()) | inputs for topic in inputs})
-        for spec in self.stores.values():  # a table keeps its versions until the watermarks of its readers pass them
-            if spec.meaning == VERSIONS:
-                for topic in set(subtopologies[self.subtopology_of(self.changelogs[spec.changelog])]) - set(
-                    self.repartition_topics
-                ):
-                    partners.setdefault(topic, frozenset({topic}))
-        return partners
+        return {topic: frozenset({topic}) for topic in self._holding_rows()} | partners
+
+    def _holding_rows(self) -> Iterator[str]:
+        """Yield the inputs whose watermarks must pass a table's old versions or expired rows to delete them."""
+        for spec in self.stores.values():
+            if spec.meaning == VERSIONS or (spec.meaning == "table" and spec.ttl_ms):
+                topics = set(self.subtopologies[self.subtopology_of(self.changelogs[spec.changelog])])
+                yield from topics.difference(self.repartition_topics, self.tables if spec.ttl_ms else ())
 
     # --- subtopologies ------------------------------------------------------------------------------------------------
 

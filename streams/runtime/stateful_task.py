@@ -66,6 +66,7 @@ class StatefulTask:
         graph, inputs = self._graph, self._inputs
         self._context = context = self._make_context(stores, dict(self._times))
         context.channel = channel_of(self.subtopology, self.number)
+        context.partition, context.progress = self.number, inputs.progress if graph.stores else None
         self.steps = Task(graph, self.subtopology, context)
         channels = {}
         for topic in inputs.inbox.queues.keys() & graph.repartition_topics:

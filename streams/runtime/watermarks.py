@@ -28,6 +28,8 @@ Invariants:
 * A record more than AHEAD_MS ahead of the wall clock does not advance it.
 * The largest event time, the liveness and the last arrival are kept in the task's times, which a stateful task commits
   to a changelog. The next owner of the task derives the watermark from them.
+* A restart changes no liveness. Each change is also in the worker registry before its record is committed, for tasks
+  without such a changelog. The records that a live partition got while no worker read it count as live.
 """
 
 import logging
@@ -44,8 +46,8 @@ AHEAD_MS = 3_600_000
 """Records whose time is further ahead of the wall clock do not move the watermark."""
 MARGIN_MS = 10_000
 """The time that a live record may take to arrive, beside the disorder."""
-FAILOVER_MS = 60_000
-"""After a task moves, its partition stays live if the unread records are at most this much older than live ones."""
+SAMPLE_MS = 1_000
+"""How often an application without event time checks that a partition is still live."""
 STALL_MS = 5_000
 """If a partition was not seen at its end for so long, the worker may have stalled, so idleness is postponed."""
 JITTER_MS = 30_000
@@ -113,7 +115,9 @@ class InputProgress:
     """
 
     def __init__(self) -> None:
-        self.newest: dict[str, MaxEventTime] = {}  # by input topic
+        self.newest: dict[str, MaxEventTime] = {}  # by input topic; also by partition, as of its change of liveness
+        self.live_since: dict[str, int] = {}  # for those of them that are live, the earliest known live event time
+        self.unrecorded: set[str] = set()  # those whose liveness has changed since the last commit
         self.feeds: dict[str, int] = {}  # the event times that topics have reached as lagging feeds
         self.paces: dict[str, FeedPace] = {}  # of the records that this worker reads, by topic
         self.reached_ms: Callable[[int], int] = lambda event_ms: sys.maxsize  # see ClusterTime.reached_ms
@@ -123,6 +127,17 @@ class InputProgress:
 
     def note(self, topic: str, newest: MaxEventTime) -> None:
         self.newest[topic] = max(self.newest.get(topic, newest), newest)
+        if not self.newest[topic].is_live:
+            self.live_since.pop(topic, None)
+        elif newest.is_live:
+            self.live_since[topic] = min(self.live_since.get(topic, newest.time_ms), newest.time_ms)
+
+    def note_own(self, name: str, newest: MaxEventTime) -> None:
+        """Do the same as ``note`` for a record that this worker has read."""
+        was_live = name in self.live_since
+        self.note(name, newest)
+        if was_live != (name in self.live_since):
+            self.unrecorded.add(name)
 
     def is_live(self, topic: str, partners: Collection[str]) -> bool:
         """Whether a topic's records arrive in real time. For an empty topic, whether those of any partner do."""
@@ -171,9 +186,17 @@ class PartitionWatermark:
     """The watermark of one input partition. Its durable state is in ``saved``, under keys that end in ``name``."""
 
     def __init__(
-        self, name: str, topic: str, disorder_ms: int, context: TimeContext, saved: dict[str, int], now_ms: int
+        self,
+        name: str,
+        topic: str,
+        disorder_ms: int,
+        context: TimeContext,
+        saved: dict[str, int],
+        now_ms: int,
+        partition: int = 0,
     ) -> None:
         self._topic = topic
+        self._partition = f"{name} {partition}"  # its name in InputProgress, which no topic can have
         self._disorder_ms = disorder_ms
         self._context = context
         self._partners = context.partners.get(topic, ())
@@ -188,9 +211,28 @@ class PartitionWatermark:
         self.time_ms = max(NEVER, self._newest.time_ms - disorder_ms)
         self._idle_from_ms = saved.get(self._arrival_key, now_ms) + context.policy.idle_ms
         self._is_new = True
-        self._at_end_ms = now_ms - FAILOVER_MS  # when the partition was last seen at its end; later records came since
+        self._at_end_ms = NEVER  # when the partition was last seen at its end; later records came since
+        self._last_arrival_ms = saved.get(self._arrival_key, NEVER)  # before this task began
         if self._newest.time_ms != NEVER:
             context.progress.note(topic, MaxEventTime(self._newest.time_ms, self._is_topic_live))
+
+    def _resume(self, time_ms: int) -> None:
+        """Take the liveness from the registry if the task has saved none. ``time_ms`` is of a new record, or NEVER.
+
+        A partition that has been quiet since its topic became live is live too if a record of that time waits in it.
+        """
+        live_since = self._context.progress.live_since
+        is_live = self._newest.time_ms == NEVER and self._partition in live_since
+        if (since_ms := live_since.get(self._topic)) is not None and self._is_new:
+            is_live |= self._last_arrival_ms < since_ms <= time_ms
+        if is_live:
+            self._newest, self._is_topic_live = self._newest._replace(is_live=True), since_ms is not None
+
+    def sample(self, time_ms: int, now_ms: int) -> None:
+        """Only decide by one record whether the partition is live."""
+        if now_ms - self._at_end_ms >= SAMPLE_MS or not self._newest.is_live:
+            self.seen((time_ms,), now_ms)
+            self._at_end_ms, self._is_new = now_ms, False
 
     def seen(self, times: Sequence[int], now_ms: int) -> tuple[list[int], int]:
         """Advance the watermark by the event times of new records.
@@ -218,6 +260,8 @@ class PartitionWatermark:
         last read to its end. A backfill that reaches the present implies nothing about other partitions, so the topic
         becomes live only once this partition has had no historical record for MARGIN_MS.
         """
+        if not self._newest.is_live:
+            self._resume(time_ms)
         oldest_live_ms = (self._at_end_ms if self._newest.is_live else now_ms) - self._disorder_ms - MARGIN_MS
         if not self._is_topic_live and any(self._newest.time_ms < time < oldest_live_ms for time in times):
             self._history_ms = now_ms
@@ -225,15 +269,20 @@ class PartitionWatermark:
         self._is_topic_live = self._newest.is_live and (self._is_topic_live or now_ms - self._history_ms > MARGIN_MS)
         self._saved[self._newest_key] = time_ms
         self._saved[self._live_key] = self._newest.is_live + self._is_topic_live
-        self._context.progress.note(self._topic, MaxEventTime(time_ms, self._is_topic_live))
+        progress = self._context.progress
+        progress.note_own(self._topic, MaxEventTime(time_ms, self._is_topic_live))
+        if self._newest.is_live != (self._partition in progress.live_since):
+            progress.note_own(self._partition, self._newest)
         if self._partners and not self._is_topic_live:
-            progress = self._context.progress
-            if progress.paces.setdefault(self._topic, FeedPace(time_ms, now_ms)).keeps_pace(time_ms, now_ms):
+            pace = progress.paces.setdefault(self._topic, FeedPace(time_ms, now_ms))
+            if pace.keeps_pace(time_ms, now_ms):
                 progress.note_feed(self._topic, time_ms)
 
     def seen_at_end(self, now_ms: int, *, is_empty: bool = False) -> None:
         """Record that the partition is processed to its end. If it has become idle, the watermark may advance."""
         policy = self._context.policy
+        if not self._newest.is_live:
+            self._resume(NEVER)
         self._idle_from_ms = min(self._idle_from_ms, now_ms + policy.idle_ms)  # the clock may have been set back
         # After a stall of this worker, the silence proves nothing: records may exist that it has not fetched yet.
         if self._context.is_watched and not self._is_new and now_ms - self._at_end_ms > STALL_MS:

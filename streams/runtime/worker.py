@@ -27,6 +27,7 @@ from ..queries.service import OtherWorkers, QueryService
 from ..registry.announcer import Announcer, Description, task_lags
 from ..registry.formats import FormatRecorder, FormatTaken
 from ..registry.reader import WorkerRegistry
+from ..registry.times import RegistryPeriods, record_liveness
 from ..registry.topologies import program_of, until_no_older_format
 from ..state.directory import DEFAULT_DIRECTORY, copies, store_files, worker_identity
 from ..state.standbys import Standbys, copy_route
@@ -40,7 +41,7 @@ from .cluster_io import ClusterTransactionalIO, GroupInputs, PromptOutputs
 from .engine import Engine, wall_clock_ms
 from .http_server import StreamsMetrics, http_port, parse_address
 from .internal_topics import PartitionWatch, create_internal_topics, trim_forever
-from .schedules import run_beside, run_together
+from .schedules import Scheduler, run_beside, run_together
 from .transactional_engine import TransactionalEngine
 
 log = logging.getLogger("ottla.streams")
@@ -142,6 +143,7 @@ class ApplicationWorker:
         self._program = program_of(app.graph)
         self._others: OtherWorkers | None = None
         self._announcer: Announcer | None = None
+        self._scheduler: Scheduler | None = None
         self._standbys: Standbys | None = None
         self._watch: PartitionWatch | None = None
         self._first_limits: Mapping[str, RecordLimits] = {}  # as they were when the engine started
@@ -202,6 +204,8 @@ class ApplicationWorker:
             app.limits = TopicLimits(self._first_limits, client.cluster.time.now_ms, recorder.formats)
             run_beside(follow_limits(client, app.limits), opened)
             if app.graph.stores:
+                for name, newest in registry.newest.items():  # tasks may start before the registry is read again
+                    self._registry.progress.note(name, newest)
                 run_beside(self._registry.follow(client, app.name), opened)
             authenticator = HttpAuthenticator(client.cluster)
             session = await opened.enter_async_context(ClientSession())
@@ -225,8 +229,10 @@ class ApplicationWorker:
             run_beside(self._announcer.run(), opened)
             await until_no_older_format(client, app.graph)
             first = app.graph.topics[0], 0
-            regular = [schedule.run(wall_clock_ms, lambda: first in consumer.assignment) for schedule in app.schedules]
+            periods = await opened.enter_async_context(RegistryPeriods(client, app.name))
+            self._scheduler = Scheduler(app.schedules, periods, wall_clock_ms, lambda: first in consumer.assignment)
             async with kept_alive(self._servers, consumer, SESSION_S), consumer:
+                regular = self._scheduler.runs()
                 try:
                     await run_together(engine.run(), [*regular, watch.run()] if app.is_transactional else regular)
                 except OttlaError as error:
@@ -303,15 +309,19 @@ class ApplicationWorker:
             )
             run_beside(standbys.run(), opened)
             storages = standbys.storage
-        assert self._watch is not None
         transactional_io = ClusterTransactionalIO(
-            client, consumer, self._name, self._watch.before_commit, recorder, codecs
+            client, consumer, self._name, partial(self._before_commit, client), recorder, codecs
         )
         if app.graph.has_watermarks and app.graph.partners:
             run_beside(transactional_io.follow_starts(), opened)
         return TransactionalEngine(
             app, transactional_io, partitions, client.cluster.time.now_ms, storages, progress=self._registry.progress
         )
+
+    async def _before_commit(self, client: Client) -> Mapping[str, int]:
+        assert self._watch is not None
+        await record_liveness(client, self._app.name, self._registry.progress)
+        return await self._watch.before_commit()
 
     def _make_query_service(
         self, engine: TransactionalEngine, partitions: Mapping[str, int], opened: AsyncExitStack
@@ -360,6 +370,8 @@ class ApplicationWorker:
 
     def _assign(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         self._announce()
+        if self._scheduler is not None:
+            self._scheduler.note_assignment()
         if isinstance(self.engine, TransactionalEngine):
             assert self._watch is not None
             self.engine.assign(self._watch.usable(topic_partitions))

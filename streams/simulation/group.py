@@ -23,14 +23,14 @@ from ..runtime.app_definition import AppDefinition
 from ..runtime.assignor import TaskKey
 from ..runtime.engine import Engine
 from ..runtime.internal_topics import internal_configs
-from ..runtime.schedules import run_together
+from ..runtime.schedules import Scheduler, run_together
 from ..runtime.stateful_task import StatefulTask
 from ..runtime.transactional_engine import TransactionalEngine
 from ..runtime.watermarks import InputProgress
 from ..state.storage import Storages
 from ..steps.output_formats import OutputFormats
 from ..steps.topic_limits import RecordLimits, TopicLimits
-from .memory import MemoryInputs, MemoryOutputs, MemoryTopics, MemoryTransactionalIO
+from .memory import MemoryInputs, MemoryOutputs, MemoryPeriods, MemoryTopics, MemoryTransactionalIO
 
 TICK_S, TURNS = 0.01, 5
 """The virtual time between two checks of busy workers, and the number of loop iterations in which none passes."""
@@ -45,6 +45,8 @@ class SimulatedWorker:
         self._app = app
         self._topics = topics
         self._outputs = MemoryOutputs(topics)
+        self._periods = MemoryPeriods(topics.periods)
+        self._scheduler = Scheduler(app.schedules, self._periods, topics.now_ms, self._is_chosen)
         self._resources = AsyncExitStack()
         self.tasks: set[TaskKey] = set()
         self.committed_drops: Counter[tuple[str, str]] = Counter()
@@ -68,12 +70,11 @@ class SimulatedWorker:
             opened = await self._resources.enter_async_context(resource.make())
             resource.opened.append(opened)
             self._resources.callback(_forget, resource, opened)
+        self.running = asyncio.create_task(run_together(self.engine.run(), self._scheduler.runs()))
 
-        def is_chosen() -> bool:
-            return not app.graph.topics or (app.graph.subtopology_of(app.graph.topics[0]), 0) in self.tasks
-
-        regular = [schedule.run(self._topics.now_ms, is_chosen) for schedule in app.schedules]
-        self.running = asyncio.create_task(run_together(self.engine.run(), regular))
+    def _is_chosen(self) -> bool:
+        graph = self._app.graph
+        return not graph.topics or (graph.subtopology_of(graph.topics[0]), 0) in self.tasks
 
     async def stop(self) -> None:
         if self.running is not None:
@@ -83,7 +84,8 @@ class SimulatedWorker:
 
     async def kill(self) -> None:
         """End the worker as a crash would: its further sends and commits are discarded."""
-        self.inputs.is_cut = self._outputs.is_cut = True
+        self.inputs.is_cut = self._outputs.is_cut = self._periods.is_cut = True
+        self._scheduler.grace_s = 0
         self.engine.lose(list(self.engine.tasks))
         await self.stop()
 
@@ -93,6 +95,7 @@ class SimulatedWorker:
 
     def assign(self, tasks: set[TaskKey]) -> None:
         self.tasks |= tasks
+        self._scheduler.note_assignment()
         self.inputs.assign(self._partitions_of(tasks))
         if isinstance(self.engine, TransactionalEngine):
             self.engine.assign(self._partitions_of(tasks))

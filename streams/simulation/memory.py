@@ -26,6 +26,7 @@ from ottla.client.spi.records import (
 
 from ..arguments import check_name
 from ..rows import Headers, InputBatch, InputRecordOrigin, Rows, batches_of
+from ..runtime.schedules import LastPeriod, accept
 from ..state.storage import ChangelogBounds
 from ..state.store import EntryChange
 from ..steps.topic_limits import RecordLimits
@@ -52,6 +53,7 @@ class MemoryTopics:
         # of keys and values, by topic, partition and offset
         self.kinds: dict[tuple[str, int, int], tuple[type, type]] = {}
         self.markers: set[tuple[str, int, int]] = set()  # the offsets at which a transaction ends
+        self.periods: dict[str, LastPeriod] = {}  # as the worker registry has them on a cluster
         self.committed: dict[TopicPartitionKey, int] = {}
         self.appended = asyncio.Event()
 
@@ -279,6 +281,20 @@ class MemoryTransactionalIO(MemoryInputs):
                 is_first = False
             if not new:
                 await appended.wait()
+
+
+class MemoryPeriods:
+    """A simulated worker's ``Periods``. ``is_cut`` is set by a crash, and disables writes."""
+
+    def __init__(self, stored: dict[str, LastPeriod]) -> None:
+        self._stored = stored
+        self.is_cut = False
+
+    async def read(self, name: str) -> LastPeriod | None:
+        return self._stored.get(name)
+
+    async def replace(self, name: str, period: LastPeriod) -> LastPeriod:
+        return self._stored.get(name, period) if self.is_cut else accept(self._stored, name, period)
 
 
 class MemoryChangelogs:

@@ -4,6 +4,7 @@ import logging
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any, NamedTuple
 
 from ottla.client import Codec
@@ -11,7 +12,7 @@ from ottla.client.spi.records import JsonCodec, timestamp_error
 
 from ..awaitables import refuse_awaitables, synchronous
 from ..rows import InputBatch, Rows, TimedBatch
-from ..runtime.watermarks import NEVER, PartitionWatermark
+from ..runtime.watermarks import NEVER, IdlePolicy, PartitionWatermark, TimeContext
 from ..state.codecs import format_of
 from .plain import KEY_BY, MAP, TIME, PlainStep, StepOperation, UserFunction
 from .step import Step, TaskContext
@@ -56,10 +57,13 @@ class SourceStep(PlainStep):
         if (time := given.time) is not None:
             self._decoders.append((lambda value: milliseconds(time(value)), TIME, 1))
         self._time: PartitionWatermark | None = None
+        self._liveness: PartitionWatermark | None = None  # without event time: for a release that adds a ttl
+        watermark = partial(PartitionWatermark, name, given.topic, given.disorder_ms, partition=context.partition)
         if context.time is not None and not is_repartition:
-            self._time = PartitionWatermark(
-                name, given.topic, given.disorder_ms, context.time, context.times, context.now_ms()
-            )
+            self._time = watermark(context.time, context.times, context.now_ms())
+        elif context.progress is not None and not is_repartition:
+            unwatched = TimeContext(IdlePolicy(), context.progress, {}, (), is_watched=False)
+            self._liveness = watermark(unwatched, {}, context.now_ms())
 
     def feed(self, rows: Rows) -> None:
         self._counts.records += len(rows.values)
@@ -70,6 +74,8 @@ class SourceStep(PlainStep):
             rows = operation.combine(results, kept)
         if self._time is not None and rows.values:
             rows = rows._replace(batch=self._with_watermarks(self._time, rows))
+        elif self._liveness is not None and rows.values:
+            self._liveness.sample(rows.times[-1], self._context.now_ms())
         if isinstance(rows.batch, TimedBatch) and rows.values:
             self._pass_on_timed(rows, rows.batch)
         else:

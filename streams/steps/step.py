@@ -12,7 +12,7 @@ from ..errors import OnError, SharedValueChanged
 from ..joins.global_table import GlobalTable
 from ..outputs import Outputs
 from ..rows import InputRecordOrigin, Rows, TimedBatch
-from ..runtime.watermarks import AHEAD_MS, NEVER, TimeContext
+from ..runtime.watermarks import AHEAD_MS, NEVER, InputProgress, TimeContext
 from ..state.store import Expiry, Store, StoreSpec
 from ..values import copied_all
 from .failures import Counts, FailureHandler
@@ -52,6 +52,8 @@ class TaskContext:
     global_tables: Mapping[str, GlobalTable] = field(default_factory=dict)
     shared: dict[str, Any] = field(default_factory=dict)  # objects that several steps use, by the name of their store
     journal: Journal = field(default_factory=Journal)
+    partition: int = 0
+    progress: InputProgress | None = None  # set if the application has stores, even without ``time``
 
     def store(self, spec: StoreSpec) -> Store[Any, Any]:
         """Return the task's partition of a store, which is created on first use."""
