@@ -28,7 +28,7 @@ from .consume.subscribed import Subscribed
 from .consume.unfinished_records import ColumnDelivery
 from .errors import ConfigError, ConnectFailed, OttlaError
 from .grants import advising_grants, to_consume
-from .group.commits import OffsetAndMetadata
+from .group.commits import OffsetAndMetadata, ToCommit
 from .group.options import GroupOptions
 from .group.partitions import Consumed, GroupPartitions, MakeMembership, in_callback
 from .interrupts import hide_sdk_frames
@@ -394,6 +394,16 @@ def hand_records_on(consumer: GroupConsumer[Any, Any]) -> None:
 def resume_expired_offsets(consumer: GroupConsumer[Any, Any]) -> None:
     """Continue even at expired offsets. Coordinators do not recognize a Streams application without its registry."""
     consumer._commits.resumes_expired = True
+
+
+def decide_commits(consumer: GroupConsumer[Any, Any], to_commit: ToCommit) -> None:
+    """Let a function decide what transactions commit for each of the consumer's partitions."""
+    consumer._commits.to_commit = to_commit
+
+
+def last_commit(consumer: GroupConsumer[Any, Any], topic: str, partition: int) -> tuple[int, str] | None:
+    """Return the committed offset and metadata of an assigned partition, if the consumer commits in transactions."""
+    return consumer._commits.transacted.get(TopicPartition(topic, partition))
 
 
 def topic_id_of(consumer: GroupConsumer[Any, Any], topic: str, partition: int) -> str:

@@ -354,17 +354,8 @@ class GroupAdmin:
         return dict.fromkeys(await partitions_of(self._cluster, _topics(topics)), target)
 
     async def _commit(self, group: str, planned: list[tuple[OffsetChange, TopicId]], *, validate_only: bool) -> None:
-        for some in pieces(planned, PIECE):
-            partitions = tuple(
-                CommitPartition(change.topic, change.partition, change.after, topic_id=topic_id)
-                for change, topic_id in some
-            )
-            request = OffsetCommitRequest(group, None, "", partitions, validate_only=validate_only)
-            response = await send_to_coordinator(self._cluster, group, request, OffsetCommitResponse)
-            if response.error is ErrorCode.UNKNOWN_MEMBER_ID:
-                raise _has_members(group)
-            check_response(response.error, response.message)
-            _check_partitions(response.partitions)
+        partitions = [CommitPartition(it.topic, it.partition, it.after, topic_id=topic_id) for it, topic_id in planned]
+        await _commit_without_members(self._cluster, group, partitions, validate_only=validate_only)
 
     async def _reset_share_group(
         self, group: str, planned: list[tuple[OffsetChange, TopicId]], *, validate_only: bool
@@ -430,6 +421,28 @@ class GroupAdmin:
         if deleted.error is ErrorCode.GROUP_ID_NOT_FOUND:
             raise no_group(group)
         check_response(deleted.error, deleted.error.name)
+
+
+async def _commit_without_members(
+    cluster: Cluster, group: str, partitions: Sequence[CommitPartition], *, validate_only: bool
+) -> None:
+    for some in pieces(partitions, PIECE):
+        request = OffsetCommitRequest(group, None, "", tuple(some), validate_only=validate_only)
+        response = await send_to_coordinator(cluster, group, request, OffsetCommitResponse)
+        if response.error is ErrorCode.UNKNOWN_MEMBER_ID:
+            raise _has_members(group)
+        check_response(response.error, response.message)
+        _check_partitions(response.partitions)
+
+
+async def set_commits(cluster: Cluster, group: str, commits: Mapping[tuple[str, int], tuple[int, str]]) -> None:
+    """Set offsets and their metadata for a group without members. Raises OttlaError, also with NON_EMPTY_GROUP."""
+    ids = {topic: (await cluster.current_topic(topic)).topic_id for topic in sorted({topic for topic, _ in commits})}
+    partitions = [
+        CommitPartition(topic, number, offset, metadata=metadata, topic_id=ids[topic])
+        for (topic, number), (offset, metadata) in commits.items()
+    ]
+    await _commit_without_members(cluster, group, partitions, validate_only=False)
 
 
 def _topics(topics: str | Iterable[str]) -> list[str]:

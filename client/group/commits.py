@@ -72,6 +72,10 @@ class OffsetAndMetadata(NamedTuple):
         return cls(offset, partition.trail.before(offset), partition.target.topic_id, metadata)
 
 
+ToCommit = Callable[[str, int, int, bool], tuple[int, str] | None]
+"""Gets a topic, a partition, its position, and whether that has moved. Returns an offset and its metadata, or None."""
+
+
 class MemberIdentity(NamedTuple):
     """The member that commits. ``epoch`` is its member epoch or generation, or None while it is in no group."""
 
@@ -107,6 +111,9 @@ class Commits:
         self._turn = asyncio.Lock()  # keeps commits in the order of the calls
         self._tenures: dict[TopicPartition, object] = {}  # a token that is dropped when the partition is released
         self.stored: dict[TopicPartition, int] = {}
+        # The offsets and metadata as of the assignment, or of the last transaction since then.
+        self.transacted: dict[TopicPartition, tuple[int, str]] = {}
+        self.to_commit: ToCommit | None = None  # see ``decide_commits``
         self.resumes_expired = False  # see ``resume_expired_offsets``
         self.count = 0
         self.latencies_s = Latencies()  # of successful commits
@@ -118,6 +125,7 @@ class Commits:
         """
         for key in keys:
             self.stored.pop(key, None)
+            self.transacted.pop(key, None)
             self._tenures.pop(key, None)
 
     def commit(
@@ -295,6 +303,27 @@ async def partitions_with_offsets(cluster: Cluster, group: str, counts: Mapping[
 
     Waits for the coordinator, but not for open transactions. Raises OttlaError.
     """
+    found = await _with_pending(cluster, group, counts)
+    return {(it.topic, it.partition) for it in found if (it.offset, it.pending, it.expired) != (None, None, None)}
+
+
+async def commits_of(
+    cluster: Cluster, group: str, counts: Mapping[str, int], *, stable: bool = False
+) -> dict[tuple[str, int], tuple[int, str]]:
+    """Return a group's committed or expired offsets with their metadata. ``counts`` has each topic's partition count.
+
+    With ``stable``, this waits until no open transaction has an offset. Raises OttlaError.
+    """
+    for attempt in itertools.count():
+        found = await _with_pending(cluster, group, counts)
+        if not stable or all(it.pending is None for it in found):
+            break
+        await asyncio.sleep(backoff_s(attempt, cluster.rng))
+    offsets = ((it, it.expired if it.offset is None else it.offset) for it in found)
+    return {(it.topic, it.partition): (offset, it.metadata) for it, offset in offsets if offset is not None}
+
+
+async def _with_pending(cluster: Cluster, group: str, counts: Mapping[str, int]) -> list[FetchedOffset]:
     coordinator, found = GroupCoordinatorClient(cluster, group), list[FetchedOffset]()
     for some in pieces([OffsetPartition(topic, n) for topic, count in counts.items() for n in range(count)], PIECE):
         request = OffsetFetchRequest(group, tuple(some), with_pending=True)
@@ -302,7 +331,7 @@ async def partitions_with_offsets(cluster: Cluster, group: str, counts: Mapping[
         if response.error is not ErrorCode.NONE:
             raise error_for(response.error, response.message)
         found += response.partitions
-    return {(it.topic, it.partition) for it in found if (it.offset, it.pending, it.expired) != (None, None, None)}
+    return found
 
 
 class NoCommits(Commits):
@@ -336,7 +365,9 @@ async def commit_in_transaction(
     Raises OttlaError if the group refuses them, or if its coordinator does not respond within ``timeout_s``.
     """
     partitions = (
-        CommitPartition(key.topic, key.partition, position.offset, position.leader_epoch, "", position.topic_id)
+        CommitPartition(
+            key.topic, key.partition, position.offset, position.leader_epoch, position.metadata, position.topic_id
+        )
         for key, position in offsets.items()
     )
     for some in list(pieces(partitions, PIECE)) or [()]:

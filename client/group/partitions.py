@@ -62,7 +62,11 @@ class Consumed:
             if offset is None:
                 continue
             offset = min(offset, self.up_to.get(key, offset))
-            if parts.commits.stored.get(key) != offset:
+            has_moved = parts.commits.stored.get(key) != offset
+            if parts.commits.to_commit is not None:
+                if (chosen := parts.commits.to_commit(*key, offset, has_moved)) is not None:
+                    self._offsets[key] = OffsetAndMetadata.at(partition, *chosen)
+            elif has_moved:
                 self._offsets[key] = OffsetAndMetadata.at(partition, offset)
         return bool(self._offsets)
 
@@ -82,6 +86,7 @@ class Consumed:
         for key, position in self._offsets.items():
             if (partition := parts.fetcher.partitions.get(key)) is not None:
                 parts.commits.stored[key] = position.offset
+                parts.commits.transacted[key] = position.offset, position.metadata
                 partition.restart_at = Offset(position.offset)
         if self._offsets:
             parts.commits.count += 1
@@ -316,6 +321,7 @@ class GroupPartitions:
             # An offset with another topic id belongs to a deleted topic of the same name.
             if commit is not None and commit.offset is not None and commit.topic_id in (None, topic.topic_id):
                 partition.begin_at(commit.offset, commit.leader_epoch)  # even if the log no longer reaches it
+                self.commits.transacted[key] = commit.offset, commit.metadata
                 if commit.expired is None:  # otherwise the next commit must make it active again
                     self.commits.stored[key] = commit.offset
             # No record is fetched before ``on_assigned`` has returned, since the callback may seek.

@@ -1,15 +1,16 @@
 """SDK internals for Streams and Connect: a group consumer's offsets and backlog, heartbeats, and permissions."""
 
-from ..administration.group_admin import group_if_any
+from ..administration.group_admin import group_if_any, set_commits
 from ..administration.permissions import Need, check_permission, require_all
 from ..cluster.metadata import matching
 from ..consume.offsets import partition_offset
 from ..consume.options import check_rack
 from ..grants import grants_hint, refused_need
 from ..group.assignors import TopicPartition
-from ..group.commits import fetch_group_commits, partitions_with_offsets
+from ..group.commits import commits_of, fetch_group_commits, partitions_with_offsets
 from ..group_consumer import (
     commit_with_metadata,
+    decide_commits,
     fetch_commits,
     fetch_topic_commits,
     finished_offsets,
@@ -17,6 +18,7 @@ from ..group_consumer import (
     has_backlog,
     has_unfinished,
     is_at_end,
+    last_commit,
     past_markers,
     resume_expired_offsets,
     stable_offsets,
@@ -33,6 +35,8 @@ __all__ = [
     "check_permission",
     "check_rack",
     "commit_with_metadata",
+    "commits_of",
+    "decide_commits",
     "fetch_commits",
     "fetch_group_commits",
     "fetch_topic_commits",
@@ -42,6 +46,7 @@ __all__ = [
     "has_backlog",
     "has_unfinished",
     "is_at_end",
+    "last_commit",
     "matching",
     "partition_offset",
     "partitions_with_offsets",
@@ -49,6 +54,7 @@ __all__ = [
     "require_all",
     "resume_expired_offsets",
     "send_heartbeat",
+    "set_commits",
     "stable_offsets",
     "topic_id_of",
     "uncommitted_offsets",

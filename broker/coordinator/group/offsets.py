@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from msgspec.structs import replace
 
 from ottla.common.dead_letters import records_retries
-from ottla.common.streams_topics import REGISTRY_SUFFIX
+from ottla.common.streams_topics import POSITIONS_CHARS_MAX, POSITIONS_PREFIX, REGISTRY_SUFFIX
 from ottla.log.batch.markers import Marker
 from ottla.log.model import Offset, ProducerEpoch, ProducerId, TopicId, TopicPartitionKey
 from ottla.protocol.committed_offsets import (
@@ -158,23 +158,31 @@ def _discard(
 
 
 def commit(
-    request: OffsetCommitRequest, find_topic: FindTopic, now_ms: int, metadata_bytes_max: int
+    offsets: OffsetMetadataManager,
+    request: OffsetCommitRequest,
+    find_topic: FindTopic,
+    now_ms: int,
+    metadata_bytes_max: int,
 ) -> tuple[list[GroupRecord], tuple[CommittedPartition, ...]]:
     """Return records for the partitions that can be committed, and the outcome of each partition.
 
-    The caller has checked that the member may commit.
+    The caller has checked that the member may commit. The stores of a Streams application change only in transactions,
+    so any other commit keeps their positions.
     """
     of = request.transaction
     producer = None if of is None else (of.producer_id, ProducerEpoch(of.producer_epoch))
     records, results = [], []
+    held = offsets.of(request.group_id) if of is None else {}
     for requested in request.partitions:
         found = find_topic(requested.topic)
         error = _commit_error(requested, found, metadata_bytes_max)
         results.append(CommittedPartition(requested.topic, requested.partition, error))
         if not error and found is not None:
-            value = CommittedOffset(
-                Offset(requested.offset), requested.leader_epoch, requested.metadata, now_ms, found[0]
-            )
+            metadata = requested.metadata
+            last = None if metadata else held.get((requested.topic, requested.partition))
+            if last is not None and last.metadata.startswith(POSITIONS_PREFIX) and last.topic_id == found[0]:
+                metadata = last.metadata
+            value = CommittedOffset(Offset(requested.offset), requested.leader_epoch, metadata, now_ms, found[0])
             key = OffsetCommitKey(request.group_id, requested.topic, requested.partition)
             records.append(GroupRecord(key, value, producer))
     return records, tuple(results)
@@ -182,6 +190,8 @@ def commit(
 
 def _commit_error(requested: CommitPartition, found: tuple[TopicId, int] | None, metadata_bytes_max: int) -> ErrorCode:
     metadata = requested.metadata
+    if metadata and metadata.startswith(POSITIONS_PREFIX):
+        metadata_bytes_max = max(metadata_bytes_max, POSITIONS_CHARS_MAX)
     if metadata and len(metadata.encode("utf-16-le")) > 2 * metadata_bytes_max:  # Kafka counts Java's characters
         return ErrorCode.OFFSET_METADATA_TOO_LARGE
     if found is None or requested.partition >= found[1]:

@@ -348,7 +348,9 @@ class GroupCoordinatorShard(GroupTable):
         """Validate an OffsetCommit request, and return its records and its response. Raises ApiError."""
         self._check_commit(request, now_s)
         self.check_capacity(joins=False, group_id=request.group_id)
-        records, results = offsets.commit(request, self.find_topic, now_ms, self.limits.metadata_bytes_max)
+        records, results = offsets.commit(
+            self.offsets, request, self.find_topic, now_ms, self.limits.metadata_bytes_max
+        )
         return CoordinatorResult(  # calling the generic alias GroupResult takes several times as long
             [] if request.validate_only else records, [(waiter, OffsetCommitResponse(ErrorCode.NONE, results))]
         )
