@@ -8,6 +8,7 @@ from ottla.common.durations import Duration, seconds_of
 
 from .rows import InputRecordOrigin
 
+REBUILD = "To fill the store from the retained input, run ottla streams rebuild."
 START_OVER = (
     "Or start over, which deletes all stores, rebuilds only what the inputs still have, and repeats the outputs: "
     "ottla streams reset"
@@ -66,7 +67,7 @@ class StoreUnreadable(OttlaError):
     def __init__(self, store: str, what: str, error: Exception) -> None:
         super().__init__(
             f"{what} in the store {store} cannot be decoded: {error}".rstrip(".: ") + ".",
-            hint=f"Go back to the type that wrote it, or give the store a new name. {START_OVER}",
+            hint=f"{REBUILD} Or go back to the type that wrote it.",
         )
         self.store = store
 

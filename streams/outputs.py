@@ -13,3 +13,9 @@ class Outputs(Protocol):
 
         If ``partition`` is None, the key of each row decides its partition.
         """
+
+
+class NoOutputs:
+    """Discards all records, for steps that only compute stores."""
+
+    def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None: ...

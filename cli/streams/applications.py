@@ -1,24 +1,20 @@
-"""The commands that inspect and maintain applications: `ottla streams ls`, `top`, `dead`, `reset` and `plan`."""
+"""The commands that inspect and maintain applications: `ottla streams ls`, `top` and `dead`."""
 
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from ottla.client import OttlaError
-from ottla.common.command_errors import NotFound, UsageProblem, check_complete
+from ottla.common.command_errors import NotFound, check_complete
 from ottla.common.messages import counted, eprint, visible
 from ottla.streams.registry.entries import STANDBY
 from ottla.streams.registry.reader import Application, application, applications
-from ottla.streams.tools.checks import REFUSALS, PlannedChange, plan as plan_release
 from ottla.streams.tools.dead_letters import StepDeadLetter, retry, waiting_dead_letters
-from ottla.streams.tools.reset import reset as reset_application
 
 from ..cluster.status import updates
 from ..incomplete import leaderless_partitions
-from ..options import confirm
 from ..output import Output, show_document, show_rows, show_table
 from ..problems import EXIT_DONE, EXIT_FAILED
-from ..records.positions import parse_position
 from ..sdk import with_client
 from .run import load_app
 
@@ -79,7 +75,7 @@ def _show(found: Application, output: Output) -> None:
         show_table(rows, TASK_COLUMNS, SPARE_COLUMNS)
 
 
-# --- dead, reset and plan ---------------------------------------------------------------------------------------------
+# --- dead letters -----------------------------------------------------------------------------------------------------
 
 COLUMNS = ("step", "record", "error", "attempts")
 
@@ -107,37 +103,3 @@ def _dead_letter_row(dead_letter: StepDeadLetter) -> dict[str, object]:
         "error": dead_letter.error,
         "attempts": dead_letter.attempts,
     }
-
-
-def reset(program: str, servers: str, to: str, *, dry_run: bool, yes: bool) -> None:
-    """Reset an application, so that it reprocesses its inputs. Raises UsageProblem."""
-    app, position = load_app(program), parse_position(to, "--to")
-    if isinstance(position, int):
-        raise UsageProblem("an offset is not the same in all partitions", hint="Use --to start, end or @TIME.")
-    target = position if isinstance(position, str) else to
-    own = with_client(servers, lambda client: reset_application(client, app, target, validate_only=True))
-    names = ", ".join(own) or "no topics"
-    if dry_run:
-        eprint(f"Would delete {names}, and let {app.name} read its inputs from {to}.")
-        return
-    confirm(
-        f"Delete {names}, and let {app.name} read its inputs from {to}? State from earlier records, or from those that "
-        "the inputs no longer have, is lost. Outputs are written again.",
-        yes,
-    )
-    with_client(servers, lambda client: reset_application(client, app, target))
-    eprint(f"Reset {app.name}. Its outputs are still there, and new ones are appended.")
-
-
-def plan(program: str, servers: str, output: Output) -> int:
-    """Show what this version of an application would change. Returns the exit code, which is 1 if it cannot run."""
-    app = load_app(program)
-    changes = with_client(servers, lambda client: plan_release(client, app))
-    rows, commands = [change._asdict() for change in changes], []
-    for row in rows if output is Output.table else ():  # a cell would wrap the commands, so they follow the table
-        row["advice"], *lines = row["advice"].split("\n")
-        commands += lines
-    show_rows(rows, PlannedChange._fields, output)
-    if commands:
-        print("", *commands, sep="\n")
-    return EXIT_FAILED if any(change.change in REFUSALS for change in changes) else EXIT_DONE

@@ -60,6 +60,11 @@ def streams_app() -> typer.Typer:
         help="Show what this release of an application changes, before it runs.",
         epilog=examples("ottla streams plan words.py"),
     )(_plan)
+    app.command(
+        "rebuild",
+        help="Fill new or changed stores from the retained input, without repeating outputs.",
+        epilog=examples("ottla streams rebuild words.py --dry-run", "ottla streams rebuild words.py --store counts"),
+    )(_rebuild)
     return app
 
 
@@ -130,17 +135,39 @@ def _dead(
 def _reset(
     program: Program,
     to: Annotated[str, typer.Option(metavar="start|end|@TIME", help="Where to begin in the inputs.")] = "start",
+    inputs: Annotated[
+        list[str] | None,
+        typer.Option("--input", metavar="TOPIC", help="Only this input, and the stores that it feeds; repeatable."),
+    ] = None,
     dry_run: DryRun = False,
     yes: Yes = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
-    from .applications import reset
+    from .releases import reset
 
-    reset(program, servers, to, dry_run=dry_run, yes=yes)
+    reset(program, servers, to, inputs or [], dry_run=dry_run, yes=yes)
+
+
+def _rebuild(
+    program: Program,
+    stores: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--store", metavar="NAME", help="This store; repeatable. Default: all that are new, changed or lack input"
+        ),
+    ] = None,
+    data: Annotated[str, typer.Option(metavar="DIR", help="Directory for the work in progress.")] = "ottla-streams",
+    dry_run: DryRun = False,
+    yes: Yes = False,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from .releases import rebuild
+
+    rebuild(program, servers, stores or [], data, dry_run=dry_run, yes=yes)
 
 
 def _plan(program: Program, servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> int:
-    from .applications import plan
+    from .releases import plan
 
     return plan(program, servers, output)
 

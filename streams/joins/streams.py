@@ -130,6 +130,7 @@ class StreamJoinStep(PlainStep):
         for side, buffer in enumerate(self._buffers):
             for time_ms, key in buffer.store:
                 self._wait_for(time_ms, key, side)
+        self.time_key = spec.stores[0].name
         self.time_ms = context.times.get(spec.stores[0].name, self.time_ms)
 
     def _wait_for(self, time_ms: int, key: Any, side: int) -> None:

@@ -251,7 +251,7 @@ class QueryService:
                 in_order(found, spans, limit), frozenset(present), max((age for _, age in present.values()), default=0)
             )
         tasks = {number: self._engine.tasks.get((subtopology, number)) for number in query.partitions}
-        stores = {number: task.stores[spec.name] for number, task in tasks.items() if task and task.is_loaded}
+        stores = {number: task.stores[spec.name] for number, task in tasks.items() if task and task.is_current}
         remaining = ((store, span) for store in stores.values() for span in spans)
         found = [entry for store, span in remaining for entry in store.committed(*span, limit)]
         return QueryResult(in_order(found, spans, limit), frozenset(stores))

@@ -180,4 +180,4 @@ def _state(engine: Engine | TransactionalEngine, task_key: tuple[str, int]) -> s
     if not isinstance(engine, TransactionalEngine):
         return RUNNING
     task = engine.tasks.get(task_key)
-    return RUNNING if task is not None and task.is_loaded else LOADING
+    return RUNNING if task is not None and task.is_current else LOADING

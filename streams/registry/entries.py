@@ -9,6 +9,8 @@ from ottla.common.streams_topics import REGISTRY_SUFFIX, REPARTITION_SUFFIX
 SUFFIX = REGISTRY_SUFFIX
 STORE = b"store "
 """The key prefix of a record with a store's ``meaning``. Its value is a JSON text, and outlives the workers."""
+LINEAGE = b"lineage "
+"""The key prefix of a record with the StoreEntry of a store or repartition topic."""
 PROGRAM = b"program"
 """The key of the record with the newest topology, as in WorkerEntry. It outlives the workers, too."""
 NEWEST = b"newest "
@@ -46,6 +48,15 @@ class SubtopologyEntry(msgspec.Struct, frozen=True):
         return frozenset(
             reads | {f"has the store {store}" for store in self.stores} | {f"writes {topic}" for topic in self.outputs}
         )
+
+
+class StoreEntry(msgspec.Struct, frozen=True):
+    """What a later release needs to know of a store. See ``Lineage``, ``StoreSpec`` and ``StoreIdentity``."""
+
+    outputs: tuple[str, ...] = ()
+    depth: int = 0
+    lossy_fields: tuple[str, ...] = ()
+    is_newer: bool = False
 
 
 class WorkerEntry(msgspec.Struct, frozen=True):

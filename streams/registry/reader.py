@@ -11,7 +11,19 @@ from ottla.client.spi.cluster import check_permission
 
 from ..runtime.watermarks import InputProgress, MaxEventTime
 from ..steps.output_formats import combined
-from .entries import FEED, NEWEST, OUTPUT_FORMAT, PROGRAM, STANDBY, STORE, SUFFIX, SubtopologyEntry, WorkerEntry
+from .entries import (
+    FEED,
+    LINEAGE,
+    NEWEST,
+    OUTPUT_FORMAT,
+    PROGRAM,
+    STANDBY,
+    STORE,
+    SUFFIX,
+    StoreEntry,
+    SubtopologyEntry,
+    WorkerEntry,
+)
 
 log = logging.getLogger("ottla.streams")
 
@@ -24,6 +36,7 @@ class WorkerRegistry:
     def __init__(self) -> None:
         self.entries: dict[bytes, WorkerEntry] = {}
         self.stores: dict[str, str] = {}
+        self.lineage: dict[str, StoreEntry] = {}
         self.program: tuple[SubtopologyEntry, ...] = ()
         self.newest: dict[str, MaxEventTime] = {}  # as it was written last
         self.feeds: dict[str, int] = {}  # likewise
@@ -40,6 +53,9 @@ class WorkerRegistry:
                 self.stores[record.key.removeprefix(STORE).decode()] = msgspec.json.decode(
                     record.value or b"", type=str
                 )
+            elif record.key.startswith(LINEAGE):
+                entry = msgspec.json.decode(record.value or b"", type=StoreEntry)
+                self.lineage[record.key.removeprefix(LINEAGE).decode()] = entry
             elif record.key.startswith(NEWEST):
                 topic = record.key.removeprefix(NEWEST).decode()
                 self.newest[topic] = msgspec.json.decode(record.value or b"", type=MaxEventTime)

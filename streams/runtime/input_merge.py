@@ -43,7 +43,17 @@ from ottla.client.spi.records import TopicPartitionKey
 from ..rows import Headers, InputBatch, TimedBatch
 from ..state.store import Store
 from ..steps.topic_limits import with_event_times
-from .repartition import MARK, NONE_PENDING, ORDER, ORDER_TIMES, WatermarkRecord, channel_of, known_watermark, read_mark
+from .repartition import (
+    GAP,
+    MARK,
+    NONE_PENDING,
+    ORDER,
+    ORDER_TIMES,
+    WatermarkRecord,
+    channel_of,
+    known_watermark,
+    read_mark,
+)
 from .task import Task
 from .watermarks import AHEAD_MS, NEVER, InputProgress, not_ahead
 
@@ -141,6 +151,7 @@ class Channels:
         now_ms: int,
     ) -> None:
         self.topic = topic
+        self.on_gap: Callable[[int, list[str] | None], None] = lambda *_: None  # see ``Step.miss``
         self._counts = senders
         self.has_one_subtopology = len(senders) == 1
         self._saved = saved
@@ -203,7 +214,7 @@ class Channels:
         kept, headers = [], []
         for index, record_headers in enumerate(batch.headers):
             if record_headers and record_headers[0][0] == MARK:
-                self._note_mark(read_mark(record_headers))
+                self._note_mark(record_headers)
             else:
                 kept.append(index)
                 headers.append(
@@ -225,10 +236,9 @@ class Channels:
         for offset, time, key, value, headers in zip(*with_event_times(batch)[2:], strict=True):
             kind, data = headers[0] if headers else ("", b"")
             if kind == MARK:
-                mark = read_mark(headers)
-                self._note_mark(mark)
+                mark = self._note_mark(headers)
                 has_sent |= mark.has_sent
-                if open_chunks.pop(mark.channel.encode(), None) is not None:
+                if open_chunks.pop(mark.channel.encode(), None) is not None and mark.now_ms:
                     self._by_name[mark.channel].chunks[-1].sent_ms = min(read_ms, mark.now_ms)
                 continue
             if kind == ORDER and data is not None:
@@ -253,11 +263,15 @@ class Channels:
             self._save_time(channel)
         return has_sent
 
-    def _note_mark(self, mark: WatermarkRecord) -> None:
+    def _note_mark(self, headers: Headers) -> WatermarkRecord:
+        mark = read_mark(headers)
+        if headers[-1][0] == GAP:
+            self.on_gap(*msgspec.json.decode(headers[-1][1] or b""))
         channel = self._channel(mark.channel)
         channel.time_ms = max(channel.time_ms, mark.time_ms)
         channel.complete_ms, channel.pending_ms = mark.complete_ms, mark.pending_ms
         self._save_time(channel)
+        return mark
 
     def _save_time(self, channel: Channel) -> None:
         if channel.rank >= 0:

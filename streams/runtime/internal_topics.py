@@ -15,7 +15,7 @@ from ottla.client.spi.records import TopicPartitionKey
 from ottla.common.tasks import wait_at_most
 
 from ..dsl.topology import Topology
-from ..errors import START_OVER
+from ..errors import REBUILD, START_OVER
 from ..steps.topic_limits import NO_LIMIT_MS
 
 log = logging.getLogger("ottla.streams")
@@ -92,7 +92,7 @@ def _conflict(graph: Topology, known: Mapping[str, int]) -> tuple[str, ConfigErr
         )
     return next(topic for topic in known if topic not in inputs), ConfigError(
         f"the topics of one task have different numbers of partitions: {listed}.",
-        hint=f"Give a store or join a new name, so that it is rebuilt. {START_OVER}",
+        hint=f"Give a store or join a new name. {REBUILD} {START_OVER}",
     )
 
 

@@ -11,9 +11,15 @@ If the order of records matters downstream, each data record begins with this he
     ottla.streams.order  | watermark: i64 | watermark of its input partition: i64 | written: i64 | channel |
 
 ``TimedBatch`` explains the three times, and ``input_merge`` how they are used.
+
+If stores downstream lack records after a release, a watermark record has this header in place of its second one:
+
+    ottla.streams.gap    the arguments of ``Step.miss``, as a JSON array
 """
 
+import json
 import struct
+from collections.abc import Collection
 from typing import NamedTuple
 
 from ottla.common.streams_topics import WATERMARK_HEADER
@@ -22,6 +28,7 @@ from ..rows import Headers
 from .watermarks import NEVER
 
 MARK, STATE, ORDER = WATERMARK_HEADER, "ottla.streams.state", "ottla.streams.order"
+GAP = "ottla.streams.gap"
 MARK_STATE = struct.Struct(">qqq?")
 ORDER_TIMES = struct.Struct(">qqq")
 NONE_PENDING = 1 << 62
@@ -55,6 +62,12 @@ def read_mark(headers: Headers) -> WatermarkRecord:
     state = dict(headers).get(STATE)
     fields = MARK_STATE.unpack_from(state) if state else (NEVER, NONE_PENDING, 0, False)
     return WatermarkRecord(channel, known_watermark(int(time)), *fields)
+
+
+def gap_headers(channel: str, time_ms: int, topics: Collection[str] | None) -> Headers:
+    """Return the headers of a watermark record that only reports missed rows."""
+    gap = json.dumps([time_ms, None if topics is None else sorted(topics)])
+    return (MARK, f"{channel} {NEVER}".encode()), (GAP, gap.encode())
 
 
 def known_watermark(time_ms: int) -> int:

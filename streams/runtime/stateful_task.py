@@ -3,21 +3,24 @@
 import asyncio
 import json
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, NamedTuple
 
 from ottla.client import OttlaError
 
 from ..dsl.topology import Topology
 from ..outputs import Outputs
+from ..releases.positions import Commit
+from ..releases.task_positions import TaskPositions
 from ..rows import synthetic_rows
-from ..state.changelog import FEW_RECORDS, TIMES, Changelogs, StoreRestorer
+from ..state.changelog import FEW_RECORDS, SAVED, TIMES, Changelogs, StoreRestorer, merged_times
 from ..state.storage import TaskStorage
 from ..state.store import Store
 from ..steps.step import TaskContext
 from .input_merge import Channels, Inbox, InputMerger
 from .repartition import WatermarkRecord, channel_of
 from .task import BatchSizer, Task
-from .watermarks import InputProgress
+from .watermarks import IdlePolicy, InputProgress, TimeContext
 
 
 class TaskInputs(NamedTuple):
@@ -36,7 +39,8 @@ class TaskInputs(NamedTuple):
 class StatefulTask:
     """The task of one subtopology and partition. ``make_context`` builds a TaskContext from its stores and event times.
 
-    After an aborted transaction, ``roll_back`` returns to the state of the last commit.
+    After an aborted transaction, ``roll_back`` returns to the state of the last commit. While ``positions`` lets a
+    table catch up, ``steps`` and ``merge`` are those of the catch-up.
     """
 
     def __init__(
@@ -47,7 +51,10 @@ class StatefulTask:
         make_context: Callable[[dict[str, Store[Any, Any]], dict[str, int]], TaskContext],
         storage: TaskStorage,
         inputs: TaskInputs,
+        positions: TaskPositions | None = None,
     ) -> None:
+        self._store_positions = positions
+        self._is_in_transaction = False  # it has written its changes
         self._inputs = inputs
         self.subtopology, self.number = subtopology, number
         self._graph = graph
@@ -67,13 +74,33 @@ class StatefulTask:
         self._context = context = self._make_context(stores, dict(self._times))
         context.channel = channel_of(self.subtopology, self.number)
         context.partition, context.progress = self.number, inputs.progress if graph.stores else None
+        if self._store_positions is not None and (catch_up := self._store_positions.catch_up) is not None:
+            # The records are old, so they must not affect the task's times, or what other tasks know of its inputs.
+            graph, inputs = catch_up.graph, TaskInputs(catch_up.inbox, lambda _: True, inputs.senders, InputProgress())
+            context.times, context.progress = {}, None
+            context.time = context.time and TimeContext(
+                IdlePolicy(wall_clock=False), inputs.progress, {}, (), is_watched=False
+            )
+            catch_up.start(self._store_positions.history, context.now_ms, context.moved)
         self.steps = Task(graph, self.subtopology, context)
         channels = {}
         for topic in inputs.inbox.queues.keys() & graph.repartition_topics:
             store = context.store(graph.ordered[topic]) if topic in graph.ordered else None
             channels[topic] = Channels(topic, inputs.senders(topic), context.times, store, context.now_ms())
+            channels[topic].on_gap = partial(self.steps.miss, topic)
         channels = dict(sorted(channels.items()))
         self.merge = InputMerger(self.steps, self.number, inputs.inbox, channels, inputs.may_have_more, inputs.progress)
+        if self._store_positions is not None and not self.is_catching_up:
+            self._store_positions.report_gaps(self.steps)
+
+    @property
+    def is_catching_up(self) -> bool:
+        return self._store_positions is not None and self._store_positions.catch_up is not None
+
+    @property
+    def times(self) -> dict[str, int]:
+        """The event times that belong to the stores."""
+        return self._times if self.is_catching_up else self._context.times
 
     @property
     def stores(self) -> dict[str, Store[Any, Any]]:
@@ -84,8 +111,11 @@ class StatefulTask:
 
     def start(self, changelogs: Changelogs, on_end: Callable[[], None]) -> None:
         """Begin to restore the stores. The task gets no records until ``is_loaded``."""
+        if self._store_positions is not None:
+            self._store_positions.drop()
         self._begin({})
         self._sent.clear()
+        self._is_in_transaction = False
         self.loading = asyncio.create_task(self._load(changelogs))
         self.loading.add_done_callback(lambda _: on_end())
 
@@ -96,6 +126,11 @@ class StatefulTask:
             return False
         self.loading.result()
         return True
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the stores are at the group's offsets, so that they can be queried."""
+        return self.is_loaded and not self.is_catching_up
 
     @property
     def must_start_again(self) -> bool:
@@ -118,6 +153,7 @@ class StatefulTask:
     async def _load(self, changelogs: Changelogs) -> None:
         specs = [store.spec for store in self.stores.values()]
         if not specs:
+            await self._begin_at_positions({})
             return
         for is_last in (False, True):
             self._loadings.clear()
@@ -126,7 +162,9 @@ class StatefulTask:
                 stores = {spec.name: Store[Any, Any](spec, self.storage.layer(spec)) for spec in specs}
                 for store in stores.values():
                     await self._load_store(store, changelogs)
-                self._begin(stores)
+                found = (each.times for each, spec in zip(self._loadings, specs, strict=True) if spec.keeps_times)
+                self._times = merged_times(json.loads(times or b"{}") for times in found)
+                await self._begin_at_positions(stores)
                 if self.storage.failure is not None:
                     raise self.storage.failure
                 return
@@ -140,15 +178,22 @@ class StatefulTask:
         await loading.restore(changelogs, await changelogs.bounds(loading.topic, self.number))
         assert loading.position is not None
         self._positions[loading.topic] = loading.position
-        if store.spec.keeps_times:
-            self._times |= json.loads(loading.times or b"{}")
+
+    async def _begin_at_positions(self, stores: dict[str, Store[Any, Any]]) -> None:
+        if self._store_positions is not None:
+            await self._store_positions.load(self.steps)
+        self._begin(stores)
 
     # --- transactions ------------------------------------------------------------------------------------------------
 
     def write_changes(self, outputs: Outputs) -> None:
         """Send the changes of the stores since the last commit to their changelogs."""
-        times = self._context.times
+        times, self._is_in_transaction = self.times, True
         self.merge.save()
+        if self._store_positions is not None:
+            self._store_positions.prepare(self.steps, self._context.now_ms())
+        if times != self._times:
+            times[SAVED] = max(self._context.now_ms(), times.get(SAVED, 0) + 1)
         for store in self.stores.values():
             changes = list(store.changes())
             if store.spec.keeps_times and times != self._times:
@@ -159,6 +204,12 @@ class StatefulTask:
                 rows = synthetic_rows(store.spec.changelog, keys, values, nows, [()] * len(keys))
                 outputs.send(store.spec.changelog, rows, rows, self.number)
                 self._sent[store.spec.changelog] = len(changes)
+
+    def to_commit(self, topic: str, offset: int, has_moved: bool) -> Commit | None:
+        """Return the offset and metadata that the open transaction commits for one of the task's topics, if any."""
+        if self._store_positions is None or not self._is_in_transaction:
+            return None
+        return self._store_positions.to_commit(topic, offset, has_moved, self._context.now_ms())
 
     def write_marks(self, outputs: Outputs, partitions: Mapping[str, int], now_ms: int, *, are_wanted: bool) -> None:
         """Send a watermark record to each partition of the repartition topics whose watermark has advanced.
@@ -189,8 +240,10 @@ class StatefulTask:
 
     @property
     def has_changes(self) -> bool:
-        """Whether a commit would write watermarks, event times or changes of stores."""
-        return self._context.marks != self._marks or self._context.times != self._times or self.has_changed_stores
+        """Whether a commit would write positions, watermarks, event times or changes of stores."""
+        if self._store_positions is not None and self._store_positions.has_changes:
+            return True
+        return self._context.marks != self._marks or self.times != self._times or self.has_changed_stores
 
     @property
     def has_changed_stores(self) -> bool:
@@ -203,7 +256,10 @@ class StatefulTask:
 
     def commit(self) -> None:
         """Apply the pending changes to the stores' committed state. Call this once the transaction has committed."""
-        self._times, self._marks = dict(self._context.times), dict(self._context.marks)
+        if not self._is_in_transaction:  # it was restored during the commit
+            return
+        self._is_in_transaction = False
+        self._times, self._marks = dict(self.times), dict(self._context.marks)
         self._context.sent.clear()
         for store in self.stores.values():
             store.commit()
@@ -215,11 +271,18 @@ class StatefulTask:
             self.storage.note(topic, self._positions[topic], times)
         self._sent.clear()
         self.storage.save()
+        if self._store_positions is not None and self._store_positions.commit():
+            self.steps.drop()
+            self._begin(self.stores)
+            self._context.moved()
 
     def roll_back(self) -> None:
         """Return to the state of the last commit."""
+        if self.loading is not None and not self.loading.done():
+            return
         self.steps.drop()
         self._sent.clear()
+        self._is_in_transaction = False
         for store in self.stores.values():
             store.roll_back()
         self._begin(self.stores)
@@ -228,4 +291,6 @@ class StatefulTask:
         if self.loading is not None:
             self.loading.cancel()
         self.steps.drop()
+        if self._store_positions is not None:
+            self._store_positions.drop()
         self.storage.close()

@@ -1,7 +1,7 @@
 """A task: the steps of one subtopology for one partition number."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 
 from ..dsl.topology import Topology
 from ..rows import InputBatch, rows_of
@@ -74,6 +74,18 @@ class Task:
         """Advance the source steps of a repartition topic to the watermark ``time_ms``."""
         for step in self._entries[topic]:
             step.advance(step, time_ms)
+
+    def newest_ms(self, topic: str) -> int:
+        """Return the largest event time that this instance of the steps has seen in a topic, or NEVER."""
+        return max(step.newest_ms for step in self._entries[topic])
+
+    def miss(self, topic: str, time_ms: int, topics: Collection[str] | None) -> None:
+        """Report records of ``topic`` that some stores lack. See ``Step.miss``."""
+        for step in self._entries[topic]:
+            step.miss(time_ms, topics)
+
+    def step(self, name: str) -> Step | None:
+        return next((step for step in self._steps if step.name == name), None)
 
     def advance_before(self, topic: str, next_ms: int, until_ms: int) -> None:
         """Advance a topic's watermark ahead of its next record, which has the time ``next_ms`` and is not fed yet.

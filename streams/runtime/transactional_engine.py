@@ -41,6 +41,8 @@ from ottla.common.tasks import cancel_and_wait
 
 from ..joins.global_table import GlobalTable
 from ..outputs import Outputs
+from ..releases.positions import Commit
+from ..releases.task_positions import TaskPositions
 from ..rows import InputBatch, Rows
 from ..state.changelog import Changelogs
 from ..state.storage import Storages, in_memory
@@ -176,7 +178,9 @@ class TransactionalEngine:
         *,
         is_test: bool = False,
         progress: InputProgress | None = None,
+        positions: Callable[[Sequence[str], int], TaskPositions | None] = lambda topics, number: None,
     ) -> None:
+        self._positions = positions
         self._app = app
         self._graph = app.graph
         self._transactional_io = transactional_io
@@ -243,9 +247,15 @@ class TransactionalEngine:
                 storage = self._storages(subtopology, number)
                 may_have_more = partial(self._may_have_more, number)
                 inputs = TaskInputs(self._inbox((subtopology, number)), may_have_more, self._senders, self._progress)
-                task = StatefulTask(self._graph, subtopology, number, self._make_context, storage, inputs)
+                positions = self._positions(self._subtopologies[subtopology], number)
+                task = StatefulTask(self._graph, subtopology, number, self._make_context, storage, inputs, positions)
                 self.tasks[subtopology, number] = task
                 task.start(self._transactional_io.changelogs, self._wakeup.set)
+
+    def to_commit(self, topic: str, number: int, offset: int, has_moved: bool) -> Commit | None:
+        """Return the offset and the store positions that the open transaction commits for a partition, if any."""
+        task = self.tasks.get((self._graph.subtopology_of(topic), number))
+        return None if task is None else task.to_commit(topic, offset, has_moved)
 
     async def revoke(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         """End the tasks of these partitions after the open transaction, because other workers get them."""
@@ -301,6 +311,7 @@ class TransactionalEngine:
             times,
             ordered=self._graph.ordered,
             global_tables=self._global_tables,
+            partitions=self._partitions,
         )
 
     def _inbox(self, topic_partition: TopicPartitionKey) -> Inbox:
@@ -623,6 +634,7 @@ class TransactionalEngine:
             task.write_marks(outputs, self._partitions, now_ms, are_wanted=are_wanted)
         await outputs.wait_for_capacity()
         await self._follow_partitions()
+        await outputs.wait_for_capacity()  # a task that was restored meanwhile may have reported a gap
         # Records read since then belong to the next transaction. From here to the commit no other task runs.
         self._fill_inboxes()
         unhandled = [inbox.unhandled(number) for (_, number), inbox in self._inboxes.items()]

@@ -15,7 +15,7 @@ from typing import Any
 from aiohttp import ClientSession, web
 
 from ottla.client import Client, ConfigError, GroupConsumer, NotAuthorized, OttlaError, TransactionAborted, connect
-from ottla.client.spi.cluster import check_rack, resume_expired_offsets, send_heartbeat
+from ottla.client.spi.cluster import check_rack, decide_commits, last_commit, resume_expired_offsets, send_heartbeat
 from ottla.client.spi.http import HttpAuthenticator, TlsOptions, WorkerTls
 from ottla.client.spi.records import TopicPartitionKey
 
@@ -29,6 +29,9 @@ from ..registry.formats import FormatRecorder, FormatTaken
 from ..registry.reader import WorkerRegistry
 from ..registry.times import RegistryPeriods, record_liveness
 from ..registry.topologies import program_of, until_no_older_format
+from ..releases.deployment import Deployment
+from ..releases.history import History
+from ..releases.task_positions import TaskPositions
 from ..state.directory import DEFAULT_DIRECTORY, copies, store_files, worker_identity
 from ..state.standbys import Standbys, copy_route
 from ..state.storage import Storages, in_memory
@@ -182,7 +185,8 @@ class ApplicationWorker:
             if app.is_transactional and self._identity is None:
                 self._name, directory = opened.enter_context(worker_identity(self._data, app.name))
                 self._stores = directory if app.has_files and app.graph.stores else None
-            registry = await check_start(client, app, self._name)
+            deployment = await check_start(client, app, self._name)
+            registry, self._program = deployment.registry, program_of(app.graph)
             recorder = FormatRecorder(client, app.name, registry.output_formats)
             partitions = await create_internal_topics(client, app.graph) if app.is_transactional else {}
             self._watch = watch = PartitionWatch(client, app.graph, partitions)
@@ -211,7 +215,7 @@ class ApplicationWorker:
             session = await opened.enter_async_context(ClientSession())
             tls = WorkerTls(authenticator, app.name, parse_address(self._http or DEFAULT_HTTP)[0], self._tls)
             self._others = OtherWorkers(self._registry, session, authenticator.headers, tls)
-            self.engine = engine = await self._make_engine(client, consumer, partitions, recorder, opened)
+            self.engine = engine = await self._make_engine(client, consumer, partitions, recorder, deployment, opened)
             await self._open_port(client, consumer, partitions, authenticator, tls, opened)
             for topic in sorted({*app.graph.topics} & {*app.graph.outputs}):
                 log.warning(
@@ -281,6 +285,7 @@ class ApplicationWorker:
         consumer: GroupConsumer[bytes, bytes],
         partitions: Mapping[str, int],
         recorder: FormatRecorder,
+        deployment: Deployment,
         opened: AsyncExitStack,
     ) -> Engine | TransactionalEngine:
         app = self._app
@@ -314,9 +319,14 @@ class ApplicationWorker:
         )
         if app.graph.has_watermarks and app.graph.partners:
             run_beside(transactional_io.follow_starts(), opened)
-        return TransactionalEngine(
-            app, transactional_io, partitions, client.cluster.time.now_ms, storages, progress=self._registry.progress
+        await deployment.identify_stores()  # now that all exist
+        positions = partial(TaskPositions, deployment.release, History(client, codecs), partial(last_commit, consumer))
+        now_ms, progress = client.cluster.time.now_ms, self._registry.progress
+        engine = TransactionalEngine(
+            app, transactional_io, partitions, now_ms, storages, progress=progress, positions=positions
         )
+        decide_commits(consumer, engine.to_commit)
+        return engine
 
     async def _before_commit(self, client: Client) -> Mapping[str, int]:
         assert self._watch is not None

@@ -97,6 +97,13 @@ FEW_RECORDS = 10_000
 """Up to this many changelog records are restored directly, without copying a file first."""
 TIMES = b"times"
 """The key of the record with a task's event times, in the changelog of a store that depends on them."""
+SAVED = "saved at"
+"""The key in these times with the wall clock of their commit."""
+
+
+def merged_times(found: Iterable[Mapping[str, int]]) -> dict[str, int]:
+    """Combine a task's times from several changelogs. Those of a store that a release has left out are older."""
+    return {key: value for some in sorted(found, key=lambda some: some.get(SAVED, 0)) for key, value in some.items()}
 
 
 class StoreRestorer:

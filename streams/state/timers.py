@@ -16,7 +16,6 @@ from ottla.client.spi.records import FunctionCodec
 
 from ..errors import OnError
 from ..rows import Record, Rows, Timer, synthetic_rows
-from ..runtime.watermarks import NEVER
 from ..steps.plain import PROCESS, PlainStep, UserFunction
 from ..steps.step import Step, TaskContext
 from ..values import copied
@@ -71,7 +70,8 @@ class TimedProcess(PlainStep):
         self._numbers = count()
         self._scheduled = self._scheduled_max = 0  # entries since the last rebuild
         self._rebuild()
-        self.time_ms = context.times.get(timers.name, NEVER)
+        self.time_key = timers.name
+        self.time_ms = self.saved_time_ms(context.times, timers.name)
 
     def _rebuild(self) -> None:
         for heap in self._due:
@@ -98,7 +98,7 @@ class TimedProcess(PlainStep):
                 return
             self._handle(self._on_record, rows.part(index, index + 1))
             self.on_time()  # a record that is out of order may set a timer that is already due
-        self._context.times[self._timers.spec.name] = self.time_ms
+        self._context.times[self.time_key] = self.time_ms
 
     def _handle(self, function: UserFunction, row: Rows) -> None:
         self._function = function
@@ -171,6 +171,7 @@ class TimedProcess(PlainStep):
 
     def _fire(self, key: TimerKey) -> None:
         due_ms, headers, value = self._timers.pop(key)
+        self._context.times[self.time_key] = self.time_ms
         self._handle(self._on_timer, synthetic_rows(self.name, [key[1][1]], [value], [due_ms], [headers]))
 
 

@@ -32,6 +32,7 @@ REASONS = {
     "skipped": 'the step failed, and on_error is "skip"',
     "no_key": "it has no key",
     "no_value": "it has no value",
+    "incomplete": "it is a result for which a store lacks earlier records",
 }
 
 

@@ -1,7 +1,7 @@
 """The last step of a stream: writes keys and values as bytes to a topic."""
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache, partial
 from types import NoneType
 from typing import Any
@@ -9,8 +9,8 @@ from typing import Any
 from ottla.client import Codec
 from ottla.client.spi.records import encoder_for, header_list
 
-from ..rows import Headers, InputRecordOrigin, Rows, TimedBatch
-from ..runtime.repartition import ORDER, ORDER_TIMES
+from ..rows import Headers, InputRecordOrigin, Rows, TimedBatch, synthetic_rows
+from ..runtime.repartition import ORDER, ORDER_TIMES, gap_headers
 from ..runtime.watermarks import NEVER
 from ..state.own_bytes import with_records
 from .plain import MAP, PlainStep, UserFunction
@@ -171,6 +171,15 @@ class RepartitionSendStep(SendStep):
 
     def pass_time(self, time_ms: int) -> None:
         self._context.marks[self.topic] = time_ms
+
+    def miss(self, time_ms: int, topics: Collection[str] | None) -> None:
+        """Tell the downstream tasks, before any later watermark. If the topic has all records, they know themselves."""
+        if topics is None or self.topic in topics:
+            context = self._context
+            headers = gap_headers(context.channel, time_ms, topics)
+            rows = synthetic_rows(self.topic, [None], [None], [context.now_ms()], [headers])
+            for number in range(context.partitions[self.topic]):
+                context.outputs.send(self.topic, rows, rows, number)
 
     def _accepts_all(self, encoded: Rows, limits: RecordLimits, now_ms: int) -> bool:
         return not limits.is_log_append_time and limits.accepts_all(encoded, now_ms)

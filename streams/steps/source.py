@@ -2,7 +2,7 @@
 
 import logging
 from bisect import bisect_left
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any, NamedTuple
@@ -12,7 +12,7 @@ from ottla.client.spi.records import JsonCodec, timestamp_error
 
 from ..awaitables import refuse_awaitables, synchronous
 from ..rows import InputBatch, Rows, TimedBatch
-from ..runtime.watermarks import NEVER, IdlePolicy, PartitionWatermark, TimeContext
+from ..runtime.watermarks import NEVER, IdlePolicy, PartitionWatermark, TimeContext, not_ahead
 from ..state.codecs import format_of
 from .plain import KEY_BY, MAP, TIME, PlainStep, StepOperation, UserFunction
 from .step import Step, TaskContext
@@ -48,6 +48,7 @@ class SourceStep(PlainStep):
     def __init__(self, name: str, context: TaskContext, given: InputTopic, *, is_repartition: bool = False) -> None:
         super().__init__(name, context, MAP, bytes)
         self.given = given
+        self.newest_ms = NEVER  # the largest event time that the step has forwarded, or reported as missed
         self.timed: Sequence[Step] = ()
         self._decoders: list[tuple[UserFunction, StepOperation, int]] = []
         if given.key is not None:
@@ -72,6 +73,8 @@ class SourceStep(PlainStep):
             self._function = function if operation is TIME else unless_none(function, given)
             results, kept = self._results(given, rows)
             rows = operation.combine(results, kept)
+        if rows.values and max(rows.times) > self.newest_ms:
+            self.newest_ms = max(self.newest_ms, max(not_ahead(rows.times, self._context.now_ms())))
         if self._time is not None and rows.values:
             rows = rows._replace(batch=self._with_watermarks(self._time, rows))
         elif self._liveness is not None and rows.values:
@@ -114,6 +117,10 @@ class SourceStep(PlainStep):
             self.pass_on(rows if end - begin == count else rows.part(begin, end))
             begin = end
         self.advance(self, watermarks[-1])
+
+    def miss(self, time_ms: int, topics: Collection[str] | None) -> None:
+        self.newest_ms = max(self.newest_ms, time_ms)
+        super().miss(time_ms, topics)
 
     def event_times(self, batch: InputBatch) -> Sequence[int]:
         """Return the event times of a batch without processing it. A record whose time cannot be read gets NEVER."""

@@ -1,8 +1,9 @@
 """The base class of all steps (Kafka Streams' processors), and the context that the steps of one task share."""
 
 import asyncio
+import sys
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Container, Mapping
+from collections.abc import Awaitable, Callable, Collection, Container, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import Any, Literal
@@ -18,6 +19,15 @@ from ..values import copied_all
 from .failures import Counts, FailureHandler
 from .savepoints import Journal
 from .topic_limits import TopicLimits
+
+GRACE, INCOMPLETE, REACH = "grace of ", "incomplete of ", "reach of "
+"""The prefixes of a store's further keys in a task's times: its grace period, the newest event time that
+it has missed, and for how long it keeps records."""
+
+
+def time_keys(store: str) -> list[str]:
+    """Return all keys that a store may have in a task's times."""
+    return [prefix + store for prefix in ("", GRACE, INCOMPLETE, REACH)]
 
 
 @dataclass(slots=True)
@@ -53,6 +63,7 @@ class TaskContext:
     shared: dict[str, Any] = field(default_factory=dict)  # objects that several steps use, by the name of their store
     journal: Journal = field(default_factory=Journal)
     partition: int = 0
+    partitions: Mapping[str, int] = field(default_factory=dict)  # the partition count of each topic
     progress: InputProgress | None = None  # set if the application has stores, even without ``time``
 
     def store(self, spec: StoreSpec) -> Store[Any, Any]:
@@ -94,6 +105,11 @@ class Step(ABC):
     """Whether ``feed`` affects only stores, outputs and the next steps. See ``savepoints``."""
     is_repeatable = False
     """Whether the step leaves its values as they are, and calls no function of the program that may have effects."""
+
+    time_key = ""
+    """The store under whose name the task's times have the step's watermark, if that makes the step emit results."""
+    time_ms_max = sys.maxsize
+    """A rebuild keeps the watermark at or below that of the workers, which emit all later results."""
 
     def __init__(self, name: str, context: TaskContext) -> None:
         self.name = name
@@ -159,8 +175,11 @@ class Step(ABC):
         if self.ways > 1:
             self._reached[source] = time_ms
             time_ms = min(self._reached.values()) if len(self._reached) == self.ways else NEVER
-        if time_ms <= self._received_ms:
-            return
+        if time_ms > self._received_ms:
+            self.reach(time_ms if time_ms < self.time_ms_max else self.time_ms_max)
+
+    def reach(self, time_ms: int) -> None:
+        """Advance the step's own watermark."""
         self._received_ms = time_ms
         while (due_ms := self.due_time_ms) is not None and self.time_ms < due_ms <= time_ms:
             self.pass_time(due_ms - 1)
@@ -207,6 +226,20 @@ class Step(ABC):
         """Advance the watermark of the next steps: all rows before this event time were forwarded."""
         for step in self.outputs:
             step.advance(self, time_ms)
+
+    def saved_time_ms(self, times: Mapping[str, int], store: str) -> int:
+        """Return the watermark at which this step continues after one that has saved ``times`` for ``store``."""
+        return times.get(store, NEVER)
+
+    def miss(self, time_ms: int, topics: Collection[str] | None) -> None:
+        """Note that rows with event times up to ``time_ms`` were not delivered, because the program has changed.
+
+        ``topics`` has the changelogs and repartition topics that lack them. None means all that come after this step.
+        """
+        if self.time_key:  # its results may be later than its input
+            time_ms = max(time_ms, self.time_ms)
+        for step in self.outputs:
+            step.miss(time_ms, topics)
 
     # --- waiting rows ------------------------------------------------------------------------------------------------
 

@@ -1,1 +1,1 @@
-"""Tools that are used outside a running Streams application: checks, plans, dead letters and resets."""
+"""Tools that are used outside a running Streams application: checks, plans, dead letters, rebuilds and resets."""

@@ -6,23 +6,22 @@ The checks change nothing. A worker raises the first refusal; `ottla streams pla
 import asyncio
 import contextlib
 import logging
-import uuid
-from collections.abc import Iterator
+from collections.abc import Container, Iterator, Mapping
 from typing import NamedTuple
 
 import msgspec
 
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, TopicExists, TopicNotFound
 from ottla.client.spi.cluster import Need, check_permission, group_if_any, require_all
-from ottla.common.streams_topics import CHANGELOG_SUFFIX, REPARTITION_SUFFIX
 
 from ..dsl.topology import Topology
-from ..errors import START_OVER
+from ..errors import REBUILD, START_OVER
 from ..registry.announcer import create_registry
-from ..registry.entries import STORE, SUFFIX
+from ..registry.entries import LINEAGE, STORE, SUFFIX
 from ..registry.formats import WRITE_S
 from ..registry.reader import WorkerRegistry, read_snapshot
-from ..registry.topologies import Program, check_program
+from ..registry.topologies import check_program
+from ..releases.deployment import Deployment, keep_order
 from ..runtime.app_definition import AppDefinition
 from ..runtime.internal_topics import internal_configs, layout_of
 from ..state.changelog import TIMES
@@ -57,29 +56,31 @@ def changed_format(graph: Topology, registry: WorkerRegistry, topic: str) -> str
     return None
 
 
-async def record_formats(client: Client, graph: Topology, registry: WorkerRegistry) -> None:
-    """Write the key and value formats of the internal topics to the worker registry, if they are new or changed.
+def registry_updates(deployment: Deployment, topics: Container[str]) -> dict[bytes, object]:
+    """Return the records that would describe these internal topics in the worker registry as the release has them."""
+    graph, registry = deployment.graph, deployment.registry
+    texts = {name: text for topic in graph.formats if topic in topics for _, name, text in _entries(graph, topic)}
+    texts |= {name: spec.meaning for name, spec in graph.stores.items() if spec.changelog in topics}
+    updates: dict[bytes, object] = {
+        STORE + name.encode(): text for name, text in texts.items() if registry.stores.get(name) != text
+    }
+    entries = {name: deployment.entry_of(name) for name, topic in deployment.lineage.topics.items() if topic in topics}
+    return updates | {LINEAGE + name.encode(): it for name, it in entries.items() if registry.lineage.get(name) != it}
 
-    Errors are only logged, since the tasks do not need the worker registry.
-    """
-    entries = (entry for topic in graph.formats for entry in _entries(graph, topic))
-    updates = {name: present for _, name, present in entries if registry.stores.get(name, "") != present}
-    if not updates:
-        return
-    topic = graph.app + SUFFIX
-    try:
-        async with asyncio.timeout(WRITE_S):
-            await create_registry(client, topic)
-            async with client.producer(linger_ms=0) as producer:
-                for name, present in updates.items():
-                    await producer.send(topic, msgspec.json.encode(present), key=STORE + name.encode())
-    except (OttlaError, TimeoutError) as error:
-        log.warning("The worker registry %s lacks the stores' types, so a change is not noticed: %r", topic, error)
+
+async def update_registry(client: Client, app: str, updates: Mapping[bytes, object]) -> None:
+    """Write records to the worker registry. Raises OttlaError."""
+    if updates:
+        await create_registry(client, app + SUFFIX)
+        async with client.producer(linger_ms=0) as producer:
+            await producer.send_columns(app + SUFFIX, list(map(msgspec.json.encode, updates.values())), list(updates))
 
 
 # --- checks -----------------------------------------------------------------------------------------------------------
 
 CHANGED, MISSING, REFUSED = "changed", "missing", "refused"
+REFUSALS = (CHANGED, MISSING, REFUSED)
+"""The changes with which a worker does not start."""
 NO_INPUT = "the application reads no topic."
 START_VALUES_MAX = 1_000
 """A worker decodes so many of the newest records of each changelog at its start, and the others when it needs them."""
@@ -94,6 +95,7 @@ class StartRefusal(NamedTuple):
     name: str
     change: str
     error: OttlaError
+    needs_rebuild: bool = False  # a rebuild of the store removes the reason
 
 
 def trimmed_hint(app: AppDefinition) -> str:
@@ -105,8 +107,8 @@ def trimmed_hint(app: AppDefinition) -> str:
     )
 
 
-async def check_start(client: Client, app: AppDefinition, transactional_id: str) -> WorkerRegistry:
-    """Check that an application can start, and raise the first error. Returns the worker registry as it was read.
+async def check_start(client: Client, app: AppDefinition, transactional_id: str) -> Deployment:
+    """Check that an application can start, and raise the first error.
 
     If the checks pass, this logs their warnings, and stores the formats of the internal topics in the registry.
     """
@@ -116,8 +118,16 @@ async def check_start(client: Client, app: AppDefinition, transactional_id: str)
         raise refusal.error
     for _, _, text in checks.warnings:
         log.warning("%s: %s", app.name, text)
-    await record_formats(client, app.graph, checks.registry)
-    return checks.registry
+    deployment = checks.deployment
+    assert deployment is not None
+    try:
+        async with asyncio.timeout(WRITE_S):
+            await update_registry(client, app.name, registry_updates(deployment, internal_configs(app.graph)))
+    except (OttlaError, TimeoutError) as error:  # the tasks do not need it
+        log.warning(
+            "The worker registry of %s lacks the stores' types, so a change is not noticed: %r", app.name, error
+        )
+    return deployment
 
 
 async def explain_refusal(client: Client, app: AppDefinition, transactional_id: str, denial: NotAuthorized) -> None:
@@ -146,6 +156,7 @@ class StartChecks:
         self._inputs = sorted({*app.graph.topics, *app.graph.global_tables} - {*app.graph.repartition_topics})
         self._configs: dict[str, dict[str, str]] = {}
         self.registry = WorkerRegistry()
+        self.deployment: Deployment | None = None  # unless topics or permissions are missing
         self.present: dict[str, int] = {}
         self.decoded: dict[str, int] = {}
         self.refusals: list[StartRefusal] = []
@@ -170,6 +181,8 @@ class StartChecks:
             return
         await self._find_topics()
         self.registry = await read_snapshot(self._client, self._app.name)
+        if keep_order(self._graph, self.registry, self.present):
+            self._internal = internal_configs(self._graph)
         await self._check_permissions()
         await self._check_name()
         self._check_meanings()
@@ -178,6 +191,7 @@ class StartChecks:
             await self._check_internal_topics()
         await self._check_outputs()
         await self._check_lost_offsets()  # without a timeout: no later step would notice
+        await self._check_store_positions()
         if self._values_max is None:
             await self._check_records()
             return
@@ -189,6 +203,9 @@ class StartChecks:
 
     def _refuse(self, what: str, name: str, error: OttlaError, change: str = REFUSED) -> None:
         self.refusals.append(StartRefusal(what, name, change, error))
+
+    def _require_rebuild(self, what: str, name: str, error: OttlaError, change: str = CHANGED) -> None:
+        self.refusals.append(StartRefusal(what, name, change, error, needs_rebuild=True))
 
     def _is_refused(self, *subjects: tuple[str, str]) -> bool:
         return any(refusal[:2] in subjects for refusal in self.refusals)
@@ -333,9 +350,9 @@ class StartChecks:
             if known != spec.meaning and spec.changelog in self.present:
                 error = ConfigError(
                     f"the store {name} has {known}, but this release needs {spec.meaning}.",
-                    hint=f"Give the new store another name. {START_OVER}",
+                    hint=REBUILD,
                 )
-                self._refuse("store", name, error, CHANGED)
+                self._require_rebuild("store", name, error)
 
     def _check_formats(self) -> None:
         subjects = {spec.changelog: ("store", name) for name, spec in self._graph.stores.items()}
@@ -343,17 +360,33 @@ class StartChecks:
         for topic, (what, name) in subjects.items():
             change = changed_format(self._graph, self.registry, topic)
             if change and topic in self.present and not self._is_refused((what, name)):
-                hint = f"Keep the type, or give its store or step another name. {START_OVER}"
-                self._refuse(what, name, ConfigError(f"the {what} {name} {change}", hint=hint), CHANGED)
+                self._require_rebuild(what, name, ConfigError(f"the {what} {name} {change}", hint=REBUILD))
 
     async def _check_lost_offsets(self) -> None:
-        if self.refusals:  # the check needs all topics and permissions
+        if not self._has_topics:
             return
         check = LostOffsetsCheck(self._client, self._graph, self.registry.program, self.present)
         for name, spec in self._graph.stores.items():
             is_used = spec.changelog in self.present and spec.changelog in self._internal
             if is_used and (error := await check.refusal(spec)):
                 self._refuse("store", name, error)
+
+    @property
+    def _has_topics(self) -> bool:
+        """Whether no topic or permission is missing, so that offsets can be compared with stores."""
+        return all(refusal.needs_rebuild for refusal in self.refusals)
+
+    async def _check_store_positions(self) -> None:
+        if not self._has_topics:
+            return
+        self.deployment = deployment = Deployment(self._client, self._graph, self.registry)
+        await deployment.load(self.present)
+        for name in deployment.lineage.stores:
+            if not self._is_refused(("store", name)) and (error := deployment.refusal(name)):
+                self._require_rebuild("store", name, error, REFUSED)
+            elif fields := deployment.new_fields(name):
+                text = f"the entries of the store {name} lack {', '.join(fields)}, even if their records had a value."
+                self.warnings.append(("store", name, f"{text} {REBUILD}"))
 
     async def _check_records(self) -> None:
         if not self._is_refused(("application", self._app.name)):
@@ -413,10 +446,9 @@ class StartChecks:
             error = ConfigError(
                 f"the store {spec.name} has entries that this release cannot decode: {len(failures)} of {count} "
                 f"checked. One has the key {key!r:.100}, in {spec.changelog}-{number} at offset {offset}: {reason}.",
-                hint="Keep the types of its keys and fields, and give new fields a default. Or give the store another "
-                "name, so that it is rebuilt.",
+                hint=f"{REBUILD} Or keep the types of its keys and fields, and give new fields a default.",
             )
-            self._refuse("store", spec.name, error, CHANGED)
+            self._require_rebuild("store", spec.name, error)
 
 
 def _decode_error(spec: StoreSpec, key: bytes, value: bytes) -> str | None:
@@ -426,66 +458,3 @@ def _decode_error(spec: StoreSpec, key: bytes, value: bytes) -> str | None:
         except Exception as error:  # a codec of the program may raise anything
             return f"its {what} fails with {type(error).__name__}: {error!s:.200}"
     return None
-
-
-# --- plan -------------------------------------------------------------------------------------------------------------
-# Reports what a release of an application changes, before it runs.
-
-STAYS, NEW, UNUSED = "stays", "new", "unused"
-REFUSALS = (CHANGED, MISSING, REFUSED)
-"""The changes with which a worker does not start."""
-
-__all__ = ["CHANGED", "MISSING", "NEW", "REFUSALS", "REFUSED", "STAYS", "UNUSED", "PlannedChange", "plan"]
-
-
-class PlannedChange(NamedTuple):
-    """How a new version of the application would affect a store or topic, with advice for the operator."""
-
-    what: str
-    name: str
-    change: str
-    advice: str = ""
-
-
-async def plan(client: Client, app: AppDefinition) -> list[PlannedChange]:
-    """Return what deploying this version of an application would change, blocking errors first. Raises OttlaError."""
-    checks = StartChecks(client, app, f"{app.name}-{uuid.uuid4().hex}", values_max=None)
-    await checks.run()
-    refused = [PlannedChange(each.what, each.name, each.change, str(each.error)) for each in checks.refusals]
-    others = _topics(app.graph, checks.registry.program) + _stores(app.graph, checks)
-    others += [PlannedChange(what, name, STAYS, text) for what, name, text in checks.warnings if what == "topic"]
-    at_fault = {change[:2] for change in refused}
-    return refused + [change for change in others if change[:2] not in at_fault]
-
-
-def _stores(graph: Topology, checks: StartChecks) -> list[PlannedChange]:
-    changes = []
-    for name, spec in sorted(graph.stores.items()):
-        if spec.changelog not in checks.present:
-            changes.append(PlannedChange("store", name, NEW, "It is built from the records that come from now on."))
-        else:
-            count = checks.decoded.get(name)
-            changes.append(
-                PlannedChange("store", name, STAYS, "" if count is None else f"Stored values checked: {count}.")
-            )
-    for name in sorted(checks.registry.stores.keys() - graph.stores.keys()):
-        topic = f"{graph.app}-{name}{CHANGELOG_SUFFIX}"
-        if topic in checks.present:
-            then = f"Once no old worker runs and you will not roll back, delete its state: ottla topic rm {topic}"
-            changes.append(PlannedChange("store", name, UNUSED, then))
-    return changes
-
-
-def _topics(graph: Topology, last: Program) -> list[PlannedChange]:
-    """Compare the input and output topics with those of the application's previous version, ``last``."""
-    inner = frozenset(graph.repartition_topics)
-    read = {topic for subtopology in last for topic in subtopology.topics if not topic.endswith(REPARTITION_SUFFIX)}
-    written = {topic for subtopology in last for topic in subtopology.outputs}
-    changes = []
-    for what, now, before in (("input", set(graph.topics) - inner, read), ("output", set(graph.outputs), written)):
-        for topic in sorted(now | before):
-            if topic not in now:
-                changes.append(PlannedChange(what, topic, UNUSED))
-            else:
-                changes.append(PlannedChange(what, topic, STAYS if topic in before else NEW))
-    return changes

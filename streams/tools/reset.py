@@ -1,36 +1,129 @@
-"""The application reset tool: it empties the stores, and rewinds the inputs."""
+"""The application reset tool: it empties stores, and moves the offsets of their inputs.
 
+The stores' positions then say what they lack, so tables catch up, and incomplete windows are withheld.
+"""
+
+from collections.abc import Collection, Mapping
 from contextlib import suppress
+from typing import NamedTuple
 
-from ottla.client import Client, TopicNotFound
-from ottla.client.spi.cluster import Need, require_all
+from msgspec.structs import replace
+
+from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, TopicNotFound
+from ottla.client.spi.cluster import Need, require_all, set_commits
 
 from ..app import App
 from ..registry.entries import SUFFIX
+from ..registry.reader import WorkerRegistry, read_snapshot
+from ..releases.deployment import Deployment, pending_changelog, times_of
+from ..releases.lineage import Lineage
+from ..releases.positions import InputPositions
+
+EARLIEST = "earliest"
 
 
-async def reset(client: Client, app: App, to: str, *, validate_only: bool = False) -> list[str]:
-    """Delete the application's internal topics, and move its input offsets to ``to``, as in ``Admin.set_offsets``.
+class ResetResult(NamedTuple):
+    """The topics that a reset deletes, the inputs that it reads from their start, and the tables that it keeps."""
 
-    Returns the deleted topics, or with ``validate_only`` those that would be. Output topics are not changed. Raises
-    OttlaError if workers still run. If the reset fails halfway, call it again.
+    deleted: list[str]
+    whole: list[str]
+    kept: list[str]
+
+
+async def reset(
+    client: Client, app: App, to: str, inputs: Collection[str] = (), *, validate_only: bool = False
+) -> ResetResult:
+    """Move the offsets of ``inputs``, or of all, to ``to`` as in ``Admin.set_offsets``. Delete the stores they feed.
+
+    With ``validate_only``, nothing changes. Output topics never do. Raises OttlaError if workers still run. If the
+    reset fails halfway, call it again.
     """
-    graph = app.graph
-    inputs = [topic for topic in graph.topics if topic not in graph.repartition_topics]
-    names = (*graph.repartition_topics, *graph.changelogs, app.name + SUFFIX)
-    needs = [Need("read", "group", app.name), *(Need("read", "topic", topic) for topic in inputs)]
-    needs += (Need("delete", "topic", topic) for topic in names)
+    graph, lineage = app.graph, Lineage(app.graph)
+    moved = _checked_inputs(lineage, inputs)
+    names = _fed_topics(lineage, moved)
+    is_whole = len(moved) + len(graph.repartition_topics) == len(graph.topics)
+    needs = [Need("read", "group", app.name), *(Need("read", "topic", topic) for topic in moved)]
+    needs += (Need("delete", "topic", topic) for topic in (*names, *[app.name + SUFFIX] * is_whole))
     await require_all(client.cluster, f"a reset of {app.name}", needs)
-    await client.admin.set_offsets(app.name, to, topics=inputs, validate_only=True)
-    present = {topic.name for topic in await client.admin.list_topics(current=True)}
-    own = [topic for topic in names if topic in present]
-    for topic in names:  # also those that the list hides, and before the first one is deleted
-        with suppress(TopicNotFound):
-            await client.admin.delete_topic(topic, validate_only=True)
-    if validate_only:
-        return own
-    for topic in own:
+    whole = [] if to == EARLIEST else [topic for topic in moved if lineage.needs_whole_input(topic)]
+    changes = await client.admin.set_offsets(app.name, to, topics=moved, validate_only=True)
+    changes += await client.admin.set_offsets(app.name, EARLIEST, topics=whole, validate_only=True) if whole else ()
+    deployment = await _deployment(client, app)
+    kept = [] if to == EARLIEST else await _tables_to_keep(deployment, moved)
+    of_kept = {graph.stores[each].changelog for name in kept for each in lineage.companions(name)}
+    names += [pending_changelog(topic) for topic in graph.repartition_topics if topic in names]  # see ``keep_order``
+    names += [app.name + SUFFIX] * (is_whole and not kept)
+    deleted = [topic for topic in dict.fromkeys(names) if topic in deployment.present and topic not in of_kept]
+    for topic in deleted:  # before the first one is deleted
+        await client.admin.delete_topic(topic, validate_only=True)
+    if not validate_only:
+        await _apply(deployment, deleted, {(it.topic, it.partition): it.after for it in changes})
+    return ResetResult(deleted, whole, kept)
+
+
+def _checked_inputs(lineage: Lineage, chosen: Collection[str]) -> list[str]:
+    graph = lineage.graph
+    inputs = [topic for topic in graph.topics if topic not in graph.repartition_topics]
+    for topic in chosen:
+        if topic not in inputs:
+            hint = f"It has offsets in {', '.join(inputs)}."
+            raise OttlaError(f"{graph.app} has no input {topic!r:.100}.", code="OTTLA-NOT-FOUND", hint=hint)
+        for name in lineage.fed[topic]:
+            if others := [each for each in lineage.inputs_of(name) if each not in chosen]:
+                raise ConfigError(
+                    f"{name} would be deleted, but also has records of {', '.join(others)}.",
+                    hint=f"Add {' '.join(f'--input {each}' for each in others)}",
+                )
+    return sorted({*chosen}) or inputs
+
+
+def _fed_topics(lineage: Lineage, inputs: Collection[str]) -> list[str]:
+    """Return the repartition topics and changelogs that these inputs feed."""
+    graph, names = lineage.graph, {name for topic in inputs for name in lineage.fed[topic]}
+    topics = [topic for topic in graph.repartition_topics if lineage.name_of(topic) in names]
+    stores = {each for name in names.intersection(lineage.stores) for each in lineage.companions(name)}
+    stores |= {spec.name for topic, spec in graph.ordered.items() if topic in topics}
+    partners = (spec for spec in graph.stores.values() if spec.meaning == "partners")
+    stores |= {spec.name for spec in partners if graph.changelogs[spec.changelog] in (*inputs, *topics)}
+    return topics + [spec.changelog for spec in graph.stores.values() if spec.name in stores]
+
+
+async def _deployment(client: Client, app: App) -> Deployment:
+    listed, registry = {topic.name for topic in await client.admin.list_topics(current=True)}, WorkerRegistry()
+    with suppress(NotAuthorized):
+        registry = await read_snapshot(client, app.name)
+    deployment = Deployment(client, app.graph, registry)
+    await deployment.load(listed, stable=True)
+    return deployment
+
+
+async def _tables_to_keep(deployment: Deployment, inputs: Collection[str]) -> list[str]:
+    """Return the tables that may have rows which their inputs no longer have."""
+    lineage, logs = deployment.lineage, await deployment.log_offsets(inputs)
+    names = {name for (topic, _), log in logs.items() if log.start for name in lineage.fed[topic]}
+    return sorted(name for name in names if lineage.is_table(name) and deployment.exists(name))
+
+
+async def _apply(deployment: Deployment, deleted: Collection[str], offsets: Mapping[tuple[str, int], int]) -> None:
+    client, graph = deployment.client, deployment.graph
+    for topic in deleted:
         with suppress(TopicNotFound):
             await client.admin.delete_topic(topic)
-    await client.admin.set_offsets(app.name, to, topics=inputs)
-    return own
+    await deployment.identify_stores()
+    inputs = {topic for topic, _ in offsets}
+    stale = {*inputs, *_fed_topics(deployment.lineage, inputs)}
+    for subtopology, topics in graph.subtopologies.items():
+        if stale.intersection(topics) and (changelogs := deployment.changelogs_with_times(subtopology)):
+            tasks = {
+                n: await deployment.history.task_times(changelogs, n)
+                for _, n in deployment.partitions_of(changelogs[0])
+            }
+            for times in tasks.values():
+                for key in times_of(graph, stale, times):
+                    del times[key]
+            await deployment.write_times(subtopology, tasks)
+    commits = {}
+    for partition, offset in offsets.items():
+        stores = {name: replace(it, is_partial=False) for name, it in deployment.positions[partition].stores.items()}
+        commits[partition] = InputPositions(offset, stores).commit(client.cluster.time.now_ms())
+    await set_commits(client.cluster, graph.app, commits)

@@ -76,6 +76,18 @@ class FixedWindows(_KnownEnds):
     def _end_of(self, time_ms: int) -> int:
         return self._kind.end_of(time_ms)
 
+    def _windows_with(self, time_ms: int) -> tuple[int, int]:
+        start_ms = max(self._starts_of(time_ms), default=time_ms)
+        return start_ms, self._end_of(start_ms)
+
+    def _closed_ms(self) -> int:
+        kind, closed_ms = self._kind, super()._closed_ms()
+        if closed_ms <= 0:
+            return closed_ms
+        if isinstance(kind, Calendar):
+            return kind.starts_of(closed_ms)[0]
+        return closed_ms - (closed_ms - kind.size_ms) % kind.every_ms
+
     def next_due_ms(self, time_ms: int) -> int:
         if time_ms < self._grace_ms:
             return time_ms + 1

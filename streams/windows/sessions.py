@@ -64,6 +64,9 @@ class SessionWindows(WindowStep):
         self._changed((begin_ms, key), newest_ms)
         return ADDED
 
+    def _windows_with(self, time_ms: int) -> tuple[int, int]:
+        return time_ms + self._gap_ms, time_ms + self._gap_ms  # the ends of longer sessions are reported as they close
+
     def _retract(self, gone: WindowResult, time_ms: int) -> None:
         """Delete a session that was merged into another, and emit its tombstone to the change and periodic outputs."""
         window = gone.start_ms, gone.key

@@ -7,8 +7,9 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import Any
 
+from ..runtime.watermarks import NEVER
 from ..state.steps import merged
-from ..steps.step import TaskContext
+from ..steps.step import REACH, TaskContext
 from .kinds import Sliding
 from .step import ADDED, NO_VALUE, TOO_LATE, WindowKey, WindowResult, WindowSpec, WindowStep
 
@@ -29,6 +30,16 @@ class SlidingWindows(WindowStep):
         for time_ms, key in sorted(self._store, key=lambda timestamp: timestamp[0]):
             self._timestamps[self.order(key)].append(time_ms)
             self._wait_for(time_ms, key)
+        kept_ms = context.times.get(REACH + self.time_key, self._size_ms)
+        if kept_ms < self._size_ms and self.time_ms != NEVER:  # a release has made the windows longer
+            self._lacks_records(self._closed_ms() - kept_ms - 1)
+
+    def _save_time(self) -> None:
+        super()._save_time()
+        self._context.times[REACH + self.time_key] = self._size_ms + self._keep_ms
+
+    def _windows_with(self, time_ms: int) -> tuple[int, int]:
+        return time_ms, time_ms + self._size_ms
 
     def _closes_ms(self, timestamp_ms: int) -> int:
         return timestamp_ms + 1 + self._grace_ms

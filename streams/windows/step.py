@@ -6,12 +6,16 @@ the order of results depends neither on how far the watermark jumps nor on the o
 
 A step with ``changes()`` outputs may have a second store. For each open window it has the time of the newest record,
 and a bit for each periodic output that has not forwarded the current result.
+
+After a release, a store may lack earlier records. The task's times then have the newest event time among them, and a
+window that could contain that time or an earlier one is *incomplete*. It has no final result, its changes are marked,
+and the steps downstream learn up to which time results are missing.
 """
 
 import struct
 from abc import abstractmethod
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import Any, NamedTuple
 
@@ -25,7 +29,7 @@ from ..state.codecs import BYTES, Bounded, bound_of
 from ..state.steps import Fold, merged
 from ..state.store import ALWAYS, Store, StoreSpec
 from ..steps.plain import MAP, PlainStep
-from ..steps.step import Step, TaskContext
+from ..steps.step import GRACE, INCOMPLETE, Step, TaskContext
 from ..values import copied_all
 from .kinds import Calendar, CountedKind, FixedKind, SessionKind, Sliding, Until, WindowKind
 
@@ -34,6 +38,8 @@ from .kinds import Calendar, CountedKind, FixedKind, SessionKind, Sliding, Until
 
 LATE = "ottla.streams.late"
 """The header with how far a record was behind the watermark, in milliseconds."""
+INCOMPLETE_WINDOW = ("ottla.streams.incomplete.window", b"true")
+"""The header of a change of an incomplete window."""
 ROWS_MAX = 5_000
 """The most results that a window's output forwards at a time."""
 
@@ -61,6 +67,7 @@ class WindowOutput(Step):
         super().__init__(name, context)
         self._results: list[WindowResult] = []
         self._times: list[int] = []
+        self.complete_from_ms: int | None = None  # windows that start earlier are incomplete
 
     def feed(self, rows: Rows) -> None:
         self._counts.records += len(rows.values)
@@ -78,6 +85,8 @@ class WindowOutput(Step):
             some = results[begin : begin + ROWS_MAX]
             keys, values = copied_all([result.key for result in some]), [result.value for result in some]
             headers = [result.headers for result in some]
+            if (from_ms := self.complete_from_ms) is not None:
+                headers = [(*it.headers, INCOMPLETE_WINDOW) if it.start_ms < from_ms else it.headers for it in some]
             self.feed(synthetic_rows(self.name, keys, values, times[begin : begin + ROWS_MAX], headers))
 
 
@@ -139,6 +148,7 @@ class PeriodicChangeOutput(WindowOutput):
         for _, (time_ms, window) in sorted(pending.items(), key=lambda entry: (entry[1][0], entry[0])):
             self.add(step.result(window), time_ms)
             step.passed_on(window, self.bit, time_ms)
+        self.complete_from_ms = step.complete_from_ms
         self.flush()
         self.pass_time(self._received_ms)
 
@@ -259,7 +269,10 @@ class WindowStep(PlainStep):
         self._key_codec = spec.key
         self._grace_ms, self._keep_ms = (0, 0) if isinstance(kind, CountedKind) else (kind.grace_ms, kind.keep_ms)
         self._kept: defaultdict[int, list[WindowKey]] = defaultdict(list)  # closed windows, by the time of removal
-        self.time_ms = context.times.get(spec.store.name, self.time_ms)
+        self.time_key = "" if isinstance(kind, CountedKind) else spec.store.name
+        self.time_ms = self.saved_time_ms(context.times, spec.store.name)
+        self._missed_ms = context.times.get(INCOMPLETE + spec.store.name, NEVER)
+        self._reported_ms = NEVER  # the steps downstream know that results up to this time are missing
         context.shared[spec.store.name] = self
 
     @cached_property
@@ -271,7 +284,7 @@ class WindowStep(PlainStep):
 
     def feed(self, rows: Rows) -> None:
         self._counts.records += len(rows.values)
-        self._context.times[self._store.spec.name] = self.time_ms
+        self._save_time()
         rows = rows._replace(keys=copied_all(rows.keys))  # the indexes keep them
         if not self._by_kind.changes and not self._by_kind.periodic and self._add_all(rows):
             return
@@ -344,7 +357,7 @@ class WindowStep(PlainStep):
     def _close(self, window: WindowKey) -> None:
         """Emit a closing window's result to ``final()``, and to each ``changes(every=)`` that has not sent it yet."""
         for final in self._by_kind.final:
-            if (result := self.result(window)) is not None:
+            if (result := self.result(window)) is not None and not self._withholds(result):
                 final.add(result, result.end_ms - 1)
         for periodic in self._by_kind.periodic:
             if (time_ms := periodic.take(window)) is not None:
@@ -358,7 +371,50 @@ class WindowStep(PlainStep):
     def _flush(self) -> None:
         for output in self.outputs:
             assert isinstance(output, WindowOutput)
+            output.complete_from_ms = self.complete_from_ms
             output.flush()
+
+    # --- incomplete windows ------------------------------------------------------------------------------------------
+
+    def _windows_with(self, time_ms: int) -> tuple[int, int]:
+        """Return the last start of a window that a record of this time could belong to, and that window's end."""
+        return time_ms, time_ms + 1
+
+    @property
+    def complete_from_ms(self) -> int | None:
+        return None if self._missed_ms == NEVER else self._windows_with(self._missed_ms)[0] + 1
+
+    def _closed_ms(self) -> int:
+        """Return an upper bound for the ends of the closed windows."""
+        return self.time_ms - self._grace_ms
+
+    def miss(self, time_ms: int, topics: Collection[str] | None) -> None:
+        if not self.time_key:
+            super().miss(time_ms, topics)
+        elif time_ms != NEVER and (topics is None or self._store.spec.changelog in topics):
+            self._lacks_records(time_ms)
+            self._report_missing(self._windows_with(time_ms)[1] - 1)
+        else:
+            for output in self.outputs:
+                output.miss(max(NEVER, self._closed_ms() - 1) if output in self._by_kind.final else time_ms, topics)
+
+    def _lacks_records(self, time_ms: int) -> None:
+        self._missed_ms = self._context.times[INCOMPLETE + self.time_key] = max(self._missed_ms, time_ms)
+
+    def _report_missing(self, time_ms: int) -> None:
+        if time_ms > self._reported_ms:
+            self._reported_ms = time_ms
+            for output in self.outputs:
+                output.miss(time_ms, None)
+
+    def _withholds(self, result: WindowResult) -> bool:
+        """Return whether a final result is incomplete. If so, it is counted as dropped."""
+        if (from_ms := self.complete_from_ms) is None or result.start_ms >= from_ms:
+            return False
+        window = f"the window from {result.start_ms} to {result.end_ms} of the key {result.key!r:.100}"
+        self.dropped("incomplete", detail=f"{window} in the store {self.time_key}")
+        self._report_missing(result.end_ms - 1)
+        return True
 
     # --- for periodic outputs -----------------------------------------------------------------------------------------
 
@@ -383,6 +439,15 @@ class WindowStep(PlainStep):
 
     # --- event time --------------------------------------------------------------------------------------------------
 
+    def _save_time(self) -> None:
+        times, store = self._context.times, self._store.spec.name
+        times[store], times[GRACE + store] = self.time_ms, self._grace_ms
+
+    def saved_time_ms(self, times: Mapping[str, int], store: str) -> int:
+        """Return a watermark at which exactly the same windows are closed, even if the grace has changed."""
+        time_ms = times.get(store, NEVER)
+        return NEVER if time_ms == NEVER else time_ms - times.get(GRACE + store, self._grace_ms) + self._grace_ms
+
     def on_time(self) -> None:
         """Close the windows that are due, and delete the closed ones whose ``keep`` period has passed."""
         has_closed = self._close_due()
@@ -391,7 +456,7 @@ class WindowStep(PlainStep):
             for window in self._kept.pop(until_ms):
                 self._remove(window)
         if has_closed or old:
-            self._context.times[self._store.spec.name] = self.time_ms
+            self._save_time()
             self._flush()
 
     @abstractmethod

@@ -350,7 +350,7 @@ async def test_a_team_retries_dead_letters_and_resets_its_application(shared: Sh
             await shared.has("dlq.streams-web.app", b"oops", task)
     async with shared.client("web") as team:
         assert await retry(team, release("")) == (1, 0)
-        assert await reset(team, release(""), "earliest") == ["web.app-roster"]
+        assert (await reset(team, release(""), "earliest")).deleted == ["web.app-roster"]
 
 
 async def test_descriptions_follow_the_permissions_on_their_topics(shared: Shared) -> None:

@@ -12,7 +12,8 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App
 from ottla.streams.registry import announcer, topologies
 from ottla.streams.runtime.worker import ApplicationWorker
-from ottla.streams.tools.checks import CHANGED, NEW, STAYS, UNUSED, plan
+from ottla.streams.tools.checks import CHANGED
+from ottla.streams.tools.plan import NEW, STAYS, UNUSED, plan
 from tests.client.time_limit import limited
 from tests.streams.queries.serving import until_registered
 from tests.streams.runtime.stopping import stopped

@@ -16,8 +16,9 @@ from ottla.streams import App, Count, Sum, session, sliding, tumbling
 from ottla.streams.runtime import internal_topics
 from ottla.streams.runtime.worker import ApplicationWorker
 from ottla.streams.steps.topic_limits import TIMESTAMP
-from ottla.streams.tools.checks import CHANGED, MISSING, REFUSALS, REFUSED, STAYS, plan
+from ottla.streams.tools.checks import CHANGED, MISSING, REFUSALS, REFUSED
 from ottla.streams.tools.dead_letters import retry, waiting_dead_letters
+from ottla.streams.tools.plan import STAYS, plan
 from tests.client.time_limit import limited
 from tests.streams.runtime.stopping import stopped
 
@@ -233,7 +234,7 @@ async def test_a_changed_class_and_a_trimmed_position_are_foreseen(servers: Loca
         assert "its value fails" in output
         assert "keys of type str" in await op.refused(release(("size", str, ""), key=int), "store", "baskets", CHANGED)
         added = await plan(op.client, release(("size", str, "small"), ("count", int, 0)))
-        assert added[-1] == ("store", "baskets", STAYS, "Stored values checked: 3.")
+        assert added[-1][:4] == ("store", "baskets", STAYS, "Stored values checked: 3.")
         await op.send("items", "a", partition=0)
         await op.admin.delete_records("items", {0: 4})
         assert "items-0 begins at offset 4, but the group is at 3" in await op.refused(old, "input", "items")

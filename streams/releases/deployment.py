@@ -1,0 +1,251 @@
+"""Compares a release of an application with the stores and offsets that a cluster has of it.
+
+The start checks, `ottla streams plan`, `rebuild` and `reset` all judge by this.
+"""
+
+import json
+from collections.abc import Collection, Iterator, Mapping
+from typing import NamedTuple
+
+from ottla.client import Client, ConfigError
+from ottla.client.spi.cluster import commits_of
+from ottla.client.spi.origins import origin_of
+from ottla.client.spi.records import TopicPartitionKey
+from ottla.common.streams_topics import CHANGELOG_SUFFIX, REPARTITION_SUFFIX
+
+from ..dsl.topology import PENDING, Topology
+from ..errors import REBUILD
+from ..registry.entries import StoreEntry
+from ..registry.reader import WorkerRegistry
+from ..state.changelog import SAVED, TIMES
+from ..steps.step import time_keys
+from .history import History
+from .lineage import AUXILIARY, Lineage
+from .positions import Commit, InputPositions, StoreIdentity, StorePosition, digest, has_positions
+from .task_positions import Release
+
+DELETE_RETENTION_MS = 86_400_000
+"""The default time for which a compacted topic keeps tombstones."""
+RANGES_SHOWN = 4
+
+
+class OffsetRange(NamedTuple):
+    """The records of a partition from ``begin`` up to, but not including, ``end``."""
+
+    topic: str
+    partition: int
+    begin: int
+    end: int
+
+
+def describe_ranges(ranges: Collection[OffsetRange]) -> str:
+    """Return a text such as "orders-0 from offset 0 to 99"."""
+    texts = [f"{topic}-{number} from offset {begin} to {end - 1}" for topic, number, begin, end in ranges]
+    more = f" and {len(texts) - RANGES_SHOWN} more ranges" if len(texts) > RANGES_SHOWN else ""
+    return ", ".join(texts[:RANGES_SHOWN]) + more
+
+
+def last_names(app: str, registry: WorkerRegistry) -> list[str]:
+    """Return the stores and repartition topics of the release that was started last, as positions name them."""
+    stores = [store.partition(" ")[0] for each in registry.program for store in each.stores]
+    topics = [topic for each in registry.program for topic in each.topics if topic.endswith(REPARTITION_SUFFIX)]
+    return [*stores, *(topic.removeprefix(f"{app}-") for topic in topics)]
+
+
+def pending_changelog(repartition_topic: str) -> str:
+    """Return the changelog with the waiting records of a repartition topic that is merged by event time."""
+    return repartition_topic.removesuffix(REPARTITION_SUFFIX) + PENDING + CHANGELOG_SUFFIX
+
+
+def keep_order(graph: Topology, registry: WorkerRegistry, present: Collection[str]) -> bool:
+    """Keep merging a repartition topic if the last release did, since records may wait. Returns whether that is new."""
+    before = len(graph.ordered)
+    last = {f"{graph.app}-{name}{CHANGELOG_SUFFIX}" for name in last_names(graph.app, registry)}
+    for topic in graph.repartition_topics:
+        if pending_changelog(topic) in last.intersection(present):
+            graph.order(topic)
+    return len(graph.ordered) > before
+
+
+def times_of(graph: Topology, topics: Collection[str], times: Mapping[str, int]) -> dict[str, int]:
+    """Return those of a task's times that belong to these inputs, repartition topics and changelogs."""
+    keys = {key for name, spec in graph.stores.items() if spec.changelog in topics for key in time_keys(name)}
+    sources = tuple(f" of {source.name}" for source in graph.sources if source.topic in topics)
+    channels = tuple(f"{topic} " for topic in graph.repartition_topics if topic in topics)
+    return {key: it for key, it in times.items() if key in keys or key.endswith(sources) or key.startswith(channels)}
+
+
+def _kind(name: str, meaning: str) -> str:
+    """Return what a store must have in common with one that it replaces."""
+    if meaning == "join":
+        return name.rpartition("-")[2]  # its side
+    if meaning in (*AUXILIARY, "timers", "groups", "members"):
+        return meaning
+    return "windows" if " in " in meaning and not meaning.endswith(" records") else "values"
+
+
+class Deployment:
+    """A release and the state that it would start from. Call ``load`` first. Methods raise OttlaError.
+
+    ``present`` has the partition count of each existing topic. ``positions`` has all partitions that the release reads.
+    """
+
+    def __init__(self, client: Client, graph: Topology, registry: WorkerRegistry) -> None:
+        self.client, self.graph, self.registry = client, graph, registry
+        self.lineage = Lineage(graph)
+        self.history = History(client)
+        self.release = Release(self.lineage, {}, last_names(graph.app, registry))
+        self.present: dict[str, int] = {}
+        self.configs: dict[str, Mapping[str, str]] = {}
+        self.commits: dict[TopicPartitionKey, Commit] = {}
+        self.positions: dict[TopicPartitionKey, InputPositions] = {}
+        self._newer: set[str] = set()
+
+    async def load(self, listed: Collection[str], *, stable: bool = False) -> None:
+        """Read the offsets. ``listed`` has the topics that existed before the registry was read.
+
+        With ``stable``, this waits for the open transactions of workers that have died.
+        """
+        await self._list_topics()
+        counts = {topic: self.present.get(topic, 0) for topic in self.graph.topics}
+        if self.lineage.topics or stable:
+            self.commits = await commits_of(self.client.cluster, self.graph.app, counts, stable=stable)
+        # A worker writes this to the registry before it creates a store, and before it announces its program.
+        has_plain_offsets = not all(map(has_positions, self.commits.values()))
+        for name, topic in self.lineage.topics.items():
+            is_new = topic not in listed or bool(self.registry.program and name not in self.release.earlier)
+            was_newer = self.registry.lineage.get(name, StoreEntry()).is_newer
+            if (is_new or was_newer) if has_plain_offsets else (was_newer and self.registry.entries):
+                self._newer.add(name)
+        await self.identify_stores()
+
+    async def _list_topics(self) -> dict[str, str]:
+        topics = await self.client.admin.list_topics(current=True)
+        self.present = {topic.name: len(topic.partitions) for topic in topics}
+        self.configs = {topic.name: topic.configs for topic in topics}
+        return {topic.name: str(topic.topic_id) for topic in topics}
+
+    async def identify_stores(self) -> None:
+        """Find the ids of the internal topics, and with them ``positions``. Call it again after creating any."""
+        ids, identities = await self._list_topics(), {}
+        for name, topic in self.lineage.topics.items():
+            is_copy = topic in ids and await origin_of(self.client.cluster, ids[topic]) is not None
+            identities[name] = StoreIdentity(digest(ids[topic]) if topic in ids else None, is_copy, name in self._newer)
+        self.release = self.release._replace(identities=identities)
+        partitions = (each for topic in self.graph.topics for each in self.partitions_of(topic))
+        self.positions = {each: self.release.positions(each[0], self.commits.get(each)) for each in partitions}
+
+    def partitions_of(self, topic: str) -> list[TopicPartitionKey]:
+        return [(topic, number) for number in range(self.present.get(topic, 0))]
+
+    async def log_offsets(self, topics: Collection[str]) -> dict[TopicPartitionKey, range]:
+        """Return the offsets that the partitions of these topics retain."""
+        found = {}
+        for topic in topics:
+            async with self.client.consumer(topic, start="latest") as consumer:
+                starts, ends = await consumer.beginning_offsets(), await consumer.end_offsets()
+            found |= {(topic, number): range(starts[number], end) for number, end in ends.items()}
+        return found
+
+    # --- one store ---------------------------------------------------------------------------------------------------
+
+    def exists(self, name: str) -> bool:
+        return self.lineage.topics[name] in self.present
+
+    def of(self, name: str) -> Iterator[tuple[TopicPartitionKey, InputPositions, StorePosition]]:
+        """Yield a store's position in each partition that feeds it."""
+        # What a table lacks of its repartition topic, it gets again from its input.
+        topics = self.lineage.inputs_of(name) if self.lineage.can_catch_up(name) else self.lineage.sources_of(name)
+        for topic in topics:
+            for partition in self.partitions_of(topic):
+                yield partition, self.positions[partition], self.positions[partition].stores[name]
+
+    def is_behind(self, name: str) -> bool:
+        return any(position.offset < found.offset for _, found, position in self.of(name))
+
+    def is_ahead(self, name: str) -> bool:
+        return any(position.offset > found.offset for _, found, position in self.of(name))
+
+    def catches_up(self, name: str) -> bool:
+        return any(self.release.catches_up(topic, name, found) for (topic, _), found, _ in self.of(name))
+
+    def missing(self, name: str, logs: Mapping[TopicPartitionKey, range]) -> list[OffsetRange]:
+        """Return the records that a store will lack once workers run. ``logs`` is from ``log_offsets``."""
+        ranges, can_catch_up = [], self.lineage.can_catch_up(name)
+        for partition, found, position in self.of(name):
+            begin = min(found.offset, logs[partition].start) if can_catch_up else found.offset
+            ranges += [OffsetRange(*partition, *missed) for missed in position.skipped_to(begin).missed]
+        return [each for each in ranges if each.topic not in self.graph.repartition_topics] or ranges
+
+    def new_fields(self, name: str) -> list[str]:
+        """Return the fields that a store's class has gained, and that its entries have not kept of their records."""
+        known = self.registry.lineage.get(name, StoreEntry()).lossy_fields
+        if not known or not self.exists(name) or self.lineage.layout_of(name):
+            return []
+        return sorted({*self.graph.stores[name].lossy_fields} - {*known})
+
+    def refusal(self, name: str) -> ConfigError | None:
+        """Return the error if workers must not start before a store is rebuilt."""
+        for partition, found, position in self.of(name):
+            if error := self.release.refusal(partition, name, found):
+                return error
+            if position.offset < found.offset and (reason := self._why_not_behind(name, partition[0], position)):
+                lacks = describe_ranges([OffsetRange(*partition, position.offset, found.offset)])
+                return ConfigError(f"the store {name} lacks {lacks}, {reason}.", hint=REBUILD)
+        return None
+
+    def _why_not_behind(self, name: str, topic: str, position: StorePosition) -> str:
+        if not self.lineage.can_catch_up(name):
+            return "and would give wrong results without them" if self.lineage.needs_all_input(name) else ""
+        config = self.configs[topic]
+        kept_from_ms = self.client.cluster.time.now_ms() - int(config.get("delete.retention.ms", DELETE_RETENTION_MS))
+        is_compacted = "compact" in config.get("cleanup.policy", "")
+        if is_compacted and position.offset and 0 < position.written_ms < kept_from_ms:
+            return "whose tombstones may be gone, so that it would keep deleted rows"
+        return ""
+
+    def entry_of(self, name: str) -> StoreEntry:
+        if name not in self.lineage.stores:
+            return StoreEntry(is_newer=name in self._newer)
+        lineage, fields = self.lineage, self.graph.stores[name].lossy_fields
+        return StoreEntry(tuple(lineage.outputs_of(name)), lineage.depth_of(name), fields, name in self._newer)
+
+    # --- stores of other releases ------------------------------------------------------------------------------------
+
+    def changelog_of(self, store: str) -> str:
+        return f"{self.graph.app}-{store}{CHANGELOG_SUFFIX}"
+
+    def predecessors(self, name: str) -> list[str]:
+        """Return the stores of earlier releases that a store replaces: of its kind, and with one of its outputs."""
+        kind, own = _kind(name, self.graph.stores[name].meaning), self.entry_of(name)
+        found = []
+        for other, meaning in sorted(self.registry.stores.items()):
+            if other in self.graph.stores or self.changelog_of(other) not in self.present:
+                continue
+            entry = self.registry.lineage.get(other) or self._entry_of_old_store(other, own.depth)
+            has_outputs = {*entry.outputs} & {*own.outputs} or not (entry.outputs or own.outputs)
+            if has_outputs and entry.depth == own.depth and _kind(other, meaning) == kind:
+                found.append(other)
+        return found
+
+    def _entry_of_old_store(self, name: str, depth: int) -> StoreEntry:
+        """0.4.0 has recorded no lineage, so a store may have had any output of its program."""
+        outputs = {topic for each in self.registry.program for topic in each.outputs}
+        return StoreEntry(tuple(outputs), depth) if name in self.release.earlier else StoreEntry(depth=-1)
+
+    # --- the times of tasks ------------------------------------------------------------------------------------------
+
+    def changelogs_with_times(self, subtopology: str) -> list[str]:
+        graph = self.graph
+        changelogs = (spec.changelog for spec in graph.stores.values() if spec.keeps_times)
+        return [
+            it for it in changelogs if it in self.present and graph.subtopology_of(graph.changelogs[it]) == subtopology
+        ]
+
+    async def write_times(self, subtopology: str, times: Mapping[int, Mapping[str, int]]) -> None:
+        """Replace the times of a subtopology's tasks, which are given by number. No worker may run."""
+        saved = {SAVED: self.client.cluster.time.now_ms()}
+        async with self.client.producer() as producer:
+            for topic in self.changelogs_with_times(subtopology):
+                for number, some in times.items():
+                    await producer.send(topic, json.dumps({**some, **saved}).encode(), TIMES, partition=number)

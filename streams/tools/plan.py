@@ -1,0 +1,126 @@
+"""`ottla streams plan`: reports what a release of an application changes, before it runs."""
+
+import uuid
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from ottla.client import Client, ConfigError, NotAuthorized
+from ottla.common.streams_topics import CHANGELOG_SUFFIX, REPARTITION_SUFFIX
+
+from ..dsl.topology import Topology
+from ..errors import REBUILD
+from ..registry.topologies import Program
+from ..releases.deployment import Deployment, OffsetRange, describe_ranges
+from ..releases.handover import in_flight
+from ..runtime.app_definition import AppDefinition
+from .checks import REFUSALS, StartChecks
+
+STAYS, NEW, UNUSED, INCOMPLETE = "stays", "new", "unused", "incomplete"
+FAILURES = (*REFUSALS, INCOMPLETE)
+"""The changes with which a plan fails. With INCOMPLETE workers start, but an output lacks results or has wrong ones."""
+CONTINUES, CATCHES_UP, BEGINS_EMPTY = "continues", "catches up", "begins empty"
+HAS_A_GAP, IS_DROPPED = "has a gap", "is dropped"
+DELETE = "Once no old worker runs and you will not roll back, delete its state: ottla topic rm"
+
+
+class PlannedChange(NamedTuple):
+    """How a new version of the application would affect a store or topic, with advice for the operator.
+
+    For a store with which workers start, ``outcome`` is what happens to it, and ``missing`` the input that it lacks.
+    """
+
+    what: str
+    name: str
+    change: str
+    advice: str = ""
+    outcome: str = ""
+    missing: tuple[OffsetRange, ...] = ()
+
+
+async def plan(client: Client, app: AppDefinition) -> list[PlannedChange]:
+    """Return what deploying this version of an application would change, blocking errors first. Raises OttlaError."""
+    checks = StartChecks(client, app, f"{app.name}-{uuid.uuid4().hex}", values_max=None)
+    await checks.run()
+    refused = [PlannedChange(each.what, each.name, each.change, str(each.error)) for each in checks.refusals]
+    others = _topics(app.graph, checks.registry.program) + await _stores(app.graph, checks)
+    others += [] if checks.deployment is None else await _unused_repartition_topics(checks.deployment)
+    others += [PlannedChange(what, name, STAYS, text) for what, name, text in checks.warnings if what == "topic"]
+    at_fault = {change[:2] for change in refused}
+    return refused + [change for change in others if change[:2] not in at_fault]
+
+
+async def _stores(graph: Topology, checks: StartChecks) -> list[PlannedChange]:
+    changes, deployment = [], checks.deployment
+    for name, spec in sorted(graph.stores.items()):
+        count, exists = checks.decoded.get(name), spec.changelog in checks.present
+        advice = "" if count is None else f"Stored values checked: {count}."
+        row = PlannedChange("store", name, STAYS if exists else NEW, advice)
+        if deployment is not None:
+            row = row._replace(outcome=CONTINUES if exists else BEGINS_EMPTY)
+            if name in deployment.lineage.stores:
+                tables = deployment.lineage.inputs_of(name) if deployment.lineage.can_catch_up(name) else ()
+                row = _with_positions(row, deployment, await deployment.log_offsets(tables))
+        changes.append(row)
+    for name in sorted(checks.registry.stores.keys() - graph.stores.keys()):
+        if (topic := f"{graph.app}-{name}{CHANGELOG_SUFFIX}") in checks.present:
+            changes.append(PlannedChange("store", name, UNUSED, f"{DELETE} {topic}", IS_DROPPED))
+    return changes
+
+
+def _with_positions(row: PlannedChange, deployment: Deployment, logs: Mapping[tuple[str, int], range]) -> PlannedChange:
+    """Complete the row of a store with what its positions say."""
+    name, lineage = row.name, deployment.lineage
+    row = row._replace(missing=tuple(deployment.missing(name, logs)))
+    lacks = f"It lacks {describe_ranges(row.missing)}."
+    if deployment.catches_up(name):
+        advice = "It reads its input before other records are handled, and emits nothing meanwhile."
+        if row.missing:
+            return row._replace(outcome=HAS_A_GAP, advice=f"{advice} {lacks} These records are deleted.")
+        return row._replace(outcome=CATCHES_UP, advice=advice)
+    if deployment.is_behind(name):
+        return _behind(row, deployment, lacks)
+    if fields := deployment.new_fields(name):
+        advice = f"Its entries lack {', '.join(fields)}, even if their records had a value. {REBUILD}"
+        return row._replace(change=INCOMPLETE if lineage.is_table(name) else STAYS, outcome=HAS_A_GAP, advice=advice)
+    if row.change == NEW:
+        outcome = CATCHES_UP if lineage.is_table(name) else BEGINS_EMPTY
+        return row._replace(outcome=outcome, advice="It gets all retained records, since none has been read yet.")
+    return row._replace(advice=f"{row.advice} {lacks}".strip()) if row.missing else row
+
+
+def _behind(row: PlannedChange, deployment: Deployment, lacks: str) -> PlannedChange:
+    row = row._replace(outcome=BEGINS_EMPTY if row.change == NEW else HAS_A_GAP)
+    if not deployment.lineage.withholds_results(row.name):
+        return row._replace(advice=f"{lacks} {REBUILD}")
+    advice = f"{lacks} Results that need these records are withheld."
+    if replaced := [name for name in deployment.predecessors(row.name) if name in deployment.release.earlier]:
+        advice += f" So are those that are open in {', '.join(replaced)}, which it replaces."
+    return row._replace(change=INCOMPLETE if replaced else row.change, advice=f"{advice} {REBUILD}")
+
+
+async def _unused_repartition_topics(deployment: Deployment) -> list[PlannedChange]:
+    graph, changes = deployment.graph, []
+    for name in sorted({*deployment.release.earlier, *deployment.registry.lineage} - deployment.lineage.topics.keys()):
+        if name.endswith(REPARTITION_SUFFIX) and (topic := f"{graph.app}-{name}") in deployment.present:
+            try:
+                count = str(len(await in_flight(deployment, topic)))
+            except (ConfigError, NotAuthorized):
+                count = "an unknown number"
+            lost = f"Records in it without results, unless a rebuilt store takes them over: {count}. "
+            changes.append(PlannedChange("topic", topic, UNUSED, f"{'' if count == '0' else lost}{DELETE} {topic}"))
+    return changes
+
+
+def _topics(graph: Topology, last: Program) -> list[PlannedChange]:
+    """Compare the input and output topics with those of the application's previous version, ``last``."""
+    inner = frozenset(graph.repartition_topics)
+    read = {topic for subtopology in last for topic in subtopology.topics if not topic.endswith(REPARTITION_SUFFIX)}
+    written = {topic for subtopology in last for topic in subtopology.outputs}
+    changes = []
+    for what, now, before in (("input", set(graph.topics) - inner, read), ("output", set(graph.outputs), written)):
+        for topic in sorted(now | before):
+            if topic not in now:
+                changes.append(PlannedChange(what, topic, UNUSED))
+            else:
+                changes.append(PlannedChange(what, topic, STAYS if topic in before else NEW))
+    return changes

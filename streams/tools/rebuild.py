@@ -1,0 +1,413 @@
+"""`ottla streams rebuild`: fills stores from the retained input, without outputs.
+
+The stores are first computed in a local file (``releases.replay``), which may happen while workers run. Once none does,
+they are installed:
+
+1. Their positions are marked as partial. The coordinator refuses that if the group has members, and from then on no
+   worker starts with these stores.
+2. Their changelogs, and the repartition topics that are named after them, are created again and filled.
+3. Their positions are set to the group's offsets.
+
+If the command is killed, the next run continues with the file. Without the file, it begins again.
+"""
+
+import asyncio
+import hashlib
+import shutil
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.parse import quote
+
+from msgspec.structs import replace
+
+from ottla.client import Client, ConfigError, OttlaError
+from ottla.client.spi.cluster import Need, commits_of, group_if_any, require_all, set_commits
+
+from ..dsl.topic_codecs import open_codecs
+from ..dsl.topology import open_resources
+from ..registry.entries import SUFFIX
+from ..releases.deployment import Deployment, OffsetRange, describe_ranges, pending_changelog, times_of
+from ..releases.handover import Handover
+from ..releases.history import History
+from ..releases.positions import StorePosition
+from ..releases.replay import Replay
+from ..releases.replay_file import Checkpoint, read_checkpoint
+from ..runtime.app_definition import AppDefinition
+from ..runtime.internal_topics import internal_configs, layout_of
+from ..runtime.worker import SESSION_S
+from ..state.directory import DEFAULT_DIRECTORY, store_files, worker_identity
+from ..state.store import Store
+from ..state.task_file import StoreCache, TaskFile
+from ..steps.calls import CallStep
+from ..steps.topic_limits import RecordLimits, TopicLimits, read_limits
+from .checks import StartChecks, registry_updates, update_registry
+
+LEAVE_S = SESSION_S + 5
+"""How long a rebuild waits for members of the group, since a worker that has ended may remain one for a session."""
+POLL_S = 0.5
+PAGE_ENTRIES, PAGE_BYTES = 5_000, 4 << 20
+TRANSACTION_S = 2.0
+"""How long one transaction writes entries."""
+
+
+class RebuildPreview(NamedTuple):
+    """What a rebuild would do. ``stores`` has the reason for each store, and ``notes`` whatever else matters."""
+
+    stores: Mapping[str, str]
+    steps: list[str]
+    inputs: list[OffsetRange]
+    missing: list[OffsetRange]
+    notes: list[str]
+
+
+class WorkersRunning(OttlaError):
+    """A rebuild has replayed the input, but cannot install its stores yet."""
+
+    code = "OTTLA-NON-EMPTY-GROUP"
+
+
+async def rebuild(
+    client: Client, app: AppDefinition, stores: Collection[str] = (), data: Path = Path(DEFAULT_DIRECTORY)
+) -> RebuildPreview:
+    """Rebuild these stores, or by default all that need it. Returns what was done. Raises OttlaError."""
+    preview = await preview_rebuild(client, app, stores)
+    if preview.stores:
+        await Rebuild(client, app, preview.stores, data).run()
+    return preview
+
+
+# --- choosing the stores ----------------------------------------------------------------------------------------------
+
+
+async def _checked(client: Client, app: AppDefinition, values_max: int | None) -> tuple[Deployment, dict[str, str]]:
+    """Return the deployment, and the stores that prevent a start with their reasons. Raises all other refusals."""
+    client.cluster.use_cluster_time()
+    checks = StartChecks(client, app, f"{app.name}-rebuild", values_max)
+    await checks.run()
+    for refusal in checks.refusals:
+        if not refusal.needs_rebuild:
+            raise refusal.error
+    deployment, reasons = checks.deployment, dict[str, str]()
+    assert deployment is not None
+    for what, name, _, error, _ in checks.refusals:
+        if not (stores := deployment.lineage.stores_with(name) if what == "topic" else [name]):
+            raise ConfigError(error.args[0], hint="It feeds no store. Keep the type, or give its step another name.")
+        reasons = dict.fromkeys(stores, str(error.args[0])) | reasons
+    return deployment, reasons
+
+
+async def preview_rebuild(client: Client, app: AppDefinition, named: Collection[str]) -> RebuildPreview:
+    """Return what a rebuild of these stores would do, or without any, of all that need it. Raises OttlaError."""
+    deployment, refused = await _checked(client, app, 1 if named else None)
+    lineage = deployment.lineage
+    for name in {*named} - {*lineage.stores}:
+        hint = f"It has {', '.join(sorted(lineage.stores)) or 'none'}."
+        raise OttlaError(f"{app.name} has no store {name!r:.100} to rebuild.", code="OTTLA-NOT-FOUND", hint=hint)
+    logs = await deployment.log_offsets(sorted({it for name in lineage.stores for it in lineage.inputs_of(name)}))
+    reasons = {name: refused.get(name) or _reason(deployment, name, logs) for name in lineage.stores}
+    chosen, notes = _chosen(deployment, named, reasons, refused, logs)
+    if not chosen:
+        return RebuildPreview({}, [], [], [], notes)
+    graph, replaced = lineage.for_rebuild(chosen), _replaced(deployment, chosen)
+    needs = [Need(each, "topic", topic) for topic in (*replaced, app.name + SUFFIX) for each in ("create", "write")]
+    needs += [Need("delete", "topic", topic) for topic in replaced if topic in deployment.present]
+    await require_all(client.cluster, f"a rebuild of {app.name}", needs)
+    handover = Handover(deployment, graph, replaced)
+    await handover.find_ends()
+    starts = {it: min(end, handover.logs[it].start) for it, end in handover.ends.items()}
+    steps = list(dict.fromkeys(map(str.strip, str(graph).splitlines())))
+    return RebuildPreview(
+        {name: reasons[name] or ("it was named." if name in named else "it belongs to another.") for name in chosen},
+        steps,
+        [OffsetRange(*it, starts[it], end) for it, end in handover.ends.items() if starts[it] < end],
+        [OffsetRange(*it, 0, start) for it, start in starts.items() if start],
+        [*notes, *_notes(app, deployment, chosen, steps, {topic for topic, _ in starts})],
+    )
+
+
+def _reason(deployment: Deployment, name: str, logs: Mapping[tuple[str, int], range]) -> str:
+    if deployment.is_behind(name):
+        return "it has a gap." if deployment.exists(name) else "it is new."
+    if any(each.end > logs.get(each[:2], range(0)).start for each in deployment.missing(name, logs)):
+        return "it lacks earlier records."
+    return "its entries lack new fields." if deployment.new_fields(name) else ""
+
+
+def _chosen(
+    deployment: Deployment,
+    named: Collection[str],
+    reasons: Mapping[str, str],
+    refused: Collection[str],
+    logs: Mapping[tuple[str, int], range],
+) -> tuple[list[str], list[str]]:
+    """Return the stores to rebuild, and a note for each that has state from deleted records."""
+    lineage, chosen, notes = deployment.lineage, set[str](), []
+    for name in named or [name for name, reason in reasons.items() if reason]:
+        if lost := _irreplaceable(deployment, name, logs):
+            text = f"the store {name} has state from deleted records, which a rebuild loses: {describe_ranges(lost)}."
+            hint = f"To rebuild it all the same, add --store {name}"
+            if not named and name in refused:
+                raise ConfigError(text, hint=hint)
+            notes.append(f"T{text[1:]}" if named else f"Left out, because {text} {hint}")
+        if named or not lost:
+            chosen |= {name, *(each for each in lineage.stores_before(name) if not deployment.exists(each))}
+    together = {each for name in chosen for each in lineage.companions(name)}
+    return sorted(together.intersection(lineage.stores)), notes
+
+
+def _irreplaceable(deployment: Deployment, name: str, logs: Mapping[tuple[str, int], range]) -> list[OffsetRange]:
+    """Return the deleted records that a store reflects."""
+    found = []
+    for partition, _, position in deployment.of(name):
+        begin = position.missed[0][1] if position.missed and not position.missed[0][0] else 0
+        if (
+            partition in logs
+            and not position.is_partial
+            and begin < (end := min(position.offset, logs[partition].start))
+        ):
+            found.append(OffsetRange(*partition, begin, end))
+    return found
+
+
+def _notes(
+    app: AppDefinition, deployment: Deployment, stores: Collection[str], steps: Collection[str], inputs: Collection[str]
+) -> Iterator[str]:
+    lineage = deployment.lineage
+    for step in (lineage.step(node) for node in lineage.nodes if node.name in steps):
+        if isinstance(step, CallStep) and step.has_effects:
+            yield f"The step {step.name} repeats its side effects."
+    for topic in sorted(inputs):
+        if "compact" in deployment.configs[topic].get("cleanup.policy", ""):
+            yield f"{topic} is compacted, so earlier values of its keys may be missing."
+    for topic in app.graph.global_tables:
+        yield f"The global table {topic} has today's values."
+    for name in stores:
+        if earlier := deployment.predecessors(name):
+            yield f"The store {name} continues the results of {', '.join(earlier)}."
+        for step in lineage.undoing_steps(name):
+            if step.name not in steps and (step.survives_errors or app.on_error != "stop"):
+                yield f"The step {step.name} does not run, so the store {name} also gets the records that fail there."
+
+
+def _replaced(deployment: Deployment, stores: Collection[str]) -> list[str]:
+    """Return the internal topics that a rebuild of these stores creates again."""
+    graph, lineage = deployment.graph, deployment.lineage
+    topics = {graph.stores[each].changelog for name in stores for each in lineage.companions(name)}
+    for topic in graph.repartition_topics:
+        if (own := lineage.stores_with(topic)) and {*own} <= {*stores}:
+            topics |= {topic, pending_changelog(topic)} & internal_configs(graph).keys()
+    return sorted(topics)
+
+
+# --- running ----------------------------------------------------------------------------------------------------------
+
+
+class Rebuild:
+    """Rebuilds the stores of a ``RebuildPreview``, with a file below ``data``.
+
+    ``version`` identifies the program's code: a file of another version is not continued. ``report`` gets progress.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        app: AppDefinition,
+        stores: Collection[str],
+        data: Path,
+        version: str = "",
+        report: Callable[[str], None] = lambda text: None,
+    ) -> None:
+        self._client, self._app, self._stores = client, app, sorted(stores)
+        self._directory = data / quote(app.name, safe="")
+        self._version = version
+        self._report = report
+
+    async def run(self) -> None:
+        """Replay and install. Raises WorkersRunning, StepFailed and other OttlaErrors."""
+        async with AsyncExitStack() as opened:
+            await open_resources(self._app.resources, opened)
+            directory = opened.enter_context(worker_identity(self._directory, "rebuild")).stores
+            with store_files(directory, StoreCache(self._app.memory_bytes), lambda: 0) as files:
+                if await self._has_workers():
+                    await self._replay(files("replay", 0), is_final=False)
+                    await self._until_workers_leave()
+                await self._replay(files("replay", 0), is_final=True)
+            shutil.rmtree(directory)
+
+    async def _has_workers(self) -> bool:
+        group = await group_if_any(self._client.admin, self._app.name)
+        return group is not None and bool(group.members)
+
+    async def _until_workers_leave(self) -> None:
+        for attempt in range(round(LEAVE_S / POLL_S)):
+            if not await self._has_workers():
+                return
+            if not attempt:
+                self._report(f"Waiting {LEAVE_S:g} s for the workers to stop.")
+            await asyncio.sleep(POLL_S)
+        raise WorkersRunning(
+            f"the stores are prepared, but not installed, because workers of {self._app.name} are running.",
+            hint="Stop them, and run this command again. It then replays only what they have handled since.",
+        )
+
+    async def _replay(self, file: TaskFile, *, is_final: bool) -> None:
+        client, app = self._client, self._app
+        deployment, _ = await _checked(client, app, 1)
+        await deployment.load(deployment.present, stable=is_final)
+        graph, replaced = deployment.lineage.for_rebuild(self._stores), _replaced(deployment, self._stores)
+        partitions, handover = layout_of(app.graph, deployment.present).checked(), Handover(deployment, graph, replaced)
+        await handover.find_ends()
+        await handover.find_progress(partitions)
+        async with AsyncExitStack() as opened:
+            opened.callback(file.close)
+            checkpoint = await self._open(file, deployment, handover, partitions, is_final=is_final)
+            replay = Replay(app, deployment, graph, partitions, file, checkpoint)
+            replay.on_progress = self._report_progress
+            await replay.open(await self._limits(), opened)
+            if checkpoint.times is None:
+                history = History(client, await open_codecs(graph.codecs, (), client))
+                await replay.read_up_to(handover, history, opened, is_final=is_final)
+                if not is_final:
+                    return
+                await replay.finish(handover)
+                checkpoint.times = dict(_task_times(deployment, replay, handover, replaced))
+                replay.commit()
+            await self._install(deployment, replay, {topic: partitions[topic] for topic in replaced})
+
+    def _report_progress(self, done: int, total: int) -> None:
+        self._report(f"Replayed {done:,} of {total:,} offsets ({100 * done // total if total else 100} %).")
+
+    async def _limits(self) -> TopicLimits:
+        configs = internal_configs(self._app.graph)
+        found = await read_limits(self._client, configs)
+        sizes = {topic: {"max.message.bytes": limits.max_message_bytes} for topic, limits in found.items()}
+        return TopicLimits({topic: RecordLimits.of({**config, **sizes[topic]}) for topic, config in configs.items()})
+
+    async def _open(
+        self, file: TaskFile, deployment: Deployment, handover: Handover, counts: Mapping[str, int], *, is_final: bool
+    ) -> Checkpoint:
+        """Open the file, and return the checkpoint from which to go on. The file is emptied if it does not fit."""
+        graph, inputs = self._app.graph, sorted({topic for topic, _ in handover.ends})
+        ids = [str((await self._client.cluster.topic(topic)).topic_id) for topic in inputs]
+        stores = [(name, spec.meaning, spec.lossy_fields) for name, spec in graph.stores.items()]
+        program = _digest(self._version, self._stores, str(graph), stores, graph.formats, ids, counts)
+        offsets = _digest([deployment.positions[partition].offset for partition in sorted(handover.ends)])
+        in_flight = sorted((topic, len(records)) for topic, records in handover.in_flight.items())
+        point = f"{offsets} {_digest(sorted(handover.watermarks.items()), in_flight)}" if is_final else ""
+        file.open()
+        found = read_checkpoint(file)
+        if found is not None and found.program == program:
+            # An installation that has begun has replaced what the second part of the point is read from.
+            is_partial = any(it.is_partial for name in self._stores for _, _, it in deployment.of(name))
+            is_same = found.handover.startswith(offsets) if is_partial and is_final else found.handover == point
+            if is_same if found.times is not None else _continues(found, handover, point):
+                self._report("Continuing the last replay.")
+                found.handover = point
+                return found
+        file.close()
+        shutil.rmtree(file.path.parent)
+        file.open()
+        read_checkpoint(file)
+        return Checkpoint(program, handover=point)
+
+    # --- installing --------------------------------------------------------------------------------------------------
+
+    async def _install(self, deployment: Deployment, replay: Replay, replaced: Mapping[str, int]) -> None:
+        client, graph, checkpoint = self._client, self._app.graph, replay.checkpoint
+        self._report("Writing the stores.")
+        async with client.transaction(f"{graph.app}-rebuild"):  # fences another rebuild
+            await self._set_positions(deployment, replaced, None)
+        for topic, count in replaced.items():
+            if topic in deployment.present:
+                await client.admin.delete_topic(topic)
+            config = {**internal_configs(graph)[topic], **deployment.configs.get(topic, {})}
+            await client.admin.create_topic(topic, partitions=count, config=config)
+        deployment.commits = {it: commit for it, commit in deployment.commits.items() if it[0] not in replaced}
+        await deployment.identify_stores()
+        assert checkpoint.times is not None
+        for subtopology in {task.subtopology for task in replay.tasks}:
+            names = {it.number: f"{subtopology} {it.number}" for it in replay.tasks if it.subtopology == subtopology}
+            if replaced.keys() & deployment.changelogs_with_times(subtopology):
+                await deployment.write_times(subtopology, {n: checkpoint.times[name] for n, name in names.items()})
+        await self._write(_contents(replay, replaced, graph.repartition_topics))
+        await update_registry(client, graph.app, registry_updates(deployment, replaced))
+        await self._set_positions(deployment, replaced, checkpoint.starts)
+        if checkpoint.failed:
+            self._report(f"Records that failed in a step, and were left out as on_error says: {checkpoint.failed}.")
+
+    async def _write(self, contents: Iterator[tuple[Any, ...]]) -> None:
+        loop, columns = asyncio.get_running_loop(), next(contents, None)
+        while columns is not None:
+            async with self._client.transaction(f"{self._app.name}-rebuild") as transaction:
+                until_s = loop.time() + TRANSACTION_S
+                while columns is not None and loop.time() < until_s:
+                    await transaction.send_columns(*columns)
+                    columns = next(contents, None)
+
+    async def _set_positions(
+        self, deployment: Deployment, replaced: Collection[str], starts: Mapping[str, int] | None
+    ) -> None:
+        """Commit that the replaced topics reflect their inputs from ``starts`` on, or without these, are partial."""
+        cluster, lineage, commits = self._client.cluster, deployment.lineage, {}
+        for (topic, number), found in deployment.positions.items():
+            stores = {name: found.stores[name] for name in lineage.fed[topic] if lineage.topics[name] in replaced}
+            for name, old in stores.items():
+                new = StorePosition(old.topic_id, 0, layout=lineage.layout_of(name))
+                new = replace(new.skipped_to((starts or {}).get(f"{topic} {number}", 0)), offset=found.offset)
+                stores[name] = replace(old, is_partial=True) if starts is None else new
+            # An offset of 0 would be out of range in an input that has never been read, and has lost records.
+            if stores and ((topic, number) in deployment.commits or topic in replaced):
+                commits[topic, number] = found.updated(stores).commit(cluster.time.now_ms())
+        counts = {topic: deployment.present.get(topic, 0) for topic in deployment.graph.topics}
+        if await commits_of(cluster, self._app.name, counts) != deployment.commits or await self._has_workers():
+            text = f"workers of {self._app.name} have started during the rebuild."
+            raise WorkersRunning(text, hint="Stop them, and run this command again.")
+        await set_commits(cluster, self._app.name, commits)
+        deployment.commits |= commits
+
+
+def _digest(*parts: object) -> str:
+    return hashlib.sha256(repr(parts).encode()).hexdigest()
+
+
+def _continues(checkpoint: Checkpoint, handover: Handover, point: str) -> bool:
+    """Whether an incomplete replay can go on: it has assumed no other end, and the next records are retained."""
+    offsets = {it: checkpoint.offsets.get(f"{it[0]} {it[1]}", -1) for it in handover.ends}
+    has_input = all(min(end, handover.logs[it].start) <= offsets[it] <= end for it, end in handover.ends.items())
+    return has_input and checkpoint.handover in ("", point)
+
+
+def _task_times(
+    deployment: Deployment, replay: Replay, handover: Handover, replaced: Collection[str]
+) -> Iterator[tuple[str, dict[str, int]]]:
+    """Yield the times with which each task continues: the workers' own, and those of the replaced stores."""
+    graph, lineage = deployment.graph, deployment.lineage
+    # The records in flight come again, so the watermarks of their channels must not have passed them.
+    own = {*replaced} - handover.in_flight.keys()
+    inputs = {it for name, topic in lineage.topics.items() if topic in replaced for it in lineage.inputs_of(name)}
+    for task in replay.tasks:
+        times = times_of(graph, inputs, task.times) | handover.times[task.subtopology, task.number]
+        yield f"{task.subtopology} {task.number}", times | times_of(graph, own, task.times)
+
+
+def _contents(replay: Replay, topics: Mapping[str, int], queues: Collection[str]) -> Iterator[tuple[Any, ...]]:
+    """Yield the records of the replaced topics, as arguments of ``send_columns``."""
+    for task in replay.tasks:
+        for store in task.stores.values():
+            for keys, values in _pages(store) if store.spec.changelog in topics else ():
+                yield store.spec.changelog, values, keys, None, task.number
+    for topic in sorted(topics.keys() & queues):
+        for number in range(topics[topic]):
+            for batch in replay.held(topic, number):
+                yield topic, batch.values, batch.keys, batch.headers, number, batch.times
+
+
+def _pages(store: Store[Any, Any]) -> Iterator[tuple[list[bytes], list[bytes]]]:
+    begin, count = b"", 16
+    while entries := store.committed(begin, None, count):
+        keys, values = [key for key, _ in entries], [value for _, value in entries]
+        yield keys, values
+        begin = keys[-1] + b"\0"
+        count = max(1, min(PAGE_ENTRIES, PAGE_BYTES * len(values) // (1 + sum(map(len, values)))))

@@ -1,0 +1,184 @@
+"""A rebuild gives a store all retained input, and each result is emitted once over the releases."""
+
+import asyncio
+import operator
+import shutil
+
+import pytest
+
+from ottla.client import ConfigError, OttlaError
+from ottla.streams import App, Count, Sum, tumbling
+from ottla.streams.releases import history, replay
+from ottla.streams.runtime.input_merge import InputMerger
+from ottla.streams.tools.rebuild import Rebuild, WorkersRunning
+
+from .sites import on_a_site
+
+pytestmark = pytest.mark.slow
+
+
+def revenue(store, *, moved=False, seen=abs, **figures):
+    app = App("shop")
+    prices = app.table("prices", key=str, value=int)
+    bills = app.stream("orders", key=str, value=int).join(prices, operator.mul).map(seen, name="seen")
+    bills.to("bills")
+    keyed = bills.key_by(lambda _: "all", key=str, value=int) if moved else bills
+    results = keyed.window(tumbling("10s")).agg(store, total=Sum(), **figures).final()
+    results.map(operator.itemgetter("total"), name="later").to("final")
+    return app
+
+
+async def first_release(site, **options):
+    await site.topics("prices", "orders", "bills", "final")
+    await site.send("prices", ("tea", 1, 0), ("tea", 2, 12))
+    await site.send("orders", ("tea", 1, 1), ("tea", 10, 11), ("tea", 100, 13))
+    await site.run(revenue("sums", **options))
+
+
+async def check_second_release(site, app):
+    assert {row.outcome for row in (await site.plan(app)).values() if row.change != "unused"} == {"continues"}
+    await site.send("orders", ("tea", 1000, 14), ("tea", 0, 90))
+    assert await site.run(app) == {}
+    assert await site.values("final") == [1, 2210]
+    assert await site.values("bills") == [1, 10, 200, 2000, 0]
+
+
+@pytest.mark.parametrize("moved", [False, True])
+@pytest.mark.parametrize("store", ["sums", "renamed"])
+@on_a_site
+async def test_a_changed_window_gets_its_records_joined_as_they_were(site, store, moved):
+    await first_release(site, moved=moved)
+    new = revenue(store, moved=moved, n=Count())
+    assert "ottla streams rebuild" in (await site.plan(new))[store].advice
+    table = await site.admin.describe_topic("shop-prices-changelog")
+    done = await site.rebuild(new)
+    assert (list(done.stores), done.missing) == ([store], [])
+    assert {"seen", "later", "to bills"}.intersection(done.steps) == {"seen"}
+    assert await site.admin.describe_topic("shop-prices-changelog") == table
+    await check_second_release(site, new)
+
+
+@pytest.mark.parametrize("moved", [False, True])
+@on_a_site
+async def test_a_window_that_the_clock_has_closed_is_not_repeated_and_an_open_one_closes(site, moved):
+    await site.topics("prices", "orders", "bills", "final")
+    await site.send("prices", ("tea", 1, 0))
+    for amount, store, seconds in ((1, "sums", 30), (10, "renamed", 5), (None, "sums", 30)):
+        await site.rebuild(revenue(store, moved=moved))
+        if amount:
+            await site.send("orders", ("tea", amount, None))
+        await site.run(revenue(store, moved=moved), seconds)
+    assert await site.values("final") == [1, 10]
+
+
+def totals(*stores):
+    app = App("shop")
+    stream = app.stream("orders", key=str, value=int).key_by(lambda _: "all", key=str)
+    for name in stores:
+        stream = stream.reduce(name, operator.add, value=int)
+    stream.to("final")
+    return app
+
+
+@pytest.mark.parametrize("stores", [("a", "b"), ("renamed", "b"), ("a", "renamed")])
+@on_a_site
+async def test_records_in_flight_get_their_results_once(site, stores, monkeypatch):
+    await site.topics("orders", "final")
+    await site.send("orders", ("tea", 1, 5))
+    await site.run(totals("a", "b"))
+    await site.send("orders", ("tea", 10, 5), ("tea", 100, 6))
+    with monkeypatch.context() as patch:
+        choose = InputMerger._next
+        patch.setattr(InputMerger, "_next", lambda self: None if self._channels else choose(self))
+        await site.run(totals("a", "b"))
+    assert await site.values("final") == [1]
+    if stores[0] == "renamed":
+        assert "takes them over: 2." in (await site.plan(totals(*stores)))["shop-a-repartition"].advice
+    await site.rebuild(totals(*stores), *["a"] * ("renamed" not in stores))
+    await site.run(totals(*stores))
+    assert await site.values("final") == [12, 123]
+
+
+@on_a_site
+async def test_most_of_the_work_is_done_while_the_workers_run(site):
+    await first_release(site, moved=True)
+    calls = []
+    new = revenue("sums", moved=True, seen=lambda value: calls.append(value) or value, n=Count())
+    async with site.running(revenue("sums", moved=True)):
+        await asyncio.sleep(5)
+        with pytest.raises(WorkersRunning, match="Stop them"):
+            await site.rebuild(new)
+        await site.send("orders", ("tea", 1000, 14))
+        await asyncio.sleep(2)
+    await site.rebuild(new)
+    assert calls == [1, 10, 200, 2000]
+    await site.send("orders", ("tea", 0, 90))
+    await site.run(new)
+    assert await site.values("final") == [1, 2210]
+
+
+@pytest.mark.parametrize("where", ["replay", "installation", "installation, and the file is lost"])
+@on_a_site
+async def test_an_interrupted_rebuild_is_completed_by_the_next(site, where, monkeypatch):
+    await first_release(site, moved=True)
+    calls = []
+    new = revenue("sums", moved=True, seen=lambda value: calls.append(value) or value, n=Count())
+
+    def interrupt(*_):
+        if calls:
+            raise InterruptedError
+
+    with monkeypatch.context() as patch:
+        patch.setattr(history, "BATCH_RECORDS", 1)
+        patch.setattr(replay, "TURN_RECORDS", 1)
+        patch.setattr(replay, "COMMIT_S", -1)
+        patch.setattr(Rebuild, "_report_progress" if where == "replay" else "_write", interrupt)
+        with pytest.raises(InterruptedError):
+            await site.rebuild(new)
+    if where == "replay":
+        assert calls == [1]
+    else:
+        assert "was interrupted" in await site.refused(revenue("sums", moved=True))
+    if is_lost := where.endswith("lost"):
+        shutil.rmtree(site.data / "shop" / "rebuild")
+    await site.rebuild(new)
+    assert calls == [1, 10, 200] * (1 + is_lost)
+    await check_second_release(site, new)
+
+
+@on_a_site
+async def test_deleted_input_is_named_and_its_state_is_replaced_only_on_request(site):
+    await first_release(site)
+    await site.admin.delete_records("orders", {0: 2})
+    new = revenue("sums", n=Count())
+    with pytest.raises(ConfigError, match=r"orders-0 from offset 0 to 1.*--store sums"):
+        await site.rebuild(new)
+    with pytest.raises(OttlaError, match=r"no store 'sum' to rebuild\. It has prices, sums"):
+        await site.rebuild(new, "sum")
+    assert (await site.rebuild(new, "sums")).missing == [("orders", 0, 0, 2)]
+    assert (await site.plan(new))["sums"][4:] == ("continues", (("orders", 0, 0, 2),))
+    await site.send("orders", ("tea", 4, 21), ("tea", 0, 90))
+    assert await site.run(new) == {"incomplete": 1}
+    assert await site.values("final") == [1, 8]
+
+
+@on_a_site
+async def test_timers_that_have_fired_do_not_fire_again(site):
+    def release(store, *, wall=False):
+        app = App("shop", idle="2s")
+        app.stream("orders", key=str, value=int).process(
+            lambda record, _: [record.at(record.value, wall=wall)],
+            app.store(store, key=str, value=int),
+            on_time=lambda record, _: [record.value],
+        ).to("final")
+        return app
+
+    await site.topics("orders", "final")
+    await site.send("orders", ("tea", 1, None), ("jam", 15, None))
+    await site.run(release("a"), 8)
+    assert await site.values("final") == [1]
+    with pytest.raises(ConfigError, match="by the wall clock"):
+        await site.rebuild(release("b", wall=True))
+    await site.rebuild(release("b"))
+    await site.run(release("b"), 12)
+    assert await site.values("final") == [15]
