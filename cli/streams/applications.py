@@ -10,7 +10,7 @@ from ottla.common.messages import counted, eprint, visible
 from ottla.streams.registry.entries import STANDBY
 from ottla.streams.registry.reader import Application, application, applications
 from ottla.streams.tools.checks import REFUSALS, PlannedChange, plan as plan_release
-from ottla.streams.tools.dead_letters import StepDeadLetter, retry, waiting_dead_letters
+from ottla.streams.tools.dead_letters import StepDeadLetter, dismiss, retry, waiting_dead_letters
 from ottla.streams.tools.reset import reset as reset_application
 
 from ..cluster.status import updates
@@ -25,6 +25,7 @@ from .run import load_app
 if TYPE_CHECKING:
     from ottla.client import Client
     from ottla.client.administration.group_descriptions import GroupList
+    from ottla.streams import App
 
 
 LIST_COLUMNS = ("application", "workers", "tasks", "lag")
@@ -84,26 +85,51 @@ def _show(found: Application, output: Output) -> None:
 COLUMNS = ("step", "record", "error", "attempts")
 
 
-def dead(program: str, servers: str, step: str | None, *, again: bool, output: Output) -> int:
-    """Show the dead letters that were not retried, or send them through their steps again. Returns the exit code."""
+def dead(
+    program: str,
+    servers: str,
+    step: str | None,
+    records: list[str],
+    *,
+    again: bool,
+    gives_up: bool,
+    yes: bool,
+    output: Output,
+) -> int:
+    """Show, retry or dismiss the dead letters that wait. Returns the exit code."""
+    if again and gives_up:
+        raise UsageProblem("--retry and --dismiss exclude each other", hint="Retry first, and then dismiss the rest.")
     app = load_app(program)
-    if not again:
-        waiting = with_client(servers, lambda client: waiting_dead_letters(client, app))
-        show_rows([_dead_letter_row(each) for each in waiting if step in (None, each.step)], COLUMNS, output)
-        return EXIT_DONE
-    if step is not None and f"\n{step}\n" not in str(app.graph).replace("  ", ""):
-        raise NotFound(f"{app.name} has no step {step}", hint=f"See all steps: ottla streams show {program}")
-    done = with_client(servers, lambda client: retry(client, app, step))
+    if again and not records:
+        return _retry(program, app, servers, step, records)
+    waiting = with_client(servers, lambda client: waiting_dead_letters(client, app))
+    chosen = [each for each in waiting if each.matches(step, records)]
+    if absent := set(records) - {each.location for each in chosen}:
+        raise NotFound(f"no such dead letter waits: {min(absent)}", hint=f"List them: ottla streams dead {program}")
+    if again:
+        return _retry(program, app, servers, step, records)
+    show_rows([*map(_dead_letter_row, chosen)], COLUMNS, output)
+    if gives_up:
+        if chosen:
+            confirm(f"Dismiss {counted(len(chosen), 'dead letter')} of {app.name}, without a retry?", yes)
+        count = with_client(servers, lambda client: dismiss(client, app, chosen))
+        eprint(f"Dismissed {counted(count, 'dead letter')}.")
+    return EXIT_DONE
+
+
+def _retry(program: str, app: "App", servers: str, step: str | None, records: list[str]) -> int:
+    if step is not None and step not in map(str.lstrip, str(app.graph).splitlines()):
+        hint = f"Its dead letters can be given up with --dismiss. See all steps: ottla streams show {program}"
+        raise NotFound(f"{app.name} has no step {step}", hint=hint)
+    done = with_client(servers, lambda client: retry(client, app, step, records))
     eprint(f"{counted(done.handled, 'record')} handled, {done.failed} failed again.")
     return EXIT_FAILED if done.failed else EXIT_DONE
 
 
 def _dead_letter_row(dead_letter: StepDeadLetter) -> dict[str, object]:
-    topic, partition, offset = dead_letter.record[:3]
-    coordinates = f"{topic}:{partition}:{offset}"
     return {
         "step": dead_letter.step,
-        "record": coordinates,
+        "record": dead_letter.location,
         "error": dead_letter.error,
         "attempts": dead_letter.attempts,
     }

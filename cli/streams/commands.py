@@ -47,8 +47,12 @@ def streams_app() -> typer.Typer:
     )(_top)
     app.command(
         "dead",
-        help="Show the records that steps could not handle, or send them through these steps again.",
-        epilog=examples("ottla streams dead words.py", "ottla streams dead words.py --retry"),
+        help="Show the records that steps could not handle, and retry or dismiss them.",
+        epilog=examples(
+            "ottla streams dead words.py",
+            "ottla streams dead words.py --retry",
+            "ottla streams dead words.py --dismiss --step parse",
+        ),
     )(_dead)
     app.command(
         "reset",
@@ -118,13 +122,19 @@ def _top(
 def _dead(
     program: Program,
     step: Annotated[str | None, typer.Option(help="Only records of this step.")] = None,
+    records: Annotated[
+        list[str] | None,
+        typer.Option("--record", metavar="TOPIC:PARTITION:OFFSET", help="Only this record; repeatable."),
+    ] = None,
     again: Annotated[bool, typer.Option("--retry", help="Send the records through their steps again.")] = False,
+    dismiss: Annotated[bool, typer.Option("--dismiss", help="Give the records up, and list them no more.")] = False,
+    yes: Yes = False,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
 ) -> int:
     from .applications import dead
 
-    return dead(program, servers, step, again=again, output=output)
+    return dead(program, servers, step, records or [], again=again, gives_up=dismiss, yes=yes, output=output)
 
 
 def _reset(

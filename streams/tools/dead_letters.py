@@ -1,13 +1,13 @@
-"""Dead letters: records that a step could not handle. They can be sent through that step again."""
+"""Dead letters: records that a step could not handle. They can be sent through that step again, or be dismissed."""
 
 import asyncio
 import logging
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import AsyncExitStack, aclosing
 from typing import Any, NamedTuple
 
-from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicNotFound
+from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicNotFound, Transaction
 from ottla.client.spi.cluster import Need, require_all
 from ottla.client.spi.dead_letters import describe_dead_letter, error_headers, waiting_records
 from ottla.common.dead_letters import STREAMS_HEADERS, retry_group
@@ -19,11 +19,11 @@ from ..joins.global_table import GlobalTable
 from ..registry.entries import SUFFIX
 from ..registry.formats import FormatRecorder
 from ..registry.reader import read_snapshot
-from ..rows import END, START, InputBatch, InputRecordOrigin, Rows, batches_of
+from ..rows import END, START, InputBatch, InputRecordOrigin, Rows, batches_of, synthetic_rows
 from ..runtime.cluster_io import ProducerOutputs
 from ..runtime.repartition import ORDER
 from ..runtime.task import Task
-from ..steps.failures import INCOMPLETE, Counts, FailureHandler, log_totals
+from ..steps.failures import Counts, FailureHandler, log_totals
 from ..steps.step import Step, TaskContext
 from ..steps.topic_limits import TopicLimits, read_limits, with_event_times
 from ..windows.step import LATE
@@ -34,7 +34,8 @@ log = logging.getLogger("ottla.streams")
 class StepDeadLetter(NamedTuple):
     """An input ``record`` that a step could not handle. ``partition`` and ``offset`` locate the dead letter itself.
 
-    If ``is_whole`` is False, only the record's location was stored, and not its content.
+    If ``is_whole`` is False, only the record's location was stored, and not its content. ``stored`` is the dead
+    letter as its topic has it.
     """
 
     partition: int
@@ -43,7 +44,17 @@ class StepDeadLetter(NamedTuple):
     error: str
     attempts: int
     record: InputRecordOrigin
-    is_whole: bool = True
+    is_whole: bool
+    stored: InputRecordOrigin
+
+    @property
+    def location(self) -> str:
+        """Where the input record is, as TOPIC:PARTITION:OFFSET."""
+        return f"{self.record.topic}:{self.record.partition}:{self.record.offset}"
+
+    def matches(self, step: str | None, locations: Collection[str]) -> bool:
+        """Return whether it is of this step and of one of these records. None and no locations match all."""
+        return step in (None, self.step) and (not locations or self.location in locations)
 
 
 class StepRetryResult(NamedTuple):
@@ -54,7 +65,7 @@ class StepRetryResult(NamedTuple):
 
 
 async def waiting_dead_letters(client: Client, app: App) -> list[StepDeadLetter]:
-    """Return the dead letters that were not retried yet. Raises OttlaError."""
+    """Return the dead letters that were neither retried nor dismissed. Raises OttlaError."""
     group = retry_group(app.name)
     needs = [Need("read", "topic", app.dead_letters), Need("describe", "group", group)]
     await require_all(client.cluster, f"listing the dead letters of {app.name}", needs)
@@ -71,7 +82,9 @@ def _dead_letter(record: InputRecordOrigin) -> StepDeadLetter:
     time_ms = int(about["timestamp"]) if about.get("timestamp", "").lstrip("-").isdecimal() else record.timestamp_ms
     origin: InputRecordOrigin = ConsumerRecord(*location, time_ms, record.key, record.value, headers)
     step, attempts = about.get("step", ""), int(about.get("attempts", 1))
-    return StepDeadLetter(record.partition, record.offset, step, error, attempts, origin, "incomplete" not in about)
+    return StepDeadLetter(
+        record.partition, record.offset, step, error, attempts, origin, "incomplete" not in about, record
+    )
 
 
 async def _completed(client: Client, dead_letter: StepDeadLetter) -> StepDeadLetter:
@@ -93,8 +106,8 @@ async def _completed(client: Client, dead_letter: StepDeadLetter) -> StepDeadLet
     return dead_letter._replace(record=record._replace(headers=headers), is_whole=True)
 
 
-async def retry(client: Client, app: App, step: str | None = None) -> StepRetryResult:
-    """Send the waiting dead letters, or those of one step, through their step again.
+async def retry(client: Client, app: App, step: str | None = None, locations: Collection[str] = ()) -> StepRetryResult:
+    """Send the waiting dead letters, or those that match ``step`` and ``locations``, through their step again.
 
     The results and the retry group's offsets are committed in one transaction. Records that fail again become new dead
     letters. Raises ConfigError if a step uses a store or a global table, or gets several parts of one record, as after
@@ -104,11 +117,14 @@ async def retry(client: Client, app: App, step: str | None = None) -> StepRetryR
     steps run. After an error, nothing is committed.
     """
     await require_all(client.cluster, f"a retry for {app.name}", _retry_needs(app))
-    dead_letters = [await _completed(client, dead_letter) for dead_letter in await waiting_dead_letters(client, app)]
-    chosen = [dead_letter for dead_letter in dead_letters if step in (None, dead_letter.step) and dead_letter.is_whole]
-    gone = sum(step in (None, dead_letter.step) and not dead_letter.is_whole for dead_letter in dead_letters)
+    waiting = await waiting_dead_letters(client, app)
+    matching = [await _completed(client, each) for each in waiting if each.matches(step, locations)]
+    chosen = [dead_letter for dead_letter in matching if dead_letter.is_whole]
+    gone = len(matching) - len(chosen)
     if gone:
-        log.warning("%d dead letters only refer to records that no topic has any more. They stay.", gone)
+        log.warning(
+            "%d dead letters only refer to records that no topic has any more. They stay until --dismiss.", gone
+        )
     if not chosen:
         return StepRetryResult(0, gone)
     recorder = FormatRecorder(client, app.name, (await read_snapshot(client, app.name)).output_formats)
@@ -117,38 +133,58 @@ async def retry(client: Client, app: App, step: str | None = None) -> StepRetryR
     await learn(codecs, batches_of([dead_letter.record for dead_letter in chosen]))
     async with client.transaction(retry_group(app.name)) as transaction:
         outputs = ProducerOutputs(transaction, recorder)
-        failed = await _Retry(app, outputs).feed(chosen)
-        retried = {(dead_letter.partition, dead_letter.offset) for dead_letter in chosen}
-        for dead_letter in dead_letters:
-            if (dead_letter.partition, dead_letter.offset) not in retried:  # the offset below covers it, too
-                _send_again(app, outputs, dead_letter)
-        await outputs.stored()
-        done: defaultdict[tuple[str, int], int] = defaultdict(int)
-        for dead_letter in dead_letters:
-            location = app.dead_letters, dead_letter.partition
-            done[location] = max(done[location], dead_letter.offset + 1)
-        await transaction.commit_offsets(done, retry_group(app.name))
+        try:
+            failed = await _Retry(app, outputs).feed(chosen)
+        except ConfigError as refusal:
+            refusal.hint = f"{refusal.hint} To give dead letters up, use --dismiss with --step or --record.".lstrip()
+            raise
+        await _settle(app, transaction, outputs, waiting, chosen)
     return StepRetryResult(len(chosen) - failed, failed + gone)
+
+
+async def dismiss(client: Client, app: App, chosen: Sequence[StepDeadLetter]) -> int:
+    """Give up those of these dead letters that still wait, and return their number. Raises OttlaError."""
+    await require_all(client.cluster, f"dismissing dead letters of {app.name}", _settling_needs(app))
+    waiting, places = await waiting_dead_letters(client, app), {each[:2] for each in chosen}
+    if chosen := [each for each in waiting if each[:2] in places]:
+        app.limits = TopicLimits(await read_limits(client, [app.dead_letters]))
+        async with client.transaction(retry_group(app.name)) as transaction:
+            outputs = ProducerOutputs(transaction, FormatRecorder(client, app.name, {}))
+            await _settle(app, transaction, outputs, waiting, chosen)
+    return len(chosen)
+
+
+async def _settle(
+    app: App,
+    transaction: Transaction[bytes, bytes],
+    outputs: ProducerOutputs,
+    waiting: Sequence[StepDeadLetter],
+    chosen: Sequence[StepDeadLetter],
+) -> None:
+    """Move the retry group past all ``waiting`` dead letters, and append those that are not ``chosen`` again."""
+    settled, limits, now_ms = {each[:2] for each in chosen}, app.limits.of(app.dead_letters), app.limits.now_ms()
+    for record in (each.stored for each in waiting if each[:2] not in settled):
+        time_ms = record.timestamp_ms if limits.accepts_time(record.timestamp_ms, now_ms) else now_ms
+        rows = synthetic_rows(record.topic, [record.key], [record.value], [time_ms], [record.headers])
+        outputs.send(record.topic, rows, rows, record.partition)
+    await outputs.stored()
+    ends = {(app.dead_letters, each.partition): each.offset + 1 for each in waiting}  # the last of each counts
+    await transaction.commit_offsets(ends, retry_group(app.name))
+
+
+def _settling_needs(app: App) -> Iterator[Need]:
+    yield from (Need("read", "topic", app.dead_letters), Need("read", "group", retry_group(app.name)))
+    yield Need("write", "transactional-id", retry_group(app.name))
+    yield Need("write", "topic", app.dead_letters, is_optional=True)
 
 
 def _retry_needs(app: App) -> Iterator[Need]:
     """Yield the permissions that a retry needs. Which of the optional ones it uses depends on the dead letters."""
-    yield from (Need("read", "topic", app.dead_letters), Need("read", "group", retry_group(app.name)))
-    yield Need("write", "transactional-id", retry_group(app.name))
+    yield from _settling_needs(app)
     graph, registry = app.graph, app.name + SUFFIX
-    for topic in (*graph.outputs, *graph.repartition_topics, app.dead_letters, registry):
+    for topic in (*graph.outputs, *graph.repartition_topics, registry):
         yield Need("write", "topic", topic, is_optional=True)
     yield from (Need("read", "topic", topic, is_optional=True) for topic in (*graph.topics, registry))
-
-
-def _send_again(app: App, outputs: ProducerOutputs, dead_letter: StepDeadLetter) -> None:
-    kind, _, message = dead_letter.error.partition(": ")
-    record = (
-        dead_letter.record if dead_letter.is_whole else dead_letter.record._replace(headers=((INCOMPLETE, b"true"),))
-    )
-    FailureHandler(outputs, app.dead_letters, None, app.limits).write_dead_letter(
-        dead_letter.step, record, kind, message, dead_letter.attempts
-    )
 
 
 class _StatelessContext(TaskContext):

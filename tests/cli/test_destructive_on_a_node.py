@@ -167,6 +167,31 @@ async def test_schema_rm_deletes_only_its_version_and_for_good_only_if_asked(ott
 
 
 @pytest.mark.slow
+async def test_streams_dead_settles_only_the_chosen_dead_letters(ottla, client, tmp_path):
+    async def state():
+        return sorted(int(row["record"][-1]) for row in await ottla.json(f"streams dead {program}"))
+
+    program = tmp_path / "dead_sums.py"
+    program.write_text('from ottla.streams import App\napp = App("sums")\napp.stream("in").map(len, name="last")\n')
+    async with client.producer() as producer:
+        for offset, step in enumerate(["removed", "removed", "last", "last", "last", "other"]):
+            about = {"topic": "in", "partition": 0, "offset": offset, "stacktrace": "line 7"}
+            headers = [(f"__streams.errors.{name}", str(value).encode()) for name, value in about.items()]
+            headers += [("ottla.streams.step", step.encode()), ("ottla.streams.value.type", b"int")]
+            await producer.send("dlq.streams-sums", b"x", b"key", headers)
+    assert "--dismiss" in (await ottla(f"streams dead {program} --retry", code=None)).err
+    await ottla(f"streams dead {program} --retry --dismiss", code=2)
+    await ottla(f"streams dead {program} --dismiss --record in:0:9", code=3)
+    assert await ottla.destroy(f"streams dead {program} --dismiss --step removed", state) == [2, 3, 4, 5]
+    assert await ottla.destroy(f"streams dead {program} --dismiss --record in:0:3", state) == [2, 4, 5]
+    await ottla(f"streams dead {program} --retry --step last --record in:0:4")
+    assert await state() == [2, 5]
+    async with client.consumer("dlq.streams-sums") as consumer:
+        assert list([record async for record in consumer.read_to_end()][-1].headers) == headers
+    assert await ottla.destroy(f"streams dead {program} --dismiss", state) == []
+
+
+@pytest.mark.slow
 async def test_streams_reset_deletes_the_stores_and_moves_to_its_position(ottla, client, tmp_path):
     async def state():
         names = [each.name for each in await client.admin.list_topics(current=True)]
