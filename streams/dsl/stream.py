@@ -21,11 +21,12 @@ from ..state.own_bytes import OwnBytes
 from ..state.steps import Fold, FoldStep, KeyEncodeStep, KeyRestoreStep, ProcessStep, aggregating, counting, reducing
 from ..state.store import StoreSpec
 from ..state.timers import TIMERS, TimedProcess, TimerView, timer_codecs
-from ..steps.plain import FILTER, FLAT_MAP, FOR_EACH, KEY_BY, MAP, PROCESS, PlainStep, StepOperation, UserFunction
+from ..steps.plain import FILTER, FLAT_MAP, FOR_EACH, KEY_BY, MAP, PROCESS, StepOperation, UserFunction
 from ..steps.send import OwnBytesSendStep, RepartitionSendStep, SendStep
 from ..steps.source import InputTopic, SourceStep
 from ..steps.step import Junction, Step, TaskContext
 from ..windows.kinds import WindowKind
+from ..windows.late_values import KeysOnlyStep, LateValues
 from .aggregates import Aggregate, aggregates_fold
 from .joins import JoinOptions, join, join_options
 from .options import UNKNOWN, StepOptions, StreamTypes, inferred, on_error_with_store, step_maker, step_name
@@ -454,30 +455,39 @@ class Stream(Generic[K, V]):
         without_values: bool = False,
         commutes: bool = False,
         own: OwnBytes | None = None,
+        late: LateValues | None = None,
     ) -> "Stream[Any, Any]":
         """Return this stream partitioned by key, and connect the stores ``specs`` to its subtopology.
 
         If that needs a repartition topic, ``without_values`` writes only the keys to it, and ``commutes`` skips the
         merge of its records in event-time order, because the order does not affect the results. With ``own``,
-        the topic gets the records' own bytes.
+        the topic gets the records' own bytes. ``late`` is for the values of a window's late records.
         """
         self._graph.order_before(self._node)
         partitioned: Stream[Any, Any] = self
         if self._types.topic is None:
-            partitioned = self._repartitioned(specs[0].name, without_values=without_values, commutes=commutes, own=own)
+            partitioned = self._repartitioned(
+                specs[0].name, without_values=without_values, commutes=commutes, own=own, late=late
+            )
         assert partitioned._types.topic is not None
         for spec in specs:
             self._graph.connect_store(spec, partitioned._types.topic)
         return Stream(partitioned._graph, partitioned._node, partitioned._types)
 
     def _repartitioned(
-        self, name: str, *, without_values: bool = False, commutes: bool = False, own: OwnBytes | None = None
+        self,
+        name: str,
+        *,
+        without_values: bool = False,
+        commutes: bool = False,
+        own: OwnBytes | None = None,
+        late: LateValues | None = None,
     ) -> "Stream[Any, Any]":
         key, value = (self._types.key, None) if without_values else self._codecs(name)
         topic, stream = f"{self._graph.app}-{name}{REPARTITION_SUFFIX}", self
         if without_values:
             key = self._key_codec(name)
-            stream = self._with(f"keys for {name}", partial(PlainStep, operation=MAP, function=_drop), self._types)
+            stream = self._with(f"keys for {name}", partial(KeysOnlyStep, topic=topic, late=late), self._types)
         self._graph.order_before(self._node)
         self._graph.repartition_topics.append(topic)
         self._graph.formats[topic] = format_of(key), "" if without_values else format_of(value)
@@ -529,7 +539,3 @@ def read_global_table(graph: Topology, spec: GlobalTableSpec) -> Table[Any, Any]
         None,
         global_topic=spec.topic,
     )
-
-
-def _drop(value: Any) -> None:
-    return None

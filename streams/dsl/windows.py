@@ -1,6 +1,5 @@
 """Windowed and Results, whose methods add a windowed aggregation and its outputs to the topology."""
 
-import logging
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
@@ -16,13 +15,13 @@ from ..steps.plain import KEY_BY, PROCESS
 from ..steps.step import Step, TaskContext
 from ..windows.fixed import CountedWindows, DeadlineWindows, FixedWindows
 from ..windows.kinds import Calendar, CountedKind, FixedKind, SessionKind, Sliding, Until, WindowKind
+from ..windows.late_values import LateValues, LateValuesOutput
 from ..windows.sessions import SessionWindows
 from ..windows.sliding import SlidingWindows
 from ..windows.step import (
     CHANGES,
     ChangeOutput,
     FinalOutput,
-    LateOutput,
     PeriodicChangeOutput,
     WindowOutput,
     WindowSpec,
@@ -38,7 +37,6 @@ from .topology import TopologyNode
 if TYPE_CHECKING:
     from .stream import Stream
 
-log = logging.getLogger("ottla.streams")
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -69,10 +67,12 @@ class Results(Generic[K, V, W]):
         spec: WindowSpec,
         kind: WindowKind,
         make: Callable[..., Step],
+        late: LateValues,
         *,
         without_values: bool = False,
     ) -> None:
         self._source = source
+        self._late = late
         self._without_values = without_values  # whether the repartition topic before the window has only keys
         self._spec = spec
         self._kind = kind
@@ -138,17 +138,14 @@ class Results(Generic[K, V, W]):
 
         The header ``ottla.streams.late`` has a lower bound for the milliseconds by which each was behind the watermark.
         """
-        if self._without_values:
-            log.warning(
-                "The late records of %s have the value None, because the type of their values is unknown. "
-                "To keep the values, give it to key_by or window_all, as in value=Order.",
-                self._window.name,
-            )
-        return self._port("late", LateOutput)
+        self._late.are_wanted = True
+        late = self._port("late", partial(LateValuesOutput, late=self._late))
+        types = self._source._types
+        return late._at(late._node, types._replace(value=self._late) if self._without_values else types)
 
     def _port(self, what: str, make: Callable[[str, TaskContext], WindowOutput]) -> "Stream[Any, Any]":
         source = self._source
-        value = source._types.value if make is LateOutput else inferred(self._spec.fold)
+        value = inferred(self._spec.fold)
         node = TopologyNode(source._graph.name(f"{what} {self._window.name}"), make)
         self._window.outputs.append(node)
         return source._at(node, source._types._replace(value=value))
@@ -224,9 +221,10 @@ class Windowed(Generic[K, V]):
         stream._graph.follows_time = True
         without_values = without_values and stream._types.topic is None and not isinstance(kind, Until)
         commutes = isinstance(kind, FixedKind | Calendar) and fold.counts
-        partitioned = stream._partitioned((spec,), without_values=without_values, commutes=commutes)
+        late = LateValues()
+        partitioned = stream._partitioned((spec,), without_values=without_values, commutes=commutes, late=late)
         label, window = str(options.get("name", name)), WindowSpec(spec, key, fold, on_error)
-        return Results(partitioned, label, window, kind, make or step, without_values=without_values)
+        return Results(partitioned, label, window, kind, make or step, late, without_values=without_values)
 
 
 def with_one_key(stream: "Stream[Any, Any]", value: Codec[Any] | None) -> "Stream[str, Any]":

@@ -1,7 +1,7 @@
 """Streams store changes as server-sent events. They are read from changelogs, so any worker can serve any key."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -11,6 +11,7 @@ from ottla.client import Client, OttlaError
 from ottla.client.spi.http import write_while_read
 
 from ..errors import StoreUnreadable
+from ..state.changelog import ClusterChangelogs
 from ..state.store import EntryChange, StoreSpec
 from .service import QueryResult, Span
 from .texts import shown, to_json
@@ -40,10 +41,13 @@ class _Reader:
         self._has_changes = asyncio.Event()
         self.error: OttlaError | None = None
 
+    def wants(self, key: bytes) -> bool:
+        return any(begin <= key and (end is None or key < end) for begin, end in self._spans)
+
     def take(self, changes: Iterable[EntryChange]) -> None:
         """Queue the changes whose keys are in this reader's spans."""
         for key, value in changes:
-            if key is not None and any(begin <= key and (end is None or key < end) for begin, end in self._spans):
+            if key is not None and self.wants(key):
                 self._changed.pop(key, None)  # the newest change comes last
                 self._changed[key] = value
         if self._changed:
@@ -91,16 +95,20 @@ class _Feed:
 
     def __init__(self, client: Client, changelog: str) -> None:
         self.readers: set[_Reader] = set()
+        self.positions: dict[int, int] = {}  # by partition: the readers get the records from here on
         self.has_begun: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.running = asyncio.create_task(self._run(client, changelog))
 
     async def _run(self, client: Client, changelog: str) -> None:
         try:
             async with client.consumer(changelog) as consumer:
-                await consumer.seek_to_last(0)
+                self.positions = await consumer.end_offsets()
+                for number, end in self.positions.items():
+                    await consumer.seek(changelog, number, end)
                 self.has_begun.set_result(None)
                 async for records in consumer.batches(CHANGES_AT_ONCE, max_wait=0):
                     changes = [(record.key, record.value) for record in records]
+                    self.positions.update({record.partition: record.offset + 1 for record in records})
                     for reader in self.readers:
                         reader.take(changes)
         except OttlaError as error:
@@ -131,7 +139,8 @@ class Events:
         response = web.StreamResponse(headers=HEADERS)
         async with self._reader(spec.changelog, spans) as reader:
             if present is not None:
-                reader.take_present((await present()).entries)
+                ends = dict(self._feeds[spec.changelog].positions)
+                reader.take_present(await self._caught_up(spec.changelog, await present(), ends, reader))
             await response.prepare(request)
             try:
                 while reader.error is None:
@@ -143,6 +152,20 @@ class Events:
                 if request.transport is not None:
                     request.transport.abort()
         return response
+
+    async def _caught_up(
+        self, changelog: str, found: QueryResult, ends: Mapping[int, int], reader: _Reader
+    ) -> list[EntryChange]:
+        """Return the entries of a query with the changes up to ``ends``, where the reader's own changes begin.
+
+        A standby may be behind that, and so may a worker that has not yet got the response to its commit.
+        """
+        entries: dict[bytes, bytes | None] = dict(found.entries)
+        changelogs = ClusterChangelogs(self._client)
+        for number, position in found.positions.items():
+            async for _, changes in changelogs.read(changelog, number, position, ends.get(number, 0)):
+                entries.update({key: value for key, value in changes if key is not None and reader.wants(key)})
+        return [(key, value) for key, value in entries.items() if value is not None]
 
     @asynccontextmanager
     async def _reader(self, changelog: str, spans: Sequence[Span]) -> AsyncIterator[_Reader]:

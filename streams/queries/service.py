@@ -50,11 +50,20 @@ class StoreQuery(msgspec.Struct, frozen=True):
 
 
 class QueryResult(msgspec.Struct, frozen=True):
-    """The entries that a worker has found, and the partitions that it has read. ``lag_ms`` is a standby's staleness."""
+    """The entries that a worker has found, and the partitions that it has read. ``lag_ms`` is a standby's staleness.
+
+    ``positions`` has, by partition, an offset of the changelog before which the entries reflect all records.
+    """
 
     entries: list[StoreEntry]
     partitions: frozenset[int]
     lag_ms: int = 0
+    positions: dict[int, int] = msgspec.field(default_factory=dict)
+
+
+def earliest_positions(*results: QueryResult) -> dict[int, int]:
+    """Return the smallest position of each partition in these results."""
+    return dict(sorted((each for result in results for each in result.positions.items()), reverse=True))
 
 
 def span_of(key: bytes) -> tuple[bytes, bytes]:
@@ -77,8 +86,8 @@ TIMEOUT_S = 30.0
 PAUSE_S = 0.1
 ENTRIES_MAX = 10_000
 """The windows or timers of a key are read in pages of this many entries."""
-Copies = Callable[[str, int, str, Sequence[Span], int], tuple[list[StoreEntry], int] | None]
-"""Returns entries from a standby replica in this worker, and their staleness. See ``Standbys.read``."""
+Copies = Callable[[str, int, str, Sequence[Span], int], tuple[list[StoreEntry], int, int] | None]
+"""Returns entries from a standby replica in this worker, their staleness and position. See ``Standbys.read``."""
 
 
 class LocalTasks(Protocol):
@@ -164,7 +173,8 @@ class QueryService:
             # Try the key's other form: a URL gives only its plain JSON, and earlier releases stored only that.
             plain = plain_key(spec.key, key)
             span = (key + MARK, key + b"\1") if plain == key else span_of(plain)
-            result = await self.entries_of(spec, key, span, 1)
+            other = await self.entries_of(spec, key, span, 1)
+            result = replace(other, positions=earliest_positions(result, other))
         return result
 
     async def grouped(self, spec: StoreSpec, key: bytes, span_ms: tuple[int, int]) -> tuple[Sequence[Any], int]:
@@ -179,14 +189,14 @@ class QueryService:
     async def all_entries_of(self, spec: StoreSpec, key: bytes, span: Span) -> QueryResult:
         """Like ``entries_of``, but without a limit. It reads in pages, between which the task may commit."""
         page = await self.entries_of(spec, key, span, ENTRIES_MAX)
-        entries, lag_ms = list(page.entries), page.lag_ms
+        pages = [page]
         while len(page.entries) == ENTRIES_MAX:
             await asyncio.sleep(0)  # a local query never yields to the event loop
             _, after = span_of(page.entries[-1][0])
             page = await self._query(spec, StoreQuery(page.partitions, ((after, span[1]),), ENTRIES_MAX))
-            entries += page.entries
-            lag_ms = max(lag_ms, page.lag_ms)
-        return QueryResult(entries, page.partitions, lag_ms)
+            pages.append(page)
+        entries = [entry for each in pages for entry in each.entries]
+        return QueryResult(entries, page.partitions, max(each.lag_ms for each in pages), earliest_positions(*pages))
 
     async def entries_of(self, spec: StoreSpec, key: bytes, span: Span, limit: int) -> QueryResult:
         """Return up to ``limit`` entries in ``span``, a range of the store keys of ``key``. Raises OttlaError.
@@ -201,7 +211,8 @@ class QueryService:
         found = await self._query(spec, StoreQuery(likely, (span,), limit))
         is_placed_by_key = topic in self._graph.repartition_topics and not key.startswith(MARK)
         if not found.entries and not is_placed_by_key and count > 1:
-            found = await self._query(spec, StoreQuery(frozenset(range(count)) - likely, (span,), limit))
+            others = await self._query(spec, StoreQuery(frozenset(range(count)) - likely, (span,), limit))
+            found = replace(others, positions=earliest_positions(found, others))
         return found
 
     async def entries(self, spec: StoreSpec, spans: Sequence[Span], limit: int) -> QueryResult:
@@ -227,7 +238,12 @@ class QueryService:
                     entries = in_order(
                         (entry for result in results for entry in result.entries), query.spans, query.limit
                     )
-                    return QueryResult(entries, query.partitions, max(result.lag_ms for result in results))
+                    return QueryResult(
+                        entries,
+                        query.partitions,
+                        max(result.lag_ms for result in results),
+                        earliest_positions(*results),
+                    )
             unresponsive = self._others.unresponsive(subtopology, missing)
             if unresponsive is None:
                 moving_s = loop.time()  # the query succeeds as soon as another worker has the stores
@@ -246,15 +262,19 @@ class QueryService:
         if query.of_copies:
             copies = {number: self._copies(subtopology, number, spec.name, spans, limit) for number in query.partitions}
             present = {number: copy for number, copy in copies.items() if copy is not None}
-            found = [entry for entries, _ in present.values() for entry in entries]
+            found = [entry for entries, _, _ in present.values() for entry in entries]
             return QueryResult(
-                in_order(found, spans, limit), frozenset(present), max((age for _, age in present.values()), default=0)
+                in_order(found, spans, limit),
+                frozenset(present),
+                max((age for _, age, _ in present.values()), default=0),
+                {number: position for number, (_, _, position) in present.items()},
             )
         tasks = {number: self._engine.tasks.get((subtopology, number)) for number in query.partitions}
-        stores = {number: task.stores[spec.name] for number, task in tasks.items() if task and task.is_loaded}
-        remaining = ((store, span) for store in stores.values() for span in spans)
+        loaded = {number: task for number, task in tasks.items() if task and task.is_loaded}
+        positions = {number: task.changelog_position(spec.changelog) for number, task in loaded.items()}
+        remaining = ((task.stores[spec.name], span) for task in loaded.values() for span in spans)
         found = [entry for store, span in remaining for entry in store.committed(*span, limit)]
-        return QueryResult(in_order(found, spans, limit), frozenset(stores))
+        return QueryResult(in_order(found, spans, limit), frozenset(loaded), 0, positions)
 
 
 # --- forwarding to other workers --------------------------------------------------------------------------------------

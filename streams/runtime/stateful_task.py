@@ -80,6 +80,10 @@ class StatefulTask:
         """The task's partition of each store, by name."""
         return self._context.stores
 
+    def changelog_position(self, topic: str) -> int:
+        """Return an offset of a changelog before which the committed entries of its store reflect all records."""
+        return self._positions[topic]
+
     # --- restoration --------------------------------------------------------------------------------------------------
 
     def start(self, changelogs: Changelogs, on_end: Callable[[], None]) -> None:

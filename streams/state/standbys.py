@@ -96,6 +96,11 @@ class StandbyTask:
         """Return up to ``limit`` entries of a store from each of the key ranges ``spans``."""
         return [entry for span in spans for entry in self._layers[store].read(*span, limit)]
 
+    def position(self, store: str) -> int:
+        """Return the offset up to which the changelog of a store is applied."""
+        loadings = zip(self._specs, self._loadings, strict=True)
+        return next(loading.position or 0 for spec, loading in loadings if spec.name == store)
+
     def _close(self) -> None:
         for loading in self._loadings:
             loading.is_over = True
@@ -169,12 +174,12 @@ class Standbys:
 
     def read(
         self, subtopology: str, number: int, store: str, spans: Sequence[tuple[bytes, bytes | None]], limit: int
-    ) -> tuple[list[tuple[bytes, bytes]], int] | None:
-        """Return a standby's entries in ``spans`` and their staleness in ms. None means that no standby is ready."""
+    ) -> tuple[list[tuple[bytes, bytes]], int, int] | None:
+        """Return a standby's entries in ``spans``, their staleness in ms and its position. None if none is ready."""
         copy = self._copies.get((subtopology, number))
         if copy is None or copy.complete_ms is None:
             return None
-        return copy.read(store, spans, limit), max(1, self._now_ms() - copy.complete_ms)
+        return copy.read(store, spans, limit), max(1, self._now_ms() - copy.complete_ms), copy.position(store)
 
     def storage(self, subtopology: str, number: int) -> TaskStorage:
         """Stop the standby of a task that was just assigned to this worker, and return the task's file."""

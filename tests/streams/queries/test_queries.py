@@ -186,6 +186,27 @@ async def test_a_change_during_the_first_query_is_not_replaced_by_its_result(
                 assert await response.content.readline() == b'data: {"key":"a","value":2}\n'
 
 
+@pytest.mark.parametrize("key", ["changed", "new"])
+@limited
+async def test_an_event_stream_does_not_begin_with_a_stale_result(
+    servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, key: str
+) -> None:
+    app = App(f"stale-{key}")
+    app.table(app.name, key=str, value=int)
+    async with ottla.connect(servers) as client, client.producer(key=str, value=int) as producer:
+        await producer.send(app.name, 1, key="changed")
+        async with working(app, servers, tmp_path) as address, aiohttp.ClientSession(address) as session:
+            await until(lambda: app.get(app.name, "changed"))
+            stale = await app.query_services[0].entry(app.graph.stores[app.name], key.encode())
+            await producer.send(app.name, 2, key=key)
+            async with client.consumer(app.graph.stores[app.name].changelog) as consumer:
+                while (await anext(consumer)).value != (2).to_bytes(8):
+                    pass
+            monkeypatch.setattr(QueryService, "entry", lambda *_: asyncio.sleep(0, stale))
+            async with session.get(f"/v1/stores/{app.name}/{key}", headers={"accept": "text/event-stream"}) as response:
+                assert await response.content.readline() == b'data: {"key":"%s","value":2}\n' % key.encode()
+
+
 # --- several workers --------------------------------------------------------------------------------------------------
 
 

@@ -180,9 +180,11 @@ class Moving:
         self.responses = QueryService(app.graph, engine, {"in": 1}, others, lambda: 0, self._read)
         self.routes = store_routes(self.responses, Events(None))  # type: ignore[arg-type]
 
-    def _read(self, unit: str, number: int, store: str, spans: Any, limit: int) -> tuple[list[StoreEntry], int] | None:
+    def _read(
+        self, unit: str, number: int, store: str, spans: Any, limit: int
+    ) -> tuple[list[StoreEntry], int, int] | None:
         self._asked += 1
-        return ([(b"a", (7).to_bytes(8, "big"))], 1_500) if self._asked > self._ready_after else None
+        return ([(b"a", (7).to_bytes(8, "big"))], 1_500, 0) if self._asked > self._ready_after else None
 
 
 @limited

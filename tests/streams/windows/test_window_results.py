@@ -227,18 +227,26 @@ def test_a_store_knows_its_zone_and_first_day():
     [
         (lambda stream: stream, 3),
         (lambda stream: stream.key_by(lambda _: "a", key=str, value=int), 3),
-        (lambda stream: stream.key_by(lambda _: "a", key=str), None),
+        (lambda stream: stream.key_by(lambda _: "a", key=str), 3),
+        (lambda stream: stream.map(lambda n: (n, {n})).key_by(lambda _: "a", key=str), (3, {3})),
+        (lambda stream: stream.reduce("last", max, value=int).key_by(lambda _: "a", key=str), 3),
+        (lambda stream: stream.map(range).key_by(lambda _: "a", key=str), None),
+        (lambda stream: stream.map(lambda n: "x" * (n << 19)).key_by(lambda _: "a", key=str), None),
     ],
 )
 def test_late_records_have_their_values_or_there_is_a_warning(keyed, value, caplog):
     app = App("late")
-    keyed(app.stream("in", key=str, value=int).map(abs)).window(tumbling("1s")).count("counts").late().to("late")
-    assert ("value=" in caplog.text) == (value is None)
+    late = keyed(app.stream("in", key=str, value=int).map(abs)).window(tumbling("1s")).count("counts").late()
+    late.map(repr).to("late")
+    late.table("last-late", value=int if value == 3 else None)
     with app.test(batch=1, partitions=1) as world:
         world.send("in", 1, key="a", timestamp_ms=PAST_MS + 60_000)
         world.read("late")
         world.send("in", -3, key="a", timestamp_ms=PAST_MS)
-        assert world.read("late") == [("a", value)]
+        assert world.read("late") == [("a", repr(value))]
+        assert [name for name, _ in world.records("late")[0].headers] == ["ottla.streams.late"]
+        assert world.get("last-late", "a") == value
+    assert ("value=" in caplog.text) == (value is None)
     assert "late() passes it on" in caplog.text
 
 
