@@ -122,24 +122,17 @@ def time_context(partners):
     return TimeContext(IdlePolicy(), InputProgress(), partners, warns=(), is_watched=False)
 
 
-def test_a_live_partition_gets_one_more_minute_after_a_restart():
-    disorder_s, start, oldest, age_s = example(
-        PAGE, '`disorder="{}s"` and a start at {}, that record must be of {} or later. ... at most {} s old.'
+def test_a_live_partition_stays_live_through_a_stop():
+    stop, last, start, idle_s = example(
+        PAGE, "the workers stop at {}, a last record comes at {}, and they start at {}. They ... is idle, {} s later."
     )
-
-    def follows_the_clock(*times):
-        saved, earlier = {}, start - HOUR
-        PartitionWatermark("in", "in", disorder_s * SECOND, time_context({}), saved, earlier).seen([earlier], earlier)
-        restarted = PartitionWatermark("in", "in", disorder_s * SECOND, time_context({}), saved, start)
-        for time in times:
-            restarted.seen([time], start)
-        restarted.seen_at_end(start + HOUR)
-        return restarted.time_ms > start
-
-    assert follows_the_clock(oldest)
-    assert not follows_the_clock(oldest - 1)
-    assert follows_the_clock(oldest - 1, start - age_s * SECOND)
-    assert not follows_the_clock(oldest - 1, start - age_s * SECOND - 1)
+    PartitionWatermark("in", "in", 0, time_context({}), saved := {}, stop).seen([stop], stop)
+    restarted = PartitionWatermark("in", "in", 0, time_context({}), saved, start)
+    restarted.seen([last], start)
+    restarted.seen_at_end(start + idle_s * SECOND - 1)
+    assert restarted.time_ms == last
+    restarted.seen_at_end(start + idle_s * SECOND)
+    assert restarted.time_ms == start
 
 
 def test_the_empty_partitions_of_a_lagging_feed_follow_its_newest_record():
