@@ -1,8 +1,8 @@
 """Records on their way through an application: columns of keys, values, times and headers, and single records."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
-from itertools import compress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import accumulate, chain, compress, islice
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from ottla.client import ConsumerRecord
@@ -126,6 +126,20 @@ class TimedBatch(InputBatch):
         return TimedBatch.of(super().part(begin, end), *more)
 
 
+class MixedBatch(TimedBatch):
+    """Records of several batches, as behind a join of streams. Of an input batch's columns, it has only ``offsets``.
+
+    ``batches`` and ``indices`` say where each record is, and ``positions`` has its position in a ``MergedRun``.
+    """
+
+    batches: Sequence[TimedBatch]
+    indices: Sequence[int]
+    positions: Sequence[int]
+
+    def record(self, index: int) -> InputRecordOrigin:
+        return self.batches[index].record(self.indices[index])
+
+
 class Rows(NamedTuple):
     """Records between two steps, as columns of equal length.
 
@@ -166,10 +180,62 @@ class Rows(NamedTuple):
     def records(self) -> list[Record[Any, Any]]:
         topic, partition, offsets = self.batch[:3]
         columns = zip(self.keys, self.values, self.times, self.headers, self.indices, strict=True)
+        if isinstance(self.batch, MixedBatch):
+            return [Record._make((*row[:4], *self.batch.record(row[4])[:3])) for row in columns]
         return [
             Record(key, value, time, headers, topic, partition, offsets[index])
             for key, value, time, headers, index in columns
         ]
+
+
+class MergedRun:
+    """Consecutive records of a task's merge order, as one batch for each topic. See ``interleaving``.
+
+    ``topics`` and ``times`` have the topic and the merge key of each record, in that order. For each topic, ``ahead``
+    has the event time that each of its records announces while it waits, and then that of its first record after the
+    run. The record with index i has the *position* 2i + 1, and results that its watermark makes due have 2i.
+    """
+
+    def __init__(
+        self,
+        batches: Sequence[InputBatch],
+        topics: Sequence[str],
+        times: Sequence[int] = (),
+        ahead: Mapping[str, Sequence[int]] | None = None,
+    ) -> None:
+        self.batches = batches
+        self.topics = topics
+        self.written: Sequence[int] = ()  # at each record, when the newest one so far was written
+        self.at_end: list[Callable[[], None]] = []  # called once all steps have processed the run
+        self._times = times
+        self._ahead = ahead or {}
+        odd = range(1, 2 * len(topics), 2)
+        self._positions = {
+            batch.topic: dict(zip(batch.offsets, compress(odd, map(batch.topic.__eq__, topics)), strict=True))
+            for batch in batches
+        }
+
+    def positions_of(self, rows: Rows, begin: int = 0) -> Iterator[int]:
+        """Iterate over the positions of the rows from ``begin`` on."""
+        batch, indices = rows.batch, islice(rows.indices, begin, None)
+        if isinstance(batch, MixedBatch):
+            return map(batch.positions.__getitem__, indices)
+        return map(self._positions[batch.topic].__getitem__, map(batch.offsets.__getitem__, indices))
+
+    def announced(self, topic: str, disorder_ms: int) -> list[int]:
+        """Return a topic's watermark at each record of another one: that of its next record, up to the merge key."""
+        if topic not in self._ahead or len(self._ahead[topic]) > len(self.topics):
+            return [-1] * len(self.topics)
+        ahead = [time_ms - disorder_ms for time_ms in self._ahead[topic]]
+        return list(map(min, self._times, map(ahead.__getitem__, accumulate(map(topic.__eq__, self.topics)))))
+
+
+def concatenated(parts: Sequence[InputBatch]) -> InputBatch:
+    """Return consecutive batches of one partition as one."""
+    if len(parts) == 1:
+        return parts[0]
+    columns = islice(zip(*parts, strict=True), 2, None)
+    return InputBatch._make((*parts[0][:2], *(list(chain.from_iterable(column)) for column in columns)))
 
 
 def batches_of(records: Iterable[InputRecordOrigin]) -> list[InputBatch]:

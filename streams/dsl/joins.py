@@ -10,10 +10,12 @@ from ottla.common.durations import Duration
 from ..arguments import duration_ms, duration_or_zero_ms
 from ..awaitables import synchronous
 from ..errors import OnError, check_on_error
+from ..joins.buffer import FRAMING, waiting_codec
 from ..joins.steps import (
     LookupJoinStep,
 )
-from ..joins.streams import JoinSpec, StreamJoinStep, StreamSide, waiting_codec
+from ..joins.streams import JoinSpec, SideSpec, StreamJoinStep, StreamSide
+from ..state.store import JOIN
 from ..windows.kinds import Calendar, FixedKind, WindowKind
 from ..windows.step import (
     after_numbers,
@@ -110,14 +112,15 @@ def _with_stream(
             after_numbers(key),
             waiting_codec(value),
             keeps_times=True,
-            meaning="join",
+            meaning=JOIN,
+            framing=FRAMING,
             contents=(key, value),
         )
         graph.connect_store(spec, str(stream._types.topic))
-        stores.append(spec)
+        stores.append(SideSpec(spec, key, value))
     graph.join(str(partitioned[0]._types.topic), str(partitioned[1]._types.topic))
     graph.follows_time = True
-    spec = JoinSpec(function, (stores[0], stores[1]), partitioned[0]._types.key, keeps, reach, grace_ms, given.on_error)
+    spec = JoinSpec(function, (stores[0], stores[1]), keeps, reach, grace_ms, given.on_error)
     node = TopologyNode(graph.name(f"join {name}"), partial(StreamJoinStep, spec=spec))
     for number, stream in enumerate(partitioned):
         entry = TopologyNode(

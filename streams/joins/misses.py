@@ -36,7 +36,7 @@ class Misses:
 
     def __init__(self, step: str, context: TaskContext, specs: Sequence[StoreSpec]) -> None:
         self._step = step
-        self._now_ms = context.now_ms
+        self._context = context
         self._counts = context.counts_of(step)
         self._is_global = not specs
         self._histories = [context.store(spec) for spec in specs if spec.meaning == VERSIONS]
@@ -50,7 +50,7 @@ class Misses:
         self._counts.unmatched += len(indices)
         if self._is_global or self._counts.has_warned_of_misses:
             return
-        now_ms = self._now_ms()
+        now_ms = self._context.now_ms()
         for index in indices[:: len(indices) // SAMPLE or 1]:
             key, time_ms = rows.keys[index], rows.times[index]
             if key is None:
@@ -68,6 +68,9 @@ class Misses:
         That is so if the row was already in its topic at the time of the miss. A row that was produced later causes a
         warning only if the join has not had a single match.
         """
+        if self._context.run is not None:  # a run's changes of tables come before all its lookups
+            self._context.run.at_end.append(lambda: self.note_changes(changes))
+            return
         if not self._missed:
             return
         has_no_match = self._counts.unmatched == self._counts.records

@@ -1,27 +1,47 @@
-"""Stream-stream joins: records of one key are matched if they are close in time."""
+"""Stream-stream joins: records of one key are matched if they are close in time.
 
-from bisect import bisect_left, insort
-from collections import defaultdict
-from collections.abc import Callable
-from heapq import heappop, heappush
-from itertools import count
+The join processes a batch of rows of both sides, each with its own watermark. A buffered record is invisible to the
+rows whose watermark has passed its expiry. So it can be evicted after the batch; if it is unmatched, its result is then
+sorted in among the pairs by that expiry.
+"""
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from heapq import merge
+from itertools import chain, islice, repeat
+from operator import itemgetter
 from typing import Any, NamedTuple
 
-import msgspec
-
 from ottla.client import Codec
-from ottla.client.spi.records import FunctionCodec
 
 from ..errors import MissingKey, OnError
-from ..rows import END, START, Headers, InputRecordOrigin, Record, Rows, Window, synthetic_rows
-from ..state.store import Store, StoreSpec
-from ..steps.plain import PROCESS, PlainStep
+from ..rows import END, START, Headers, MixedBatch, Rows, TimedBatch, Window, synthetic_rows
+from ..runtime.watermarks import NEVER
+from ..state.store import TIME_BYTES, StoreSpec
+from ..steps.plain import MAP, PlainStep
+from ..steps.source import WRITTEN
 from ..steps.step import Step, TaskContext
-from ..values import copied
+from ..values import copied, copied_all
 from ..windows.kinds import Calendar, FixedKind
-from ..windows.step import key_order
+from ..windows.step import ROWS_MAX
+from .buffer import JoinBuffer, time_of
 from .steps import with_values
 from .views import END_OF_TIME
+
+EVICTIONS_MAX = 5_000
+"""How many expired entries without results are deleted at a time, beyond one for each new row."""
+
+JoinRow = tuple[int, int, Any, Any, int, Headers, TimedBatch, int, int]
+"""Watermark, position, key, value, time and headers of a row, the batch and index of its input record, and its side."""
+by_watermark, by_position = itemgetter(0), itemgetter(1)
+
+
+class SideSpec(NamedTuple):
+    """The store of one side of a join, and the codecs of that side's records."""
+
+    store: StoreSpec
+    key: Codec[Any] | None
+    value: Codec[Any] | None
 
 
 class JoinSpec(NamedTuple):
@@ -30,12 +50,11 @@ class JoinSpec(NamedTuple):
     ``keeps`` says for the left and the right side whether records without a match are emitted too.
 
     ``reach`` is the largest distance of two matching records in milliseconds, or the windows that they must share, or
-    None if any two records of a key match. ``key`` is the codec of the keys.
+    None if any two records of a key match.
     """
 
     function: Callable[[Any, Any], Any]
-    stores: tuple[StoreSpec, StoreSpec]
-    key: Codec[Any] | None
+    sides: tuple[SideSpec, SideSpec]
     keeps: tuple[bool, bool]
     reach: int | FixedKind | Calendar | None
     grace_ms: int
@@ -49,51 +68,6 @@ class JoinSpec(NamedTuple):
             return time_ms - self.reach, time_ms + self.reach + 1
         start_ms = self.reach.starts_of(time_ms)[0]
         return start_ms, self.reach.end_of(start_ms)
-
-
-class BufferedRecord(NamedTuple):
-    """A record that is buffered for a stream-stream join. ``is_matched`` is set once it has found a partner."""
-
-    value: Any
-    is_matched: bool
-
-
-class JoinBuffer:
-    """The buffered records of one side, by time and key. Records with equal key and time share an entry."""
-
-    def __init__(
-        self, store: Store[tuple[int, Any], tuple[BufferedRecord, ...]], encoded: Callable[[Any], bytes]
-    ) -> None:
-        self.store = store
-        self._encoded = encoded
-        self._timestamps: defaultdict[bytes, list[int]] = defaultdict(list)  # by encoded key
-        for time_ms, key in store:
-            insort(self._timestamps[self._encoded(key)], time_ms)
-
-    def add(self, time_ms: int, key: Any, value: Any, *, is_matched: bool) -> None:
-        before = self.store.get((time_ms, key), ())
-        self.store[time_ms, key] = (*before, BufferedRecord(value, is_matched))  # may fail, so it comes first
-        if not before:
-            insort(self._timestamps[self._encoded(key)], time_ms)
-
-    def between(self, key: Any, begin_ms: int, end_ms: int) -> list[int]:
-        """Return the timestamps of a key's buffered records from ``begin_ms`` (inclusive) to ``end_ms`` (exclusive)."""
-        timestamps = self._timestamps.get(self._encoded(key), [])
-        return timestamps[bisect_left(timestamps, begin_ms) : bisect_left(timestamps, end_ms)]
-
-    def match(self, time_ms: int, key: Any) -> None:
-        found = self.store[time_ms, key]
-        if not all(waiting.is_matched for waiting in found):
-            self.store[time_ms, key] = tuple(BufferedRecord(waiting.value, is_matched=True) for waiting in found)
-
-    def remove(self, time_ms: int, key: Any) -> tuple[BufferedRecord, ...]:
-        found = self.store[time_ms, key]
-        del self.store[time_ms, key]
-        encoded = self._encoded(key)
-        self._timestamps[encoded].remove(time_ms)
-        if not self._timestamps[encoded]:
-            del self._timestamps[encoded]
-        return found
 
 
 class StreamSide(Step):
@@ -117,127 +91,226 @@ class StreamJoinStep(PlainStep):
     already be evicted. A late record is counted, and still joined with the records that remain buffered.
     """
 
+    is_stateless = True  # it needs no savepoints, because a row changes the stores only after all that can fail
+
     def __init__(self, name: str, context: TaskContext, spec: JoinSpec) -> None:
-        super().__init__(name, context, PROCESS, bytes, spec.on_error)
+        super().__init__(name, context, MAP, bytes, spec.on_error)
         self._spec = spec
         self._has_windows = isinstance(spec.reach, FixedKind | Calendar)
-        self._order = key_order(spec.key, f"the store {spec.stores[0].name}")
-        self._buffers = [JoinBuffer(context.store(store), self._order) for store in spec.stores]
-        self._side = 0
-        # A heap of when, timestamp, encoded key, side, number and key.
-        self._due: list[tuple[int, int, bytes, int, int, Any]] = []
-        self._numbers = count()
-        for side, buffer in enumerate(self._buffers):
-            for time_ms, key in buffer.store:
-                self._wait_for(time_ms, key, side)
-        self.time_ms = context.times.get(spec.stores[0].name, self.time_ms)
+        self._has_one_key_codec = spec.sides[0].key is spec.sides[1].key
+        self._buffers = [JoinBuffer(context.store(side.store), side.key, side.value) for side in spec.sides]
+        self._held: list[JoinRow] = []  # of the open run
+        self._watermarks: Sequence[int] = ()  # at each record of that run
+        self._time_key = spec.sides[0].store.name
+        self.time_ms = context.times.get(self._time_key, self.time_ms)
 
-    def _wait_for(self, time_ms: int, key: Any, side: int) -> None:
-        if self._spec.reach is not None:
-            heappush(self._due, (self._end_of(time_ms), time_ms, self._order(key), side, next(self._numbers), key))
-
-    def _end_of(self, time_ms: int) -> int:
-        """Return the watermark at which a record with this timestamp is evicted from its buffer."""
-        return self._spec.span(time_ms)[1] + self._spec.grace_ms
+    # --- batches -----------------------------------------------------------------------------------------------------
 
     def feed(self, rows: Rows) -> None:
         raise NotImplementedError("rows come from the two sides")
 
     def feed_side(self, rows: Rows, side: int) -> None:
         self._counts.records += len(rows.values)
-        self._side, self._function = side, self._joined
-        self._context.times[self._spec.stores[0].name] = self.time_ms
-        rows = with_values(self, rows)
-        results, rows = self._results(rows.records(), rows)
-        self.pass_on(self._operation.combine(results, rows))
+        rows, run = with_values(self, rows), self._context.run
+        if run is None:
+            self._join(self._join_rows(rows, repeat(self._received_ms), repeat(0), side), self._received_ms)
+            return
+        positions = list(run.positions_of(rows))
+        watermarks: Iterable[int] = [self._watermarks[position >> 1] for position in positions]
+        if isinstance(rows.batch, MixedBatch):  # an unmatched record comes before the watermark that has made it due
+            watermarks = map(min, watermarks, map(rows.batch.watermarks.__getitem__, rows.indices))
+        self._held += self._join_rows(rows, watermarks, positions, side)
 
-    def _joined(self, record: Record[Any, Any]) -> list[Any]:
-        """Return the results of joining a record with the other side's buffer. Buffers the record unless it expired."""
-        key, value, time_ms = record[:3]
+    def _join_rows(self, rows: Rows, watermarks: Iterable[int], positions: Iterable[int], side: int) -> list[JoinRow]:
+        batch = rows.batch
+        if not isinstance(batch, TimedBatch):  # they are results of windows, or the like
+            own, count = dict(zip(rows.indices, self._context.own_watermarks(rows), strict=True)), len(batch.offsets)
+            written = [self._context.times.get(WRITTEN, NEVER)] * count
+            batch = TimedBatch.of(batch, (), [own.get(index, NEVER) for index in range(count)], written)
+        columns: list[Iterable[Any]] = [watermarks, positions, *rows[:4], repeat(batch), rows.indices, repeat(side)]
+        return list(zip(*columns, strict=False))
+
+    def begin_run(self, watermarks: Sequence[int]) -> list[int]:
+        """Take the join's watermark at each record of a run, and return those that it forwards."""
+        self._watermarks = watermarks
+        return self._held_back(watermarks)
+
+    def join_run(self) -> None:
+        """Join the rows of the open run, which both sides have delivered by now."""
+        rows, self._held = self._held, []
+        rows.sort(key=by_watermark)
+        rows.sort(key=by_position)
+        self._join(rows, self._watermarks[-1])
+        self._watermarks = ()
+
+    def _join(self, rows: list[JoinRow], until_ms: int) -> None:
+        """Join rows whose watermarks do not decrease, and then advance to the watermark ``until_ms``."""
+        for buffer in self._buffers:
+            buffer.refresh()
+        pairs: list[JoinRow] = []
+        if rows:
+            self._function = self._joined
+            pairs = list(chain.from_iterable(self._results(rows, _mixed(rows))[0]))
+        self.time_ms = max(self.time_ms, until_ms)
+        oldest_ms = self._oldest_ms
+        is_due = oldest_ms is not None and self._end_of(oldest_ms) <= self.time_ms
+        if rows or is_due:
+            self._context.times[self._time_key] = self.time_ms
+        unmatched = self._evict(len(rows) + EVICTIONS_MAX) if is_due else iter(())
+        while self._context.failures.stopped is None and (some := list(islice(unmatched, ROWS_MAX))):
+            if alone := self._alone(some, until_ms):
+                end = bisect_left(pairs, alone[-1][0] + 1, key=by_watermark)
+                self._emit(sorted(pairs[:end] + alone, key=by_watermark))
+                del pairs[:end]
+        self._emit(pairs)
+        self._received_ms = until_ms
+        self.pass_time(self._held_back([until_ms])[0])
+
+    def _emit(self, results: Sequence[JoinRow]) -> None:
+        if results:
+            rows = _mixed(results, self._held_back(map(by_watermark, results)))
+            self.pass_on(rows._replace(keys=copied_all(rows.keys)))
+
+    # --- records -----------------------------------------------------------------------------------------------------
+
+    def _joined(self, row: JoinRow) -> list[JoinRow]:
+        """Return the results of joining a row with the other side's buffer. Buffers the row unless it has expired."""
+        watermark_ms, position, key, value, time_ms, headers, batch, index, side = row
         if key is None:
             raise MissingKey("a record without a key has no partner")
-        spec, side = self._spec, self._side
-        own, other = self._buffers[side], self._buffers[1 - side]
+        spec, own, other = self._spec, self._buffers[side], self._buffers[1 - side]
+        raw_key = own.encode_key(key, time_ms)
         begin_ms, end_ms = spec.span(time_ms)
-        is_kept = end_ms + spec.grace_ms > self.time_ms
+        kept_ms = self._kept_from(watermark_ms if watermark_ms > self.time_ms else self.time_ms)
         if self._has_windows:
-            record = record._replace(headers=_in_window(record.headers, begin_ms, end_ms))
-        near = other.between(key, begin_ms, end_ms)
-        results = [
-            record._replace(
-                value=self._combined(side, copied(value), waiting.value), timestamp_ms=max(time_ms, timestamp)
-            )
-            for timestamp in near
-            for waiting in other.store[timestamp, key]
-            if waiting.value is not None  # older releases kept records without a value
-        ]
-        if is_kept:
-            is_new = (time_ms, key) not in own.store
-            own.add(time_ms, key, value, is_matched=bool(results))
-            if is_new:
-                self._wait_for(time_ms, copied(key), side)
+            headers = _in_window(headers, begin_ms, end_ms)
+        data = own.encode_value(raw_key, value) if time_ms >= kept_ms else None  # before a function can change it
+        other_key = raw_key if self._has_one_key_codec else other.encode_key(key, time_ms)
+        near = other.between(other_key[TIME_BYTES:], max(begin_ms, kept_ms), end_ms)
+        results: list[JoinRow] = []
+        for other_ms, other_key, entry in near:
+            for partner, _ in entry:
+                if partner is not None:
+                    given = value if len(near) == 1 == len(entry) else copied(value)
+                    pair = self._combined(side, given, other.value_of(other_key, partner))
+                    results.append(
+                        (watermark_ms, position, key, pair, max(time_ms, other_ms), headers, batch, index, 0)
+                    )
+        if data is not None:
+            own.add(raw_key, time_ms, data, bool(results))
         elif not results and spec.keeps[side] and not self._has_windows:
-            results.append(record._replace(value=self._combined(side, value, None)))
-        for timestamp in near:
-            other.match(timestamp, key)
-        if self._end_of(begin_ms) <= self.time_ms:
-            origin = InputRecordOrigin(
-                record.topic, record.partition, record.offset, time_ms, key, value, record.headers
-            )
-            self.dropped("late", 1, origin, "some of its partners may be forgotten")
+            results.append((*row[:3], self._combined(side, value, None), *row[4:]))
+        for _, other_key, entry in near:
+            other.match(other_key, entry)
+        if begin_ms < kept_ms:
+            self.dropped("late", 1, batch.record(index), "some of its partners may be forgotten")
         return results
 
     def _combined(self, side: int, value: Any, other: Any) -> Any:
         return self._spec.function(value, other) if side == 0 else self._spec.function(other, value)
 
+    # --- eviction ----------------------------------------------------------------------------------------------------
+
+    def _end_of(self, time_ms: int) -> int:
+        """Return the watermark at which a record with this timestamp expires."""
+        return self._spec.span(time_ms)[1] + self._spec.grace_ms
+
+    def _kept_from(self, watermark_ms: int) -> int:
+        """Return the earliest timestamp that has not expired at a watermark."""
+        time_ms = watermark_ms - self._spec.grace_ms
+        return -END_OF_TIME if time_ms < 0 else self._spec.span(time_ms)[0]
+
+    @property
+    def _oldest_ms(self) -> int | None:
+        return min([time_ms for buffer in self._buffers if (time_ms := buffer.oldest_ms) is not None], default=None)
+
+    def _evict(self, count: int) -> Iterator[tuple[bytes, int, bytes]]:
+        """Delete expired records, and yield the store key, side and value of those that have a result.
+
+        A side without such results loses at most ``count`` entries, so a jump of the watermark takes little memory.
+        """
+        kept_ms = self._kept_from(self.time_ms)
+
+        def unmatched(side: int) -> Iterator[tuple[bytes, int, bytes]]:
+            keeps = self._spec.keeps[side]
+            for raw_key, entry in islice(self._buffers[side].evict(kept_ms, reads=keeps), None if keeps else count):
+                for data, is_matched in entry:
+                    if not is_matched and data is not None:
+                        yield raw_key, side, data
+
+        return iter(merge(unmatched(0), unmatched(1), key=itemgetter(0)))
+
+    def _alone(self, unmatched: Sequence[tuple[bytes, int, bytes]], until_ms: int) -> list[JoinRow]:
+        """Return the results of unmatched records. Each has the last watermark at which it had not expired."""
+        context, buffers = self._context, self._buffers
+        keys = [buffers[side].key_of(raw_key) for raw_key, side, _ in unmatched]
+        values = [buffers[side].value_of(raw_key, data) for raw_key, side, data in unmatched]
+        times = [time_of(raw_key) for raw_key, _, _ in unmatched]
+        headers = [Window(*self._spec.span(time_ms)).headers if self._has_windows else () for time_ms in times]
+        rows = synthetic_rows(self.name, keys, values, times, headers)
+        # After a restart with a shorter window, records may have expired beyond these bounds.
+        watermarks = [max(self._received_ms, min(until_ms, self._end_of(time_ms)) - 1) for time_ms in times]
+        causes = [bisect_left(self._watermarks, min(until_ms, time_ms + 1)) for time_ms in watermarks]
+        written = [context.times.get(WRITTEN, NEVER)] if context.run is None else context.run.written
+        batch = TimedBatch.of(rows.batch, (), context.own_watermarks(rows), [written[at] for at in causes])
+        self._function = lambda at: self._combined(unmatched[at][1], values[at], None)
+        results, rows = self._results(rows.indices, rows)
+        return [
+            (watermarks[at], 2 * causes[at], keys[at], result, times[at], headers[at], batch, at, 0)
+            for at, result in zip(rows.indices, results, strict=True)
+        ]
+
+    # --- event time --------------------------------------------------------------------------------------------------
+
+    def advance(self, source: Step, time_ms: int) -> None:
+        self._reached[source] = time_ms
+        time_ms = min(self._reached.values()) if len(self._reached) == self.ways else NEVER
+        if self._context.run is None and time_ms > self._received_ms:
+            self._join([], time_ms)
+
+    @property
+    def follows_watermark(self) -> bool:
+        return True
+
     @property
     def due_time_ms(self) -> int | None:
-        return self._due[0][0] if self._due else None
+        oldest_ms = None if self._spec.reach is None else self._oldest_ms
+        return None if oldest_ms is None else max(self.time_ms + 1, self._end_of(oldest_ms))
 
-    def on_time(self) -> None:
-        """Evict the records that can no longer be matched, and emit the unmatched ones of outer joins."""
-        alone: list[tuple[Any, Any, int, Headers, int]] = []
-        while self._due and self._due[0][0] <= self.time_ms:
-            _, time_ms, _, side, _, key = heappop(self._due)
-            self._context.times[self._spec.stores[0].name] = self.time_ms
-            for waiting in self._buffers[side].remove(time_ms, key):
-                if self._spec.keeps[side] and not waiting.is_matched and waiting.value is not None:
-                    headers = Window(*self._spec.span(time_ms)).headers if self._has_windows else ()
-                    alone.append((copied(key), waiting.value, time_ms, headers, side))
-        if alone:
-            keys, values, times, all_headers, sides = zip(*alone, strict=True)
-            self._function = lambda row: self._combined(row[0], row[1], None)
-            rows = synthetic_rows(self.name, keys, values, times, all_headers)
-            results, rows = self._results(list(zip(sides, values, strict=True)), rows)
-            self.pass_on(rows._replace(values=results))
+    @property
+    def due_ms(self) -> int | None:
+        oldest_ms = self._oldest_ms
+        return 0 if oldest_ms is not None and self._end_of(oldest_ms) <= self._received_ms else None
 
-    def pass_time(self, time_ms: int) -> None:
-        """Forward the watermark, held back so that this join's future results are not late downstream.
+    def tick(self) -> None:
+        """Continue to delete expired records, and free the index of a join that gets no rows."""
+        for buffer in self._buffers:
+            buffer.refresh()
+        if self._context.run is None and self.due_ms is not None:
+            self._join([], self._received_ms)
+
+    def _held_back(self, watermarks: Iterable[int]) -> list[int]:
+        """Return the watermarks to forward, held back so that this join's future results are not late downstream.
 
         A matched pair can be up to the grace period behind the watermark. An unmatched record of a left or outer join
         is emitted with its own timestamp, which can be a whole join window earlier still.
         """
-        time_ms -= self._spec.grace_ms
-        super().pass_time(max(-1, self._spec.span(time_ms)[0] if any(self._spec.keeps) and time_ms >= 0 else time_ms))
+        if any(self._spec.keeps):
+            return [max(NEVER, self._kept_from(time_ms)) for time_ms in watermarks]
+        grace_ms = self._spec.grace_ms
+        return [time_ms - grace_ms if time_ms >= grace_ms else NEVER for time_ms in watermarks]
+
+
+def _mixed(rows: Sequence[JoinRow], watermarks: Sequence[int] = ()) -> Rows:
+    """Return rows as columns. Without ``watermarks``, their batch only serves to find the record of a failed row."""
+    _, positions, keys, values, times, headers, batches, indices, _ = zip(*rows, strict=True)
+    origins = list(zip(batches, indices, strict=True)) if watermarks else []
+    mixed = MixedBatch("", -1, [batch.offsets[at] for batch, at in origins], (), (), (), ())
+    mixed.batches, mixed.indices, mixed.positions, mixed.watermarks = batches, indices, positions, watermarks
+    mixed.own = [batch.own[at] for batch, at in origins]
+    mixed.written = [batch.written[at] for batch, at in origins]
+    return Rows(keys, values, times, headers, range(len(keys)), mixed)
 
 
 def _in_window(headers: Headers, start_ms: int, end_ms: int) -> Headers:
     return (*(header for header in headers if header[0] not in (START, END)), *Window(start_ms, end_ms).headers)
-
-
-def waiting_codec(codec: Codec[Any] | None) -> Codec[Any]:
-    """Return the codec of a JoinBuffer entry: the buffered records of one key and timestamp."""
-
-    def write(value: Any) -> Any:
-        return value if codec is None or value is None else codec.encode(value)
-
-    def read(value: Any) -> Any:
-        return value if codec is None or value is None else codec.decode(value)
-
-    def encode(waiting: tuple[BufferedRecord, ...]) -> bytes:
-        return msgspec.msgpack.encode([(write(value), is_matched) for value, is_matched in waiting])
-
-    def decode(data: bytes) -> tuple[BufferedRecord, ...]:
-        return tuple(BufferedRecord(read(value), is_matched) for value, is_matched in msgspec.msgpack.decode(data))
-
-    return FunctionCodec(encode, decode)

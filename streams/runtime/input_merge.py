@@ -14,6 +14,8 @@ earlier one, so the records of the other inputs wait:
   task has sent the results of all input that was written before them, by the wall clock. If the task reads only the
   channels of one subtopology, the records still wait for earlier results of that subtopology's open windows and timers.
 
+If the task allows it, the records of all inputs are taken together, as a run: see ``interleaving``.
+
 Nothing waits for a channel that depends on the task's own results, which would be a deadlock.
 
 The records of a table have no event times, only timestamps that say when they were written. So these are compared with
@@ -29,9 +31,11 @@ Invariants:
 """
 
 from bisect import bisect_left, bisect_right
-from collections import Counter, deque
-from collections.abc import Callable, Mapping, Sequence
-from itertools import accumulate, islice
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from enum import Enum, auto
+from heapq import heappush, heapreplace
+from itertools import accumulate, compress, islice, repeat
 from operator import attrgetter
 from typing import Any, NamedTuple
 
@@ -40,7 +44,7 @@ from msgspec.structs import astuple
 
 from ottla.client.spi.records import TopicPartitionKey
 
-from ..rows import Headers, InputBatch, TimedBatch
+from ..rows import Headers, InputBatch, MergedRun, TimedBatch, concatenated
 from ..state.store import Store
 from ..steps.topic_limits import with_event_times
 from .repartition import MARK, NONE_PENDING, ORDER, ORDER_TIMES, WatermarkRecord, channel_of, known_watermark, read_mark
@@ -263,6 +267,13 @@ class Channels:
         if channel.rank >= 0:
             self._saved[f"{self.topic} {channel.name}"] = channel.time_ms
 
+    def remove_rows(self, rows: Iterable[ChannelRow]) -> None:
+        """Remove rows from the beginnings of their channels' first chunks."""
+        counts = Counter(map(attrgetter("rank"), rows))
+        for channel in self.all:
+            if channel.rank in counts:
+                self.remove(channel, counts[channel.rank])
+
     def remove(self, channel: Channel, count: int) -> None:
         """Remove the first ``count`` records of a channel. They must all be in its first chunk."""
         chunk = channel.chunks[0]
@@ -366,6 +377,14 @@ class Inbox:
         self.counts[batch.topic] += len(batch.offsets)
 
     def take(self, topic: str, records_max: int) -> InputBatch:
+        """Remove up to ``records_max`` records of a topic, and at least one."""
+        parts = []
+        while records_max and self.queues[topic]:
+            parts.append(self._take_first(topic, records_max))
+            records_max -= len(parts[-1].offsets)
+        return concatenated(parts)
+
+    def _take_first(self, topic: str, records_max: int) -> InputBatch:
         first = self.queues[topic][0]
         size = len(first.batch.offsets)
         begin, first.at = first.at, min(size, first.at + records_max)
@@ -390,6 +409,17 @@ class Inbox:
 MergePosition = tuple[int, int, int]
 """A position in the merge order: a time, the rank of a topic, and that of a channel."""
 LAST: MergePosition = 1 << 63, 0, 0
+READ_RECORDS = 2_000
+"""Small batches of a repartition topic are divided into channels together, up to about this many records."""
+
+
+class MergeState(Enum):
+    """Whether a merge can continue, or what it waits for."""
+
+    READY = auto()  # it can feed a record to the task, or move one into a channel
+    AWAITS_RECORDS = auto()
+    AWAITS_MARKS = auto()  # records wait for an upstream task to report its progress
+    AWAITS_END = auto()  # records wait until a partition is read to its end, which needs no new record
 
 
 class _Head(NamedTuple):
@@ -411,6 +441,10 @@ class _Turn(NamedTuple):
     bound: MergePosition = LAST
     written_ms: int = LAST[0]
     reads: bool = False  # the repartition topic is only divided into its channels
+
+
+_Waiting = tuple[int, int, int, int, str, ChannelRow | None]
+"""A record's merge position, when it was written, its topic, and its row if it is in a channel."""
 
 
 class InputMerger:
@@ -450,14 +484,13 @@ class InputMerger:
     # --- for the engine ----------------------------------------------------------------------------------------------
 
     @property
-    def has_next(self) -> bool:
-        """Whether ``handle`` could now feed a record to the task, or move one into a channel."""
-        return isinstance(self._next(), _Turn)
-
-    @property
-    def waits_for_marks(self) -> bool:
-        """Whether records wait for an upstream task to report its progress."""
-        return bool(self._channels) and isinstance(self._next(), str) and not self._waits_for_results()
+    def state(self) -> MergeState:
+        turn = self._next()
+        if isinstance(turn, _Turn):
+            return MergeState.READY
+        if isinstance(turn, str):
+            return MergeState.AWAITS_RECORDS if self._waits_for_results() else MergeState.AWAITS_MARKS
+        return MergeState.AWAITS_END if any(self._inbox.counts.values()) or self._heads() else MergeState.AWAITS_RECORDS
 
     def _waits_for_results(self) -> bool:
         """Whether the upstream tasks have caught up, so that records wait only for their open windows and timers."""
@@ -487,13 +520,15 @@ class InputMerger:
         """Feed the task about ``records_max`` records. Returns how many were fed, or moved into channels."""
         task, count = self._task, 0
         while count < records_max and task.failures.stopped is None and isinstance(turn := self._next(), _Turn):
-            if not turn.reads:
-                if turn.topic != self._last_topic and task.is_busy:
-                    break  # the records would overtake those that are in an asynchronous step
+            if turn.reads:
+                count += self._take_turn(turn, READ_RECORDS)
+            elif task.takes_runs and not self._is_single:
+                count += self._take_run(records_max - count)
+            elif turn.topic != self._last_topic and task.is_busy:
+                break  # the records would overtake those that are in an asynchronous step
+            else:
                 self._last_topic = turn.topic
-                if len(self._ranks) > 1:
-                    turn = self._before_due(turn)
-            count += self._take_turn(turn, records_max - count)
+                count += self._take_turn(self._before_due(turn) if len(self._ranks) > 1 else turn, records_max - count)
             if task.is_full:
                 break
         if count:
@@ -514,7 +549,7 @@ class InputMerger:
         queues = self._inbox.queues
         if self._is_single:
             return next((_Turn(topic) for topic, queue in queues.items() if queue), None)
-        if any(not queues[topic] and self._may_have_more(topic) for topic in self._plain):
+        if self._awaits_end():
             return None
         heads = self._heads()
         limit, awaited = self._limit(heads)
@@ -523,6 +558,10 @@ class InputMerger:
             return turn
         wanted = [awaited] if heads else self._channels
         return next((_Turn(topic, reads=True) for topic in wanted if queues[topic]), awaited if heads else None)
+
+    def _awaits_end(self) -> bool:
+        """Whether a partition without a waiting record may still deliver an earlier one than the other inputs."""
+        return any(not self._inbox.queues[topic] and self._may_have_more(topic) for topic in self._plain)
 
     def _heads(self) -> list[_Head]:
         """Return the first waiting record of each input, in merge order."""
@@ -588,8 +627,12 @@ class InputMerger:
             self._task.feed(batch)
             return len(batch.offsets)
         if turn.reads:
-            read_ms = inbox.queues[topic][0].read_ms
-            batch = inbox.take(topic, LAST[0])
+            count = 0
+            for unread in inbox.queues[topic]:
+                count, read_ms = count + len(unread.batch.offsets), unread.read_ms
+                if count >= records_max:
+                    break
+            batch = inbox.take(topic, count)
             if channels.add(batch, read_ms):
                 self._progress.request_marks()  # tasks of other workers may wait for ours
         elif self._is_single:
@@ -598,9 +641,13 @@ class InputMerger:
         else:
             batch = self._merged(channels, turn, records_max)
             self._task.feed(batch)
-        others = [head.position[0] for head in self._heads() if head.topic != topic] if len(self._ranks) > 1 else []
-        self._task.advance(topic, min([channels.watermark_ms, *others]))
+        self._advance(topic)
         return len(batch.offsets)
+
+    def _advance(self, topic: str) -> None:
+        """Advance the task to the watermark of a repartition topic, but not past a waiting record of another topic."""
+        others = [head.position[0] for head in self._heads() if head.topic != topic] if len(self._ranks) > 1 else []
+        self._task.advance(topic, min([self._channels[topic].watermark_ms, *others]))
 
     def _before_due(self, turn: _Turn) -> _Turn:
         """Limit ``turn`` to the records before the next window or timer is due, so that it fires in merge order.
@@ -654,12 +701,91 @@ class InputMerger:
         rows.sort(key=by_key)  # stable, so ties stay in the order of ranks and offsets
         written = (index for index, row in enumerate(islice(rows, records_max)) if row.written_ms >= turn.written_ms)
         del rows[next(written, records_max) if turn.written_ms != LAST[0] else records_max :]
-        _, ranks, *columns, row_watermarks, origin_watermarks, written_times = zip(*map(astuple, rows), strict=True)
-        counts = Counter(ranks)
-        for channel in waiting:
-            if counts[channel.rank]:
-                channels.remove(channel, counts[channel.rank])
+        channels.remove_rows(rows)
+        return self._batch_of(channels, rows)
+
+    def _batch_of(self, channels: Channels, rows: Sequence[ChannelRow]) -> TimedBatch:
+        """Return the rows that were last removed from these channels as a batch."""
+        _, _, *columns, row_watermarks, origin_watermarks, written_times = zip(*map(astuple, rows), strict=True)
         # The watermark at a record is the smallest among those of the records from there on, here and in the channels.
         watermarks = list(accumulate(reversed(row_watermarks), min, initial=channels.watermark_ms))[:0:-1]
-        batch = InputBatch._make((turn.topic, self._number, *columns))
+        batch = InputBatch._make((channels.topic, self._number, *columns))
         return TimedBatch.of(batch, watermarks, origin_watermarks, written_times)
+
+    # --- feeding all inputs at once -----------------------------------------------------------------------------------
+
+    def _take_run(self, records_max: int) -> int:
+        times: list[int] = []
+        topics: list[str] = []
+        parts: defaultdict[str, list[InputBatch]] = defaultdict(list)
+        rows: defaultdict[str, list[ChannelRow]] = defaultdict(list)
+        while (
+            len(times) < records_max and not self._awaits_end() and (some := self._in_order(records_max - len(times)))
+        ):
+            more_times, _, _, _, more_topics, more_rows = zip(*some, strict=True)
+            times += more_times
+            topics += more_topics
+            for topic in dict.fromkeys(more_topics):
+                if topic in self._channels:
+                    taken = list(compress(more_rows, map(topic.__eq__, more_topics)))
+                    self._channels[topic].remove_rows(taken)
+                    rows[topic] += taken
+                else:
+                    parts[topic].append(self._inbox.take(topic, more_topics.count(topic)))
+        timed = {topic: self._batch_of(self._channels[topic], taken) for topic, taken in rows.items()}
+        ahead: dict[str, list[int]] = {}
+        for topic, queue in self._inbox.queues.items():
+            if topic in self._channels:
+                ahead[topic] = [
+                    *(timed[topic].watermarks if topic in timed else ()),
+                    self._channels[topic].watermark_ms,
+                ]
+            else:
+                next_ms = self._with_keys(queue[0]).keys[queue[0].at] if queue else NEVER
+                ahead[topic] = [*compress(times, map(topic.__eq__, topics)), next_ms]
+        self._task.feed_run(MergedRun([*map(concatenated, parts.values()), *timed.values()], topics, times, ahead))
+        if topics[-1] in self._channels:
+            self._advance(topics[-1])
+        return len(topics)
+
+    def _in_order(self, count: int) -> list[_Waiting]:
+        """Return the records of the next turns, up to the end of a batch or chunk. See ``_turn_among``."""
+        limit = self._limit(self._heads())[0] if self._channels else LAST
+        inputs = list(self._waiting(count))
+        if len(inputs) == 1 and limit == LAST:
+            return list(inputs[0])
+        tables: list[tuple[_Waiting, Iterator[_Waiting]]] = []
+        streams = tables.copy()
+        for records in inputs:
+            first = next(records)
+            heappush(tables if first[4] in self._tables else streams, (first, records))
+        found = []
+        for _ in range(count):
+            is_ready = streams and streams[0][0] < limit
+            heap = tables if tables and tables[0][0][0] <= (streams[0][0][3] if is_ready else limit[0]) else streams
+            if heap is streams and not is_ready:
+                break
+            first, records = heap[0]
+            found.append(first)
+            if (following := next(records, None)) is None:
+                break
+            heapreplace(heap, (following, records))
+        return found
+
+    def _waiting(self, count: int) -> Iterator[Iterator[_Waiting]]:
+        """Yield for each input with waiting records up to ``count`` of them, from its first batch or chunk."""
+        for topic, rank in self._ranks.items():
+            if topic in self._channels:
+                for channel in self._channels[topic].all:
+                    if channel.chunks:
+                        yield _waiting_in(channel.chunks[0], count, rank, topic)
+            elif queue := self._inbox.queues[topic]:
+                first = self._with_keys(queue[0])
+                keys, written = first.keys[first.at : first.at + count], first.written[first.at : first.at + count]
+                columns: list[Iterable[Any]] = [keys, repeat(rank), repeat(0), written, repeat(topic), repeat(None)]
+                yield zip(*columns, strict=False)
+
+
+def _waiting_in(chunk: Chunk, count: int, rank: int, topic: str) -> Iterator[_Waiting]:
+    rows = chunk.rows[chunk.at : chunk.at + count]
+    return ((row.merge_key, rank, row.rank, row.written_ms, topic, row) for row in rows)

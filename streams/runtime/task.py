@@ -1,13 +1,17 @@
 """A task: the steps of one subtopology for one partition number."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from itertools import chain
 
 from ..dsl.topology import Topology
-from ..rows import InputBatch, rows_of
+from ..joins.streams import StreamJoinStep, StreamSide
+from ..rows import InputBatch, MergedRun, rows_of
 from ..steps.calls import CallStep
 from ..steps.send import SendStep
+from ..steps.source import SourceStep
 from ..steps.step import Step, TaskContext
+from .interleaving import Interleaver, Segment, plan_runs
 
 
 class Task:
@@ -17,6 +21,8 @@ class Task:
 
     A step handles a whole batch before the next one gets it. Where two branches of a topic meet again, that would make
     the order depend on the size of the batch, so such a topic is fed one record at a time.
+
+    If ``takes_runs`` is set, the task can process interleaved records of all its topics at once: see ``interleaving``.
     """
 
     def __init__(self, graph: Topology, subtopology: str, context: TaskContext, only: str | None = None) -> None:
@@ -24,15 +30,29 @@ class Task:
         self._entries, self._steps = graph.steps_for(subtopology, context, only)
         self.failures = context.failures
         self._calls = [step for step in self._steps if isinstance(step, CallStep)]
-        self._serial = {topic for topic, sources in self._entries.items() if _meet_again(sources)}
-        for step in self._steps:
-            step.is_serial = len(step.outputs) > 1 and _meet_again(step.outputs)
-        for sources in self._entries.values():
-            for source in sources:
-                source.timed = list(dict.fromkeys(_timed_steps(source, is_direct=True)))
+        self._context = context
+        plan = plan_runs(self._entries, self._steps) if only is None else None
+        heads = [step for step in self._steps if isinstance(step, StreamJoinStep)] if plan is None else plan.heads
+        segments = {head: Segment(head, context) for head in heads}
+        self._steps += segments.values()
+        self._serial = {topic for topic, sources in self._entries.items() if plan is None and _meet_again(sources, ())}
+        self._mark_steps(segments.values(), () if plan is None else plan.positioned)
+        self._interleaver = None if plan is None else Interleaver(plan, segments, context)
+        self.takes_runs = plan is not None
+        if self.takes_runs:
+            self._moved, context.moved = context.moved, self._resume
         self._timed = [step for step in self._steps if step.follows_watermark]
         self._next: int | None = None
         self.committed: int | None = None
+
+    def _mark_steps(self, segments: Iterable[Segment], positioned: Container[Step]) -> None:
+        """Find the steps that need single rows, and those that need the watermark of each row."""
+        for step in self._steps:
+            may_split = len(step.outputs) > 1 or isinstance(step, Segment)
+            step.is_serial = may_split and _meet_again(step.outputs, positioned)
+        heads: list[SourceStep | Segment] = [*chain.from_iterable(self._entries.values()), *segments]
+        for head in heads:
+            head.timed = list(dict.fromkeys(_timed_steps(head, positioned, is_direct=True)))
 
     def reads(self, topic: str) -> bool:
         return topic in self._entries
@@ -46,6 +66,9 @@ class Task:
         """Handle records of one partition, in order."""
         if not batch.offsets:
             return
+        if self.takes_runs and self._context.run is None:
+            self.feed_run(MergedRun([batch], [batch.topic] * len(batch.offsets)))
+            return
         self._next = batch.offsets[-1] + 1
         count = len(batch.offsets)
         for some in (batch.part(at, at + 1) for at in range(count)) if batch.topic in self._serial else (batch,):
@@ -54,6 +77,24 @@ class Task:
                 step.feed(rows)
             if self.failures.stopped is not None:
                 return
+
+    def feed_run(self, run: MergedRun) -> None:
+        """Handle interleaved records of several partitions."""
+        assert self._interleaver is not None
+        assert self._context.run is None
+        self._context.run = run
+        for batch in run.batches:
+            self.feed(batch)
+        self._interleaver.process(run)
+
+    def _resume(self) -> None:
+        """Continue the open run after an asynchronous call has ended."""
+        if self._interleaver is not None and (run := self._context.run) is not None:
+            try:
+                self._interleaver.resume()
+            except Exception as error:  # the event loop would only log it
+                self.failures.handle(self._steps[0].name, run.batches[0].record(0), error, "stop")
+        self._moved()
 
     def skip_to(self, offset: int) -> None:
         """Advance the position to ``offset``, skipping transaction markers and aborted records."""
@@ -138,21 +179,31 @@ class Task:
     @property
     def is_full(self) -> bool:
         """Whether the task should get no more records until it has handled some."""
-        return any(step.is_full for step in self._calls)
+        return self._context.run is not None or any(step.is_full for step in self._calls)
 
     def drop(self) -> None:
         """End the task, and discard the records that it has not finished processing."""
+        self._context.run = None
         for step in self._steps:
             step.drop()
 
 
-def _timed_steps(step: Step, *, is_direct: bool) -> Iterator[Step]:
-    """Yield the steps that depend on the watermark, from ``step`` on downstream. Also sets each ``Step.is_direct``."""
+def _timed_steps(step: Step, positioned: Container[Step], *, is_direct: bool) -> Iterator[Step]:
+    """Yield the steps that depend on the watermark, from ``step`` to the next segment. Also sets ``Step.is_direct``.
+
+    The ``positioned`` steps get the watermark of each row from their run.
+    """
     step.is_direct = is_direct and step.ways == 1
-    if step.follows_watermark:
+    if is_timed := step.follows_watermark and step not in positioned:
         yield step
-    for output in step.outputs:
-        yield from _timed_steps(output, is_direct=step.is_direct and not step.follows_watermark)
+    for output in _outputs(step, positioned):
+        if not isinstance(output, Segment):
+            yield from _timed_steps(output, positioned, is_direct=step.is_direct and not is_timed)
+
+
+def _outputs(step: Step, positioned: Container[Step]) -> Sequence[Step]:
+    """Return the outputs of a step, except for a join that restores the order of its rows."""
+    return () if isinstance(step, StreamSide) and step in positioned else step.outputs
 
 
 def _edges_before(steps: Sequence[Step], topic: str) -> Iterator[tuple[Step, Step]]:
@@ -164,7 +215,7 @@ def _edges_before(steps: Sequence[Step], topic: str) -> Iterator[tuple[Step, Ste
     return ((step, output) for step in steps for output in step.outputs if leads_there(output))
 
 
-def _meet_again(sources: Sequence[Step]) -> bool:
+def _meet_again(sources: Sequence[Step], positioned: Container[Step]) -> bool:
     """Return whether one record can reach the same step, output topic or written store by two different paths."""
     seen: set[Step | str] = set()
     accesses: defaultdict[str, list[str]] = defaultdict(list)
@@ -174,7 +225,7 @@ def _meet_again(sources: Sequence[Step]) -> bool:
         if (target := step.topic if isinstance(step, SendStep) else step) in seen:
             return True
         seen.add(target)
-        waiting += step.outputs
+        waiting += _outputs(step, positioned)
         for store in step.stores if step.store_access != "change" else ():
             accesses[store].append(step.store_access)
     return any(len(kinds) > 1 and "write" in kinds for kinds in accesses.values())

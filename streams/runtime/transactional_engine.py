@@ -11,11 +11,14 @@ records, and is dropped when a partition is revoked (after the open transaction)
 * **Processing.** The tasks take turns for up to COMMIT_S. If no record is ready, the transaction lingers until it is
   LINGER_S old, unless ``CommitPacer`` lets it commit its results at once. A revocation, or too much uncommitted state,
   ends this phase early. If functions may be slow, the transaction begins only after it, so that it does not time out;
-  the outputs are buffered until then.
+  the outputs are buffered until then. Records that arrive during a linger are processed together at its end.
 * **Committing.** The engine awaits the asynchronous calls, writes changelog and watermark records, and commits. Only
   then do the stores apply their changes to their committed entries.
 * **Aborted.** After a retriable abort, every task rolls back to the last commit, and the records since then are fetched
   again. A task whose file has failed is restored. Other errors end the worker.
+
+All prefetched records go into the inboxes before the tasks take turns, so batches grow with the worker's lag. Only the
+*pending* tasks get turns, and only those that have had a turn or a tick take part in a commit.
 
 Invariants:
 
@@ -24,11 +27,13 @@ Invariants:
 * No record is in an asynchronous step at a commit.
 * A transaction is aborted if a task was lost while it may have had uncommitted results, or if the number of partitions
   of an input has changed.
+* A task that is not pending can do nothing until its inbox gets a record, or it gets a tick.
 * A task gets no record before its stores are restored and all global tables are loaded.
 """
 
 import asyncio
 import logging
+from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
@@ -41,7 +46,7 @@ from ottla.common.tasks import cancel_and_wait
 
 from ..joins.global_table import GlobalTable
 from ..outputs import Outputs
-from ..rows import InputBatch, Rows
+from ..rows import InputBatch, Rows, concatenated, rows_of
 from ..state.changelog import Changelogs
 from ..state.storage import Storages, in_memory
 from ..state.store import Store
@@ -50,7 +55,7 @@ from ..steps.step import TaskContext
 from .app_definition import AppDefinition
 from .commit_pacer import CommitPacer
 from .copartitioning import CopartitionCheck
-from .input_merge import Inbox
+from .input_merge import Inbox, MergeState
 from .stateful_task import StatefulTask, TaskInputs
 from .watermarks import InputProgress, TimeContext
 
@@ -75,8 +80,8 @@ END_POLL_S_MIN, END_POLL_S_MAX = 0.001, 0.05
 """Pauses of a task whose records wait for another partition, between its checks whether that is at its end."""
 MANY_MARKS = 10_000
 """Above this many watermark records per round, the log warns. One worker needs about a second for them."""
-FEW_TASKS = 32
-"""Up to this many tasks, a turn of all costs little more than a read, so reads are not collected before turns."""
+BACKLOG = 5_000
+"""Up to this many records are collected before the tasks take turns. A worker that finds as many is behind."""
 INBOX_MAX = 20_000
 """A task with more unhandled records of a partition reads no further ones."""
 
@@ -157,6 +162,26 @@ class _CurrentOutputs:
         self.has_records = False
 
 
+class _WatermarkOutputs:
+    """Collects the watermark records of all tasks, so that each partition gets them in one send."""
+
+    def __init__(self) -> None:
+        self._rows: defaultdict[tuple[str, int | None], list[Rows]] = defaultdict(list)
+
+    def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
+        self._rows[topic, partition].append(rows)
+
+    def flush(self, outputs: Outputs) -> None:
+        for (topic, partition), parts in self._rows.items():
+            rows = rows_of(concatenated([part.batch for part in parts]))
+            outputs.send(topic, rows, rows, partition)
+
+
+def _needs_commit(task: StatefulTask) -> bool:
+    """Whether a task has something to commit, or needs the abort after which its file is restored."""
+    return task.has_changes or task.has_sent or task.steps.is_busy or task.must_start_again
+
+
 class TransactionalEngine:
     """Runs the tasks of one worker, with exactly-once processing.
 
@@ -207,6 +232,7 @@ class TransactionalEngine:
         self._pacer = CommitPacer(LINGER_S)
         self._revocations = 0  # calls of ``revoke`` that wait; no transaction begins while there are any
         self._must_commit = False
+        self._is_behind = False  # whether the last turns have left records that were ready
         self._is_slow = False  # whether the last transaction was aborted, perhaps for taking too long
         self._has_lost = False  # whether results of a task that is gone wait for the commit
         self._ticked_s = -inf
@@ -214,6 +240,10 @@ class TransactionalEngine:
         self._paused: set[TopicPartitionKey] = set()
         self._inboxes: dict[TopicPartitionKey, Inbox] = {}
         self.tasks: dict[TopicPartitionKey, StatefulTask] = {}  # by subtopology and partition number
+        self._pending: dict[TopicPartitionKey, StatefulTask] = {}  # those that may have work, in the order of turns
+        self._touched: dict[TopicPartitionKey, StatefulTask] = {}  # the loaded ones that may have something to commit
+        self._awaiting_marks: set[TopicPartitionKey] = set()  # those that are not pending, but have waiting records
+        self._collected = 0  # how many records have reached the inboxes since the last turns
         self.counts: dict[str, Counts] = {}
         self._copartitioning = CopartitionCheck(self._graph, self.counts)
         self._global_tables = {topic: GlobalTable(spec) for topic, spec in self._graph.global_tables.items()}
@@ -244,7 +274,7 @@ class TransactionalEngine:
                 may_have_more = partial(self._may_have_more, number)
                 inputs = TaskInputs(self._inbox((subtopology, number)), may_have_more, self._senders, self._progress)
                 task = StatefulTask(self._graph, subtopology, number, self._make_context, storage, inputs)
-                self.tasks[subtopology, number] = task
+                self.tasks[subtopology, number] = self._pending[subtopology, number] = task
                 task.start(self._transactional_io.changelogs, self._wakeup.set)
 
     async def revoke(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
@@ -270,6 +300,9 @@ class TransactionalEngine:
             if (task := self.tasks.pop(topic_partition, None)) is not None:
                 # All tasks share the transaction, so this one's results can only be withdrawn by aborting it.
                 self._has_lost |= bool(self._current.waiting) or not self._current.is_over.is_set()
+                self._pending.pop(topic_partition, None)
+                self._touched.pop(topic_partition, None)
+                self._awaiting_marks.discard(topic_partition)
                 task.drop()
                 self._wakeup.set()
 
@@ -331,8 +364,9 @@ class TransactionalEngine:
         """Whether nothing waits to be handled or committed."""
         has_read = bool(self._read) or (self._reading is not None and self._reading.done())
         is_due = self._time is not None and self._ticked_s == -inf
-        is_busy = has_read or is_due or self._has_work() or self._waits_for_marks()
-        return self._current.is_over.is_set() and not is_busy
+        return self._current.is_over.is_set() and not (
+            has_read or is_due or self._has_work() or self._waits_for_marks()
+        )
 
     def refresh(self) -> None:
         """Make the next iteration of the loop tick the steps and check for idle inputs. Tests call this."""
@@ -340,12 +374,15 @@ class TransactionalEngine:
         self._wakeup.set()
 
     def _want_marks(self) -> None:
-        if any(task.feeds_ordered for task in self._loaded()):
+        if not self._are_marks_wanted and any(task.is_loaded and task.feeds_ordered for task in self.tasks.values()):
             self._are_marks_wanted = True
             self._wakeup.set()
 
     def _waits_for_marks(self) -> bool:
-        return bool(self._graph.ordered) and any(task.merge.waits_for_marks for task in self._loaded())
+        pending = self._pending.values() if self._graph.ordered else ()
+        return bool(self._awaiting_marks) or any(
+            task.is_loaded and task.merge.state is MergeState.AWAITS_MARKS for task in pending
+        )
 
     async def run(self) -> None:
         """Run the main loop until cancelled, then abort any open transaction. Raises StepFailed and client errors."""
@@ -419,8 +456,9 @@ class TransactionalEngine:
 
     def _has_work(self) -> bool:
         """Whether a transaction would write something."""
-        has_changes = self._are_marks_wanted or any(task.has_changes or task.steps.is_busy for task in self._loaded())
-        return has_changes or bool(self._current.waiting) or self._has_records()
+        if self._has_records() or self._are_marks_wanted or self._current.waiting:
+            return True
+        return any(map(_needs_commit, self._touched.values()))
 
     def _has_skipped(self) -> bool:
         """Whether an idle worker should commit, because its positions have moved past markers or aborted records."""
@@ -433,18 +471,33 @@ class TransactionalEngine:
 
     def _has_records(self) -> bool:
         """Whether a task could handle a record now."""
-        return any(task.merge.has_next for task in self._loaded())
+        return any(self._is_ready(task_key, task) for task_key, task in list(self._pending.items()))
+
+    def _is_ready(self, task_key: TopicPartitionKey, task: StatefulTask) -> bool:
+        """Return whether a pending task could handle a record. If it needs new input first, it stops being pending."""
+        if not task.is_loaded:
+            return False
+        self._touched[task_key] = task
+        state = task.merge.state
+        if state is MergeState.AWAITS_MARKS:
+            self._awaiting_marks.add(task_key)
+        if state in (MergeState.AWAITS_MARKS, MergeState.AWAITS_RECORDS):
+            del self._pending[task_key]
+        return state is MergeState.READY
+
+    def _wake(self, task_key: TopicPartitionKey) -> None:
+        """Make a task pending, if this worker has it."""
+        if task_key in self.tasks:
+            self._pending[task_key] = self.tasks[task_key]
+            self._awaiting_marks.discard(task_key)
 
     def _awaits_end(self) -> bool:
         """Whether buffered records may be waiting for another partition of their task to be read to its end.
 
         A partition can reach its end without delivering a record that would wake the engine, so the engine must poll.
         """
-        waiting = (
-            (topic_partition[1], inbox.counts)
-            for topic_partition, inbox in self._inboxes.items()
-            if any(inbox.counts.values())
-        )
+        inboxes = ((task_key[1], self._inbox(task_key).counts) for task_key in self._pending)
+        waiting = ((number, counts) for number, counts in inboxes if any(counts.values()))
         empty = ((topic, number) for number, counts in waiting for topic, count in counts.items() if not count)
         return not all(map(self._transactional_io.is_at_end, empty))
 
@@ -470,33 +523,42 @@ class TransactionalEngine:
             return
         self._wakeup.clear()
 
-    def _fill_inboxes(self) -> int:
-        """Move the fetched batches to the inboxes, and return their record count. A full inbox pauses its partition."""
+    def _fill_inboxes(self) -> None:
+        """Move the fetched batches to the inboxes. A full inbox pauses its partition."""
         read, self._read = self._read, []
         if self._reading is not None and self._reading.done():
             done, self._reading = self._reading, None
             read += done.result()
         for batch in read:
             self._read_s = asyncio.get_running_loop().time()
-            inbox = self._inbox((self._graph.subtopology_of(batch.topic), batch.partition))
+            task_key = self._graph.subtopology_of(batch.topic), batch.partition
+            self._wake(task_key)
+            self._collected += len(batch.offsets)
+            inbox = self._inbox(task_key)
             inbox.add(batch, self._now_ms())
             self._copartitioning.check(batch, self._partitions)
             if inbox.counts[batch.topic] > INBOX_MAX and batch.topic_partition not in self._paused:
                 self._paused.add(batch.topic_partition)
                 self._transactional_io.pause(batch.topic_partition)
-        return sum(len(batch.offsets) for batch in read)
 
-    async def _read_prefetched(self) -> None:
-        """With many tasks, move several prefetched batches into the inboxes, so one pass over the tasks handles all."""
-        records = 0
-        for _ in range(len(self.tasks) if len(self.tasks) > FEW_TASKS else 0):
-            if records >= INBOX_MAX or not await self._has_prefetched():
+    async def _collect(self, until_s: float = -inf) -> None:
+        """Move the prefetched records into the inboxes, and those that arrive until ``until_s``, up to a backlog."""
+        self._fill_inboxes()
+        while self._collected < BACKLOG and not self._must_commit:
+            if (left_s := until_s - asyncio.get_running_loop().time()) >= 1e-6:
+                await self._wait(left_s)
+            elif not await self._has_prefetched():
                 return
-            records += self._fill_inboxes()
+            self._fill_inboxes()
 
     def _may_have_more(self, number: int, topic: str) -> bool:
-        is_taken = self._reading is None or not self._reading.done()
-        return not is_taken or bool(self._read) or not self._transactional_io.is_at_end((topic, number))
+        read, reading = self._read, self._reading
+        if reading is not None and reading.done():
+            if reading.cancelled() or reading.exception() is not None:
+                return True
+            read = [*read, *reading.result()]
+        is_read = any(batch.topic_partition == (topic, number) for batch in read)
+        return is_read or not self._transactional_io.is_at_end((topic, number))
 
     def _until_due_s(self) -> float | None:
         """Return how many seconds the engine may wait for records, or None if there is no limit."""
@@ -527,12 +589,18 @@ class TransactionalEngine:
                 self._marked_ms = now_ms
                 self._want_marks()
         for task in self._loaded():
-            if checks_idleness:
-                is_at_end = partial(self._has_handled_all, (task.subtopology, task.number))
-                task.steps.notice_idle(now_ms, is_at_end, partial(self._is_empty, task.number))
-            task.steps.tick()
-            if task.steps.failures.stopped is not None:
+            try:
+                if checks_idleness:
+                    is_at_end = partial(self._has_handled_all, (task.subtopology, task.number))
+                    task.steps.notice_idle(now_ms, is_at_end, partial(self._is_empty, task.number))
+                task.steps.tick()
+            except OttlaError:
+                if not task.must_start_again:
+                    raise
+            if task.steps.failures.stopped is not None and not task.must_start_again:
                 raise task.steps.failures.stopped
+            if _needs_commit(task):
+                self._touched[task.subtopology, task.number] = task
 
     # --- transactions ------------------------------------------------------------------------------------------------
 
@@ -563,25 +631,35 @@ class TransactionalEngine:
             self._pacer.end(loop.time())
         # The stores commit only after the cluster has, so that an abort can still roll them back.
         self._is_slow = self._has_lost = False
-        for task in self._loaded():
+        for task in self._touched.values():
             task.commit()
+        self._touched = {}
 
     async def _work(self, outputs: TransactionOutputs | None) -> None:
         """Process records until it is time to commit. ``outputs`` is None if the transaction has not begun yet."""
         loop = asyncio.get_running_loop()
         began_s = loop.time()
+        if not self._is_behind:
+            await self._collect()
         while True:
+            has_backlog, self._collected = self._collected >= BACKLOG, 0
             await self._handle(outputs, began_s + COMMIT_S)
+            has_records = self._is_behind = self._has_records()
             if self._must_commit:
                 break
-            has_records = self._has_records()
+            if has_backlog and not has_records and loop.time() < began_s + COMMIT_S:
+                await self._collect()
+                self._tick()
+                continue
             left_s = began_s + (COMMIT_S if has_records else LINGER_S) - loop.time()
             if left_s < 1e-6:  # a shorter timeout ends before the clock moves
                 if not has_records and self._has_results():
                     self._pacer.lingered(self._read_s - began_s)
                 break
-            if has_records or not self._pacer.may_skip:
+            if has_records:
                 await self._wait(left_s)
+            elif not self._pacer.may_skip:  # slow functions should begin early, and others get larger batches
+                await (self._wait(left_s) if outputs is None else self._collect(began_s + LINGER_S))
             elif not self._has_results():
                 await self._wait(min(left_s, self._end_poll_s()) if self._awaits_end() else left_s)
             elif (early_s := began_s + LINGER_S_MIN - loop.time()) >= 1e-6:
@@ -589,8 +667,7 @@ class TransactionalEngine:
             elif not await self._has_prefetched():
                 self._pacer.skipped()
                 break
-            self._fill_inboxes()
-            await self._read_prefetched()
+            await self._collect()
             self._tick()
         await self._until_calls_end()
 
@@ -599,7 +676,7 @@ class TransactionalEngine:
 
         Watermarks alone do not count, or tasks that wait for another worker would commit them in a busy loop.
         """
-        tasks = self._loaded()
+        tasks = self._touched.values()
         has_changed = self._current.has_records or any(task.has_changed_stores for task in tasks)
         return has_changed and not any(task.steps.is_busy for task in tasks)
 
@@ -615,17 +692,21 @@ class TransactionalEngine:
             raise TransactionAborted("this worker has lost a task whose results were not committed.")
         if self._waits_for_marks():
             self._progress.request_marks()
-        are_wanted = self._are_marks_wanted or any(task.has_sent for task in self.tasks.values())
-        self._are_marks_wanted, now_ms = False, self._now_ms()
-        for task in self._loaded():
+        are_wanted = self._are_marks_wanted or any(task.has_sent for task in self._touched.values())
+        self._are_marks_wanted, now_ms, marks = False, self._now_ms(), _WatermarkOutputs()
+        for task in self._touched.values():
             self._check(task)
             task.write_changes(outputs)
-            task.write_marks(outputs, self._partitions, now_ms, are_wanted=are_wanted)
+        for task in self._loaded() if are_wanted else self._touched.values():
+            task.write_marks(marks, self._partitions, now_ms, are_wanted=are_wanted)
+        marks.flush(outputs)
         await outputs.wait_for_capacity()
         await self._follow_partitions()
         # Records read since then belong to the next transaction. From here to the commit no other task runs.
         self._fill_inboxes()
-        unhandled = [inbox.unhandled(number) for (_, number), inbox in self._inboxes.items()]
+        unhandled = [
+            inbox.unhandled(number) for (_, number), inbox in self._inboxes.items() if any(inbox.counts.values())
+        ]
         outputs.consumed_up_to(
             {topic_partition: offset for offsets in unhandled for topic_partition, offset in offsets.items()}
         )
@@ -633,10 +714,13 @@ class TransactionalEngine:
     async def _handle(self, outputs: TransactionOutputs | None, until_s: float) -> None:
         """Let the tasks process records in turns, until none is ready, ``until_s`` passes, or a commit is needed."""
         loop, idle = asyncio.get_running_loop(), 0
-        changed_bytes = sum(task.changed_bytes for task in self.tasks.values())
-        while idle < len(self.tasks) and loop.time() < until_s:
-            topic_partition = next(iter(self.tasks))
-            task = self.tasks[topic_partition] = self.tasks.pop(topic_partition)  # the others come first next time
+        changed_bytes = sum(task.changed_bytes for task in self._touched.values())
+        while idle < len(self._pending) and loop.time() < until_s:
+            topic_partition = next(iter(self._pending))
+            task = self._pending[topic_partition] = self._pending.pop(topic_partition)  # the others come first next
+            if not self._is_ready(topic_partition, task):
+                idle += topic_partition in self._pending
+                continue
             idle, bytes_before = idle + 1, task.changed_bytes
             if self._give_turn(topic_partition, task):
                 idle, changed_bytes = 0, changed_bytes + task.changed_bytes - bytes_before
@@ -649,7 +733,7 @@ class TransactionalEngine:
 
     def _give_turn(self, topic_partition: TopicPartitionKey, task: StatefulTask) -> bool:
         """Let a task process its next records. Returns False if it has none, or is not ready for them."""
-        if not task.is_loaded or task.steps.is_full:
+        if task.steps.is_full:
             return False
         count = 0
         task.batch_sizer.begin()
@@ -683,9 +767,9 @@ class TransactionalEngine:
         loop = asyncio.get_running_loop()
         began_s, limit_s = loop.time(), CALLS_S
         while True:
-            for task in self.tasks.values():
+            for task in self._touched.values():
                 self._check(task)
-            if not (steps := sorted({name for task in self.tasks.values() for name in task.steps.busy_steps})):
+            if not (steps := sorted({name for task in self._touched.values() for name in task.steps.busy_steps})):
                 return
             self._wakeup.clear()
             try:
@@ -708,7 +792,9 @@ class TransactionalEngine:
     def _undo(self) -> None:
         self._current.waiting.clear()
         self._current.has_records = self._has_lost = False
-        for task in self.tasks.values():
+        self._touched.clear()
+        for task_key, task in self.tasks.items():
+            self._wake(task_key)
             if task.must_start_again:
                 task.start(self._transactional_io.changelogs, self._wakeup.set)
             else:

@@ -27,7 +27,7 @@ Invariants:
 from bisect import bisect_left
 from collections.abc import Callable, ItemsView, Iterable, Iterator, MutableMapping, Sequence
 from heapq import heapify, heappop, heappush, merge
-from typing import Any, NamedTuple, Protocol, TypeVar, overload
+from typing import Any, NamedTuple, Protocol, TypeVar, cast, overload
 
 from ottla.client import Codec
 from ottla.client.spi.records import smallest_batch_bytes
@@ -73,10 +73,36 @@ class CommittedEntries(Protocol):
         """Apply the task's own committed changes. Unlike ``load``, this also keeps them in the cache."""
 
 
+JOIN = "join"
+"""The ``StoreSpec.meaning`` of a join's buffer. Each of its keys is a time of TIME_BYTES, and then a record's key."""
+TIME_BYTES = 8
+
+
+class TimeIndex(Protocol):
+    """Finds the committed entries of a join's buffer. The file may still have entries that were deleted since."""
+
+    writes: int
+    """Changes when entries have moved from memory to the file."""
+
+    @property
+    def newest_ms(self) -> int:
+        """An upper bound for the times in the file."""
+
+    def unwritten_keys(self) -> Iterable[bytes]:
+        """Return the keys of the entries that the file lacks."""
+
+    def keys_after(self, key: bytes) -> Sequence[bytes]:
+        """Return the next few keys in the file."""
+
+    def times_of(self, key: bytes, begin_ms: int, end_ms: int) -> Sequence[int]:
+        """Return the times of a record key in the file, from ``begin_ms`` to ``end_ms`` (exclusive)."""
+
+
 class MemoryEntries:
-    """The committed entries of a store in memory. See ``CommittedEntries``."""
+    """The committed entries of a store in memory. See ``CommittedEntries``, and ``TimeIndex`` with an empty file."""
 
     entry_bytes = 0.0
+    writes, newest_ms = 0, NEVER
 
     def __init__(self) -> None:
         self._data: dict[bytes, bytes] = {}
@@ -117,6 +143,15 @@ class MemoryEntries:
                 self._data[key] = value
 
     commit = load
+
+    def unwritten_keys(self) -> Iterable[bytes]:
+        return self._data
+
+    def keys_after(self, key: bytes) -> Sequence[bytes]:
+        return ()
+
+    def times_of(self, key: bytes, begin_ms: int, end_ms: int) -> Sequence[int]:
+        return ()
 
 
 # --- query views ------------------------------------------------------------------------------------------------------
@@ -237,6 +272,9 @@ class Store(MutableMapping[K, V]):
         self._tracked: dict[bytes, tuple[Any, bytes]] = {}
         self._changes: list[EntryChange] | None = None
         self._size: int | None = None  # known after the first call of len
+        self.position: int | None = None  # in a run, at which writes are logged for ``rewind``
+        self._log: list[tuple[int, bytes, Any, Any]] = []  # position, key, and its dirty entry before and after
+        self._rewound = 0  # how many writes at the end of the log are undone
 
     # --- for programs ------------------------------------------------------------------------------------------------
 
@@ -337,14 +375,15 @@ class Store(MutableMapping[K, V]):
         if bound is not None and len(raw_key) + bound + BATCH_BYTES <= self.message_bytes_max:
             self._put(raw_key, value)
         else:
-            data = self._encoded(raw_key, value, self._value)
+            data = self.encoded(raw_key, value, self._value)
             self._put(raw_key, data)
             if self.spec.tracks_mutations:
                 self._track(raw_key, value, data)
         if self.expiry is not None:
             self.expiry.touch(raw_key)
 
-    def _encoded(self, raw_key: bytes, value: Any, codec: Codec[Any]) -> bytes:
+    def encoded(self, raw_key: bytes, value: Any, codec: Codec[Any]) -> bytes:
+        """Encode the value for an encoded key. Raises StateRefused and StateTooLarge."""
         spec = self.spec
         if value is None:
             raise StateRefused(f"the store {spec.name} cannot have a value of None")
@@ -371,10 +410,14 @@ class Store(MutableMapping[K, V]):
             self._size += (held is not None) - (self._lookup(raw_key) is not None)
         if self._tracked:
             self._tracked.pop(raw_key, None)
+        if self.position is not None:
+            self._log.append((self.position, raw_key, self._dirty.get(raw_key, _UNKNOWN), held))
         self._dirty[raw_key] = held
         self.is_changed = True
 
     def _restore(self, raw_key: bytes, held: Any, size: int | None) -> None:
+        if self.position is not None:
+            self._log.pop()
         if held is _UNKNOWN:
             del self._dirty[raw_key]
         else:
@@ -393,7 +436,7 @@ class Store(MutableMapping[K, V]):
         """Stop tracking the values that a user function has read, and on success store those it has mutated."""
         tracked, self._tracked = self._tracked, {}
         for raw_key, (value, before) in tracked.items() if has_succeeded else ():
-            data = self._encoded(raw_key, value, self._value)
+            data = self.encoded(raw_key, value, self._value)
             if data == before:
                 continue
             # Equal values may have different bytes, and a read must not extend the life of an entry.
@@ -413,7 +456,7 @@ class Store(MutableMapping[K, V]):
 
     def framed(self, key: K, records: Any) -> Any:
         """Return a list of records with each value encoded. Raises StateRefused and StateTooLarge."""
-        return self._value.decode(self._encoded(self._encode_key(key), records, self.spec.codecs[1]))
+        return self._value.decode(self.encoded(self._encode_key(key), records, self.spec.codecs[1]))
 
     def unframed(self, key: K, records: Any) -> Any:
         """Decode the values in a list of records: the inverse of ``framed``. Raises StoreUnreadable."""
@@ -437,6 +480,49 @@ class Store(MutableMapping[K, V]):
         self._put(raw_key, None)
         if self.expiry is not None:
             self.expiry.forget(raw_key)
+
+    # --- for joins ---------------------------------------------------------------------------------------------------
+
+    def put_raw(self, raw_key: bytes, value: Any) -> None:
+        """Write the value for an encoded key, in a store without a ttl. Raises StateRefused and StateTooLarge."""
+        self._put(raw_key, self.encoded(raw_key, value, self._value))
+
+    def discard_raw(self, raw_key: bytes) -> None:
+        """Like ``remove``, outside of savepoints. An entry that was never committed leaves no tombstone."""
+        is_new = raw_key in self._dirty and self._committed.get(raw_key) is None
+        self._put(raw_key, None)
+        if is_new:
+            del self._dirty[raw_key]
+
+    @property
+    def time_index(self) -> TimeIndex:
+        assert self.spec.meaning == JOIN
+        return cast(TimeIndex, self._committed)
+
+    def unwritten_keys(self) -> list[bytes]:
+        """Return the encoded keys of a join's entries that are only in memory."""
+        committed = [raw_key for raw_key in self.time_index.unwritten_keys() if raw_key not in self._dirty]
+        return committed + [raw_key for raw_key, held in self._dirty.items() if held is not None]
+
+    @property
+    def has_log(self) -> bool:
+        return bool(self._log)
+
+    def rewind(self, position: int) -> None:
+        """Undo or redo logged writes, so that the store has exactly those up to ``position``."""
+        log = self._log
+        at = len(log) - self._rewound
+        while at and log[at - 1][0] > position:
+            at -= 1
+            self._restore(log[at][1], log[at][2], None)
+        while at < len(log) and log[at][0] <= position:
+            self._restore(log[at][1], log[at][3], None)
+            at += 1
+        self._rewound = len(log) - at
+
+    def end_log(self) -> None:
+        self._log.clear()
+        self.position, self._rewound = None, 0
 
     # --- for queries -------------------------------------------------------------------------------------------------
 
@@ -490,6 +576,7 @@ class Store(MutableMapping[K, V]):
     def _end(self) -> None:
         self._dirty.clear()
         self._tracked.clear()
+        self.end_log()
         self._changes = None
         self.is_changed = False
 

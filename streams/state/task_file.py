@@ -10,14 +10,14 @@ import asyncio
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from itertools import islice
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 from ottla.client import OttlaError
 
 from .storage import ChangelogBounds
-from .store import CommittedEntries, EntryChange, StoreSpec
+from .store import JOIN, TIME_BYTES, CommittedEntries, EntryChange, StoreSpec
 
 # --- cached entries ---------------------------------------------------------------------------------------------------
 # The committed values of a store in a file, with the recently used and the newest ones in memory.
@@ -30,6 +30,10 @@ PAGE = 500
 """How many entries are read at once."""
 SLICE = 200
 """How many entries are written at once while the task works. That takes some 10 ms if each is on another page."""
+SAMPLE = 500
+"""The size of entries is estimated from up to this many changes of each commit."""
+INDEX_BYTES = 320
+"""The memory with which a join indexes an entry that the file lacks."""
 BEFORE_ALL = 0
 """A lower bound for all keys: SQLite sorts numbers before all blobs."""
 _UNKNOWN: Any = object()
@@ -77,6 +81,8 @@ class DiskEntries:
     The cache has two generations. When the young one is full, it replaces the old one.
     """
 
+    _overhead_bytes = ENTRY_BYTES
+
     def __init__(self, file: "TaskFile", table: str, memory: StoreCache) -> None:
         self._file = file
         self._table = table
@@ -87,7 +93,7 @@ class DiskEntries:
         self._get = f"SELECT value FROM {table} WHERE key = ?"
         self._get_some = f"SELECT key, value FROM {table} WHERE key IN ({', '.join('?' * PAGE)})"
         self._put = f"INSERT INTO {table} VALUES (?, ?) ON CONFLICT DO UPDATE SET value = excluded.value"
-        self.entry_bytes = float(ENTRY_BYTES)
+        self.entry_bytes = float(self._overhead_bytes)
 
     # --- reading -----------------------------------------------------------------------------------------------------
 
@@ -118,13 +124,17 @@ class DiskEntries:
 
     def __iter__(self) -> Iterator[bytes]:
         self._file.write()
-        last: Any = BEFORE_ALL
+        last: bytes | int = BEFORE_ALL
         while True:
-            rows = self._file.run(f"SELECT key FROM {self._table} WHERE key > ? ORDER BY key LIMIT {PAGE}", (last,))
-            yield from (row[0] for row in rows)
-            if len(rows) < PAGE:
+            keys = self.keys_after(last)
+            yield from keys
+            if len(keys) < PAGE:
                 return
-            last = rows[-1][0]
+            last = keys[-1]
+
+    def keys_after(self, key: bytes | int) -> Sequence[bytes]:
+        rows = self._file.run(f"SELECT key FROM {self._table} WHERE key > ? ORDER BY key LIMIT {PAGE}", (key,))
+        return [row[0] for row in rows]
 
     def __len__(self) -> int:
         self._file.write()
@@ -148,12 +158,15 @@ class DiskEntries:
         self._fall_behind(list(records))
 
     def commit(self, records: Sequence[EntryChange]) -> None:
+        self._fall_behind(records)
         before = len(self._young)
         self._young.update(records)
         self._memory.use((len(self._young) - before) * self.entry_bytes)
-        self._fall_behind(records)
 
     def _fall_behind(self, records: Sequence[EntryChange]) -> None:
+        sample = records[:: len(records) // SAMPLE + 1]
+        if sizes := [len(key or b"") + len(value) for key, value in sample if value is not None]:
+            self.entry_bytes = self._overhead_bytes + sum(sizes) / len(sizes)
         before = len(self._behind)
         self._behind.update(records)
         self._memory.fall_behind(len(records), (len(self._behind) - before) * self.entry_bytes)
@@ -187,8 +200,6 @@ class DiskEntries:
             changes = {key: value for key, value in changes.items() if value is not None}
         if changes:
             self._file.run_for_all(self._put, sorted(changes.items()))
-            sizes = [len(key) + len(value or b"") for key, value in islice(changes.items(), PAGE)]
-            self.entry_bytes = ENTRY_BYTES + sum(sizes) / len(sizes)
 
     def written(self) -> None:
         """Mark all pending changes as written to the file."""
@@ -198,6 +209,60 @@ class DiskEntries:
 
     def age(self) -> None:
         self._old, self._young = self._young, {}
+
+
+class JoinEntries(DiskEntries):
+    """The committed entries of a join's buffer. See ``TimeIndex``.
+
+    Most of them are read at most once, so there is no cache. SQLite maintains the index by record key, also while an
+    earlier release uses the file.
+    """
+
+    _overhead_bytes = ENTRY_BYTES + INDEX_BYTES
+
+    def __init__(self, file: "TaskFile", table: str, memory: StoreCache) -> None:
+        super().__init__(file, table, memory)
+        self.writes = 0
+        index, record_key = f'"keys {table[1:]}', f"substr(key, {TIME_BYTES + 1})"
+        self._create_index = f"CREATE INDEX IF NOT EXISTS {index} ON {table} ({record_key})"
+        self._find = (
+            f"SELECT key, value FROM {table} INDEXED BY {index} WHERE {record_key} = ? AND key >= ? AND key < ?"
+        )
+        self._found: dict[bytes, bytes] = {}  # by the last call of ``times_of``, whose caller reads them next
+
+    @cached_property
+    def newest_ms(self) -> int:
+        self._file.run(self._create_index)  # the table exists only once its restoration has begun
+        [(last,)] = self._file.run(f"SELECT max(key) FROM {self._table}")
+        return -1 if last is None else int.from_bytes(last[:TIME_BYTES])
+
+    def get(self, key: bytes) -> bytes | None:
+        if key in self._behind:
+            return self._behind[key]
+        if int.from_bytes(key[:TIME_BYTES]) > self.newest_ms:
+            return None
+        return self._found.get(key) or self._read(key)
+
+    def unwritten_keys(self) -> Iterable[bytes]:
+        return (key for key, value in self._behind.items() if value is not None)
+
+    def times_of(self, key: bytes, begin_ms: int, end_ms: int) -> Sequence[int]:
+        bounds = key, max(0, begin_ms).to_bytes(TIME_BYTES), end_ms.to_bytes(TIME_BYTES)
+        self._found = dict(self._file.run(self._find, bounds))
+        return [int.from_bytes(found[:TIME_BYTES]) for found in self._found]
+
+    def commit(self, records: Sequence[EntryChange]) -> None:
+        self._fall_behind(records)
+
+    def put(self, changes: Mapping[Any, bytes | None]) -> None:
+        if changes:
+            self.newest_ms = max(self.newest_ms, int.from_bytes(max(changes)[:TIME_BYTES]))
+            self._found = {}
+            super().put(changes)
+
+    def written(self) -> None:
+        super().written()
+        self.writes += 1
 
 
 # --- task file --------------------------------------------------------------------------------------------------------
@@ -361,7 +426,7 @@ class TaskFile:
     # --- for the task ------------------------------------------------------------------------------------------------
 
     def layer(self, spec: StoreSpec) -> CommittedEntries:
-        layer = DiskEntries(self, _table(spec.changelog), self._memory)
+        layer = (JoinEntries if spec.meaning == JOIN else DiskEntries)(self, _table(spec.changelog), self._memory)
         self.layers.append(layer)
         return layer
 

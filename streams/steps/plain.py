@@ -115,6 +115,8 @@ class PlainStep(Step):
     """Calls a function for each row, in order. In a subclass with stores, each call runs in its own savepoint."""
 
     is_stateless = False
+    at_positions: Callable[[Iterable[Any], Rows, int], Iterable[Any]] | None = None
+    """Wraps the arguments of the rows from an index on, to move a shared table to each row. See ``interleaving``."""
 
     def __init__(
         self,
@@ -147,7 +149,9 @@ class PlainStep(Step):
         failed: list[int] = []
         began_s = time.perf_counter()
         while (index := len(results) + len(failed)) < len(column):
-            arguments = islice(column, index, None)
+            arguments: Iterable[Any] = islice(column, index, None)
+            if self.at_positions is not None:
+                arguments = self.at_positions(arguments, rows, index)
             try:
                 if self.is_stateless:
                     results.extend(map(self._function, arguments))

@@ -100,9 +100,8 @@ class SourceStep(PlainStep):
         watermarks = batch.watermarks if count == len(batch.offsets) else [batch.watermarks[at] for at in rows.indices]
         while begin < count and self._context.failures.stopped is None:
             time_ms, end = watermarks[begin], count
-            for step in self.timed:
-                end = bisect_left(watermarks, step.next_due_ms(time_ms) if step.is_direct else time_ms + 1, begin, end)
             if self.timed:
+                end = bisect_left(watermarks, next_split_ms(self.timed, time_ms), begin)
                 times[WRITTEN] = max(times.get(WRITTEN, NEVER), batch.written[rows.indices[begin]])
             self.advance(self, time_ms)
             self.pass_on(rows if end - begin == count else rows.part(begin, end))
@@ -127,6 +126,11 @@ class SourceStep(PlainStep):
         if self._time is not None:
             self._time.seen_at_end(now_ms, is_empty=is_empty)
             self.advance(self, self._time.time_ms)
+
+
+def next_split_ms(timed: Sequence[Step], time_ms: int) -> int:
+    """Return the first watermark after ``time_ms`` at which something may be due in one of these steps."""
+    return min([step.next_due_ms(time_ms) if step.is_direct else time_ms + 1 for step in timed])
 
 
 def _decoder(codec: Codec[Any]) -> UserFunction:

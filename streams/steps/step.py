@@ -11,7 +11,7 @@ from ..awaitables import is_awaitable
 from ..errors import OnError, SharedValueChanged
 from ..joins.global_table import GlobalTable
 from ..outputs import Outputs
-from ..rows import InputRecordOrigin, Rows, TimedBatch
+from ..rows import InputRecordOrigin, MergedRun, Rows, TimedBatch
 from ..runtime.watermarks import AHEAD_MS, NEVER, TimeContext
 from ..state.store import Expiry, Store, StoreSpec
 from ..values import copied_all
@@ -52,6 +52,7 @@ class TaskContext:
     global_tables: Mapping[str, GlobalTable] = field(default_factory=dict)
     shared: dict[str, Any] = field(default_factory=dict)  # objects that several steps use, by the name of their store
     journal: Journal = field(default_factory=Journal)
+    run: MergedRun | None = None  # the interleaved records that the task is processing
 
     def store(self, spec: StoreSpec) -> Store[Any, Any]:
         """Return the task's partition of a store, which is created on first use."""
