@@ -1,11 +1,18 @@
-"""ottla.streams beside Quix Streams, Bytewax and Faust, in turns: ``python -m tests.benchmarks.bench_streams``.
+"""ottla.streams beside other stream processors, in turns: ``python -m tests.benchmarks.bench_streams``.
 
-One worker reads JSON of 100 bytes with 1,000 keys from six partitions of one node. Map: each record is changed and
-written. Count: the records of each key in windows of 10 s, whose results are written; no value is parsed. Shown are
-records per second of the worker's CPU time, which changes less with the load of the machine than wall time, and the
+One worker reads orders, JSON of 100 bytes with 1,000 keys, from six partitions of one node. The jobs:
+
+    map      changes and writes each order
+    count    counts the orders of each key in windows of 10 s; no value is parsed
+    join     joins each order, which has a key of its own here, with the payment that follows it, within 10 s
+    lookup   joins each order with a table of users, and sums up the results of each key in windows of 10 s
+
+The last two run exactly once, beside Quix Streams and Kafka Streams: from a backlog, and then at a live rate. Shown are
+orders per second of the worker's CPU time, which changes less with the load of the machine than wall time, and the
 ratio of ottla.streams to the others.
 
-Each of the others needs an environment of its own in the directory that ``--environments`` names:
+Kafka Streams needs a JDK, and its jars and Jackson's in ``--jars``. Each of the others needs an environment of its own
+in the directory that ``--environments`` names:
 
     uv venv DIR/quixstreams && uv pip install --python DIR/quixstreams quixstreams
     uv venv DIR/bytewax && uv pip install --python DIR/bytewax 'bytewax[kafka]' orjson
@@ -21,23 +28,28 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from itertools import product
 from pathlib import Path
 from statistics import median
 
-from ottla.client import Client, connect
-from tests.benchmarks.stream_programs.job import PER_WINDOW, WINDOW_S, Job
+from ottla.client import Client, Producer, connect
+from tests.benchmarks.stream_programs.job import JOINS, PER_WINDOW, WINDOW_S, Job
 from tests.processes.harness import Cluster, cpu_seconds_of
 
 PROGRAMS = Path(__file__).parent / "stream_programs"
-OTHERS = ("quixstreams", "bytewax", "faust")
+JOBS = "map", "count", *JOINS
+OTHERS = {"quixstreams": JOBS, "bytewax": JOBS[:2], "faust": JOBS[:2], "kafka": JOINS}
 PARTITIONS = 6
 KEYS = 1_000
 WARM_UP = 20_000
 AT_ONCE = 10_000
 LIMIT_S = 30.0
 """The time after which a slower worker is stopped. Its result counts the records until then."""
+JOIN_LIMIT_S = 600.0
+SENDS_PER_S = 100
+WINDOW_ORDERS = KEYS * PER_WINDOW
 
 
 def order(number: int) -> bytes:
@@ -68,8 +80,8 @@ def results_of(what: str, records: int) -> int:
 class Worker:
     """The process of one system."""
 
-    def __init__(self, system: str, python: str, job: Job) -> None:
-        self._command = (python, str(PROGRAMS / f"{system}_worker.py"), *(("worker",) if system == "faust" else ()))
+    def __init__(self, command: Sequence[str], job: Job) -> None:
+        self._command = command
         self._job = job
         self._process: asyncio.subprocess.Process | None = None
 
@@ -128,33 +140,101 @@ async def measure(client: Client, worker: Worker, job: Job, count: int, first_ms
         return (min(done, results) - begun) / (results - begun) * count / (worker.cpu_seconds() - before_s)
 
 
+async def run_simple(client: Client, worker: Worker, job: Job, options: argparse.Namespace) -> dict[str, float]:
+    first_ms = first_time_ms(WARM_UP + options.records)
+    await fill(client, job.source, 0, WARM_UP, first_ms)
+    async with worker:
+        return {job.what: await measure(client, worker, job, options.records, first_ms)}
+
+
+def first_time_ms(orders: int) -> int:
+    """Return the start of a window that is early enough for all orders to be in the past."""
+    return (int(time.time()) // WINDOW_S - orders // WINDOW_ORDERS - 1) * WINDOW_S * 1000
+
+
+async def send_orders(producer: Producer[bytes, bytes], job: Job, numbers: range, first_ms: int) -> None:
+    """Send the input of a join, with an order in each millisecond of event time."""
+    for begin in range(0, len(numbers), AT_ONCE):
+        some = numbers[begin : begin + AT_ONCE]
+        keys = [b"order-%d" % number if job.what == "join" else b"user-%d" % (number % KEYS) for number in some]
+        times = [first_ms + number for number in some]
+        producer.send_columns_nowait(job.source, list(map(order, some)), keys, timestamps_ms=times)
+        if job.what == "join":
+            payments = [b'{"order": %d, "amount": 9.5, "method": "card"}' % number for number in some]
+            producer.send_columns_nowait(job.other, payments, keys, timestamps_ms=times)
+        await producer.flush()
+
+
+async def run_join(client: Client, worker: Worker, job: Job, options: argparse.Namespace) -> dict[str, float]:
+    """Return the orders per CPU second from a backlog and at a live rate, each until all results are committed."""
+    # Each phase ends with the orders that close a window for all keys.
+    warm_up = range(WARM_UP + KEYS)
+    backlog = range(warm_up.stop, warm_up.stop + max(1, options.records // WINDOW_ORDERS) * WINDOW_ORDERS)
+    live = range(backlog.stop, backlog.stop + WINDOW_ORDERS)
+    first_ms, results = first_time_ms(live.stop + 6 * WINDOW_ORDERS), 0  # the clock closes no window of such history
+    async with client.producer() as producer, client.consumer(job.target, isolation="read_committed") as outputs:
+
+        async def cpu_seconds_after(orders: range) -> float:
+            nonlocal results
+            async with asyncio.timeout(JOIN_LIMIT_S):
+                while results < (orders.stop if job.what == "join" else orders.stop // WINDOW_ORDERS * KEYS):
+                    results += await outputs.poll(1) is not None
+                    worker.cpu_seconds()
+            return worker.cpu_seconds()
+
+        if job.what == "lookup":
+            users = [b"user-%d" % number for number in range(KEYS)]
+            rows = [b'{"name": "%b", "share": 0.75}' % user for user in users]
+            await producer.send_columns(job.other, rows, users, timestamps_ms=[first_ms - 1] * KEYS)
+        await send_orders(producer, job, warm_up, first_ms)
+        async with worker:
+            warm_s = await cpu_seconds_after(warm_up)
+            with worker.paused():
+                await send_orders(producer, job, backlog, first_ms)
+            backlog_s = await cpu_seconds_after(backlog)
+            began_s, at_once = time.monotonic(), max(1, options.rate // SENDS_PER_S)
+            for sent in range(0, len(live), at_once):
+                await asyncio.sleep(began_s + sent / options.rate - time.monotonic())
+                await send_orders(producer, job, live[sent : sent + at_once], first_ms)
+            live_s = await cpu_seconds_after(live)
+    return {job.what: len(backlog) / (backlog_s - warm_s), f"{job.what}, live": len(live) / (live_s - backlog_s)}
+
+
+def commands(options: argparse.Namespace) -> dict[str, Sequence[str]]:
+    """Return the command of each system that is installed."""
+    found: dict[str, Sequence[str]] = {"ottla": (sys.executable, str(PROGRAMS / "ottla_worker.py"))}
+    for system in options.beside:
+        path = Path(options.jars if system == "kafka" else Path(options.environments, system, "bin/python")).absolute()
+        if not path.exists():
+            print(f"{system} is left out: there is no {path}")
+        elif system == "kafka":
+            found[system] = "java", "-cp", f"{path}/*", str(PROGRAMS / "Joins.java")
+        else:
+            found[system] = str(path), str(PROGRAMS / f"{system}_worker.py"), *(("worker",) * (system == "faust"))
+    return found
+
+
+def shown(what: str, system: str, rate: float) -> str:
+    return f"{what:12} {system:12} {rate:10,.0f} orders/CPU s {1e6 / rate:7.1f} µs each"
+
+
 async def run(options: argparse.Namespace, directory: Path) -> dict[tuple[str, str], list[float]]:
-    pythons = {system: Path(options.environments, system, "bin", "python") for system in options.beside}
-    present = {"ottla": sys.executable} | {name: str(path) for name, path in pythons.items() if path.exists()}
-    for system in pythons:
-        if system not in present:
-            print(f"{system} is left out: there is no {pythons[system]}")
     rates: defaultdict[tuple[str, str], list[float]] = defaultdict(list)
     async with Cluster(directory, 1, kafka=True) as cluster, connect(cluster.servers) as client:
-        for number in range(options.rounds):
-            for what in options.jobs:
-                for system, python in present.items():
-                    name = f"{what}-{system}-{number}"
-                    home = directory / name
-                    home.mkdir()
-                    servers = cluster.kafka_servers, cluster.servers[0]
-                    job = Job(what, name, f"{name}-in", f"{name}-out", *servers, str(home))
-                    first_ms = int(time.time() - (WARM_UP + options.records) / KEYS / PER_WINDOW * WINDOW_S) * 1000
-                    first_ms -= first_ms % (WINDOW_S * 1000)
-                    for topic in (job.source, job.target):
-                        await client.admin.create_topic(topic, partitions=PARTITIONS)
-                    await fill(client, job.source, 0, WARM_UP, first_ms)
-                    async with Worker(system, python, job) as worker:
-                        rate = await measure(client, worker, job, options.records, first_ms)
-                    rates[what, system].append(rate)
-                    print(f"round {number + 1}: {what:5} {system:12} {rate:10,.0f} records/CPU s", flush=True)
-                    for topic in (job.source, job.target):
-                        await client.admin.delete_topic(topic)
+        for number, what, (system, command) in product(range(options.rounds), options.jobs, commands(options).items()):
+            if what not in OTHERS.get(system, JOBS):
+                continue
+            name = f"{what}-{system}-{number}"
+            (home := directory / name).mkdir()
+            job = Job(what, name, f"{name}-in", f"{name}-out", cluster.kafka_servers, cluster.servers[0], str(home))
+            for topic in (job.source, job.other, job.target):
+                await client.admin.create_topic(topic, partitions=PARTITIONS)
+            found = await (run_join if what in JOINS else run_simple)(client, Worker(command, job), job, options)
+            for load, rate in found.items():
+                rates[load, system].append(rate)
+                print(f"round {number + 1}: {shown(load, system, rate)}", flush=True)
+            for topic in (job.source, job.other, job.target):
+                await client.admin.delete_topic(topic)
     return rates
 
 
@@ -163,16 +243,18 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--records", type=int, default=300_000)
-    parser.add_argument("--jobs", nargs="+", choices=("map", "count"), default=("map", "count"))
+    parser.add_argument("--jobs", nargs="+", choices=JOBS, default=JOBS)
+    parser.add_argument("--rate", type=int, default=1_000, help="live orders per second")
+    parser.add_argument("--jars", default="jars")
     parser.add_argument("--beside", nargs="*", choices=OTHERS, default=OTHERS)
     parser.add_argument("--environments", default="")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
         rates = asyncio.run(run(options, Path(directory)))
-    for (what, system), found in rates.items():
+    for (what, system), found in sorted(rates.items()):
         ratio = median(rates[what, "ottla"]) / median(found)
         beside = "" if system == "ottla" else f"   ottla has {ratio:.2f} times as many"
-        print(f"{what:5} {system:12} {median(found):10,.0f} records/CPU s{beside}")
+        print(shown(what, system, median(found)) + beside)
 
 
 if __name__ == "__main__":

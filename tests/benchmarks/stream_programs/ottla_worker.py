@@ -1,13 +1,19 @@
 """The jobs with ottla.streams."""
 
-from job import WINDOW_S, changed, given
+from job import WINDOW_S, billed, changed, given, paid
 
-from ottla.streams import App, tumbling
+from ottla.streams import App, Sum, tumbling
 
 job = given()
 app = App(job.name)
 if job.what == "map":
     app.stream(job.source, value=dict).map(changed).to(job.target)
+elif job.what == "join":
+    payments = app.stream(job.other, key=str, value=dict)
+    app.stream(job.source, key=str, value=dict).join(payments, paid, within=WINDOW_S).to(job.target)
+elif job.what == "lookup":
+    bills = app.stream(job.source, key=str, value=dict).join(app.table(job.other, key=str, value=dict), billed)
+    bills.window(tumbling(WINDOW_S)).agg("sums", total=Sum()).final().to(job.target)
 else:
     app.stream(job.source).window(tumbling(WINDOW_S)).count("counts").final().to(job.target)
 
