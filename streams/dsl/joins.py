@@ -40,6 +40,7 @@ class JoinOptions(NamedTuple):
 
 
 def join_options(given: dict[str, Any]) -> JoinOptions:
+    """Return the keyword arguments of a join as its options. Raises ConfigError for an unknown one."""
     known: dict[str, Any] = dict.fromkeys(JoinOptions._fields) | {"grace": 0}
     if unknown := set(given) - set(known):
         raise ConfigError(f"join has no option {min(unknown)}.", hint=f"It has {', '.join(sorted(known))}.")
@@ -115,6 +116,7 @@ def _with_stream(
             meaning=JOIN,
             framing=FRAMING,
             contents=(key, value),
+            records=value,
         )
         graph.connect_store(spec, str(stream._types.topic))
         stores.append(SideSpec(spec, key, value))

@@ -66,6 +66,7 @@ class StatefulTask:
         graph, inputs = self._graph, self._inputs
         self._context = context = self._make_context(stores, dict(self._times))
         context.channel = channel_of(self.subtopology, self.number)
+        context.partition, context.progress = self.number, inputs.progress if graph.stores else None
         self.steps = Task(graph, self.subtopology, context)
         channels = {}
         for topic in inputs.inbox.queues.keys() & graph.repartition_topics:
@@ -78,6 +79,10 @@ class StatefulTask:
     def stores(self) -> dict[str, Store[Any, Any]]:
         """The task's partition of each store, by name."""
         return self._context.stores
+
+    def changelog_position(self, topic: str) -> int:
+        """Return an offset of a changelog before which the committed entries of its store reflect all records."""
+        return self._positions[topic]
 
     # --- restoration --------------------------------------------------------------------------------------------------
 
