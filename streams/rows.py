@@ -227,7 +227,8 @@ class MergedRun:
         if topic not in self._ahead or len(self._ahead[topic]) > len(self.topics):
             return [-1] * len(self.topics)
         ahead = [time_ms - disorder_ms for time_ms in self._ahead[topic]]
-        return list(map(min, self._times, map(ahead.__getitem__, accumulate(map(topic.__eq__, self.topics)))))
+        upcoming = map(ahead.__getitem__, accumulate(map(topic.__eq__, self.topics)))
+        return [time if time < other else other for time, other in zip(self._times, upcoming, strict=True)]
 
 
 def concatenated(parts: Sequence[InputBatch]) -> InputBatch:

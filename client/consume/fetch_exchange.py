@@ -3,6 +3,7 @@
 import asyncio
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Sequence
+from itertools import islice
 from typing import NamedTuple
 
 from ottla.log.batch.records import RecordBatch, batches_in
@@ -96,17 +97,18 @@ class FetchBuffer:
         """Return the item that ``pop`` would return if no partition were deferred, without removing it."""
         return next((item for item in self._items if item.generation == item.partition.generation), None)
 
-    def pop_of(self, partition: PartitionState) -> FetchedBatch | None:
-        """Remove and return the next item if it is a batch of this partition, or return None."""
-        while self._items:
-            item = self._items[0]
-            if item.generation == item.partition.generation:
-                if item.partition is not partition or isinstance(item, FetchFailure):
-                    return None
-                self._items.popleft()
+    def pop_of(self, partition: PartitionState, overtakes: int = 0) -> FetchedBatch | None:
+        """Remove and return a partition's next batch, if at most ``overtakes`` batches and no error are before it."""
+        items = self._items
+        while items and items[0].generation != items[0].partition.generation:
+            self._count(items.popleft(), -1)
+        for index, item in enumerate(islice(items, overtakes + 1) if partition.buffered_bytes else ()):
+            if isinstance(item, FetchFailure):
+                break
+            if item.partition is partition and item.generation == partition.generation:
+                del items[index]
                 self._count(item, -1)
                 return item
-            self._count(self._items.popleft(), -1)
         return None
 
     def discard(self, partitions: Collection[PartitionState]) -> None:

@@ -234,9 +234,9 @@ class Fetcher:
                 self._mute(partition, None)
         self._schedule()
 
-    def more_of(self, partition: PartitionState) -> FetchedBatch | None:
-        """Remove and return the next buffered batch if it belongs to ``partition``, or else None. Does not wait."""
-        fetched = self.read_ahead.pop_of(partition)
+    def more_of(self, partition: PartitionState, overtakes: int = 0) -> FetchedBatch | None:
+        """Remove and return the next buffered batch of ``partition`` without waiting. See ``FetchBuffer.pop_of``."""
+        fetched = self.read_ahead.pop_of(partition, overtakes)
         if fetched is not None:
             self._schedule()
         return fetched

@@ -106,6 +106,8 @@ def _rows_from(
 
 # --- reader -----------------------------------------------------------------------------------------------------------
 
+OVERTAKES_MAX = 200
+"""How many batches of other partitions ``take_columns`` looks past, to combine the small batches of many fetches."""
 OnError = Literal["raise", "skip"] | Callable[[UndecodableRecord], None]
 """The treatment of undecodable records: raise the error, skip the record, or pass the error to a function and skip."""
 OnConsume = Callable[[ConsumerRecord[Any, Any]], ConsumerRecord[Any, Any]]
@@ -209,11 +211,15 @@ class RecordReader:
         Later batches of the partition are added if they have arrived. Keys and values stay bytes.
         """
         opened = self._opened
+        # The rest of a batch overtakes nothing, or a busy partition could keep the others waiting for ever.
+        overtakes = OVERTAKES_MAX if opened is not None and not opened.taken and self._fetcher.memory is None else 0
         if opened is None or not (columns := opened.take(max_records)).offsets:
             return None
         partition = opened.partition
         with suppress(OttlaError):  # return the records so far; the next read raises the error again
-            while len(columns.offsets) < max_records and (fetched := self._fetcher.more_of(partition)) is not None:
+            while len(columns.offsets) < max_records:
+                if (fetched := self._fetcher.more_of(partition, overtakes)) is None:
+                    break
                 self.open(fetched)
                 if self._opened is not None:
                     columns.extend(self._opened.take(max_records - len(columns.offsets)))

@@ -15,6 +15,7 @@ from ..joins.steps import (
     LookupJoinStep,
 )
 from ..joins.streams import JoinSpec, SideSpec, StreamJoinStep, StreamSide
+from ..state.own_bytes import OwnBytes
 from ..state.store import JOIN
 from ..windows.kinds import Calendar, FixedKind, WindowKind
 from ..windows.step import (
@@ -104,10 +105,12 @@ def _with_stream(
     topics = left._types.topic, right._types.topic
     name = given.name or (f"{topics[0]}-{topics[1]}" if all(topics) else None)
     what = "join of two streams"
-    partitioned = _partitioned(left, name and f"{name}-left", what), _partitioned(right, name and f"{name}-right", what)
+    sides = {"left": left, "right": right}
+    partitioned = [_partitioned(stream, name and f"{name}-{side}", what, stream._own) for side, stream in sides.items()]
     stores = []
-    for side, stream in zip(("left", "right"), partitioned, strict=True):
+    for side, stream in zip(sides, partitioned, strict=True):
         key, value = stream._codecs(f"{name}-{side}")
+        own = sides[side]._own_in_stores
         spec = graph.add_store(
             f"{name}-{side}",
             after_numbers(key),
@@ -116,10 +119,10 @@ def _with_stream(
             meaning=JOIN,
             framing=FRAMING,
             contents=(key, value),
-            records=value,
+            records=value if own is None else None,
         )
         graph.connect_store(spec, str(stream._types.topic))
-        stores.append(SideSpec(spec, key, value))
+        stores.append(SideSpec(spec, key, value if own is None else own.codec_for(spec.name), own is not None))
     graph.join(str(partitioned[0]._types.topic), str(partitioned[1]._types.topic))
     graph.follows_time = True
     spec = JoinSpec(function, (stores[0], stores[1]), keeps, reach, grace_ms, given.on_error)
@@ -157,7 +160,9 @@ def _reach(given: JoinOptions, keeps: tuple[bool, bool]) -> tuple[int | FixedKin
     return None, grace_ms
 
 
-def _partitioned(stream: "Stream[Any, Any]", name: str | None, what: str) -> "Stream[Any, Any]":
+def _partitioned(
+    stream: "Stream[Any, Any]", name: str | None, what: str, own: OwnBytes | None = None
+) -> "Stream[Any, Any]":
     if stream._types.topic is not None:
         return stream
     if name is None:
@@ -165,4 +170,4 @@ def _partitioned(stream: "Stream[Any, Any]", name: str | None, what: str) -> "St
             f"the {what} needs a topic that brings the records to the partitions of their keys.",
             hint='Give the join a name, which the topic keeps: name="orders-by-customer".',
         )
-    return stream._repartitioned(name)
+    return stream._repartitioned(name, own=own)

@@ -411,6 +411,13 @@ class Stream(Generic[K, V]):
         """Return the stream of the records that another node of this topology emits."""
         return Stream(self._graph, node, types)
 
+    @property
+    def _own_in_stores(self) -> OwnBytes | None:
+        """How a store keeps the records' own bytes. A repartition topic before it already has them in that form."""
+        if self._own is None or self._types.topic is not None:
+            return self._own
+        return own_bytes_of(self._types.value, self._types.value, may_differ=False)
+
     def _typed(self, value: Any) -> "Stream[K, V]":
         """Return this stream with the type or codec ``value`` for its values. None keeps the known one."""
         if value is None or is_same_type(codec := store_codec(value), self._types.value):

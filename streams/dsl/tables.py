@@ -40,7 +40,6 @@ from ..windows.step import (
 )
 from .aggregates import Aggregate, aggregates_fold
 from .options import UNKNOWN, StepOptions, StreamTypes, inferred, on_error_with_store, step_name
-from .topic_codecs import own_bytes_of
 from .topology import Topology, TopologyNode
 
 if TYPE_CHECKING:
@@ -254,9 +253,7 @@ def keep_table(stream: "Stream[Any, Any]", name: str, history_ms: int, ttl: Dura
         raise ConfigError("a table with history has no ttl.", hint="Leave out one of the two options.")
     graph = stream._graph
     key, value = stream._codecs(name)
-    own = stream._own
-    if own is not None and stream._types.topic is None:  # the repartition topic has the entries
-        own = own_bytes_of(value, value, may_differ=False)
+    own = stream._own_in_stores
     stored, records = (value, value) if own is None else (own.codec_for(name), None)
     if history_ms:
         spec = graph.add_store(

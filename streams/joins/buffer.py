@@ -47,7 +47,8 @@ class JoinBuffer:
         self._times: dict[bytes, list[int]] = {}  # sorted, by encoded key
         for raw_key in self._oldest:
             self._times.setdefault(raw_key[TIME_BYTES:], []).append(time_of(raw_key))
-        self._paged_until: bytes | None = b""  # the last key from the file, or None after its last page
+        # The last key that the heap has got from the file, or None if it has all.
+        self._paged_until: bytes | None = b"" if self._file.newest_ms >= 0 else None
 
     def refresh(self) -> None:
         """Free the index of the entries that have reached the file."""
@@ -63,7 +64,7 @@ class JoinBuffer:
             self._paged_until = page[-1] if page else None
             for raw_key in page:
                 heappush(heap, raw_key)
-        return time_of(heap[0]) if heap else None
+        return int.from_bytes(heap[0][:TIME_BYTES]) if heap else None
 
     def between(self, key: bytes, begin_ms: int, end_ms: int) -> list[tuple[int, bytes, Entry]]:
         """Return the time, store key and records of a key's entries from ``begin_ms`` to ``end_ms`` (exclusive)."""
@@ -101,11 +102,16 @@ class JoinBuffer:
 
     def add(self, raw_key: bytes, time_ms: int, data: bytes, is_matched: bool) -> None:
         """Buffer a record. Raises StateTooLarge, and has changed nothing then."""
-        before = self._store.stored(raw_key) or ()
-        self._store.put_raw(raw_key, [*before, (data, is_matched)])
+        key = raw_key[TIME_BYTES:]
+        times = self._times.get(key)
+        before = self._store.stored(raw_key) if times or time_ms <= self._file.newest_ms else None
+        self._store.put_raw(raw_key, [*before, (data, is_matched)] if before else [(data, is_matched)])
         if not before:
-            insort(self._times.setdefault(raw_key[TIME_BYTES:], []), time_ms)
             heappush(self._oldest, raw_key)
+            if times:
+                insort(times, time_ms)
+            else:
+                self._times[key] = [time_ms]
 
     def match(self, raw_key: bytes, entry: Entry) -> None:
         """Mark the records of an entry as matched."""

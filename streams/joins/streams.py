@@ -17,6 +17,7 @@ from ottla.client import Codec
 from ..errors import MissingKey, OnError
 from ..rows import END, START, Headers, MixedBatch, Rows, TimedBatch, Window, synthetic_rows
 from ..runtime.watermarks import NEVER
+from ..state.own_bytes import ValueAndRecord
 from ..state.store import TIME_BYTES, StoreSpec
 from ..steps.plain import MAP, PlainStep
 from ..steps.source import WRITTEN
@@ -42,6 +43,7 @@ class SideSpec(NamedTuple):
     store: StoreSpec
     key: Codec[Any] | None
     value: Codec[Any] | None
+    keeps_records: bool  # then ``value`` is the codec of ``OwnBytes``
 
 
 class JoinSpec(NamedTuple):
@@ -102,7 +104,7 @@ class StreamJoinStep(PlainStep):
         self._held: list[JoinRow] = []  # of the open run
         self._watermarks: Sequence[int] = ()  # at each record of that run
         self._time_key = spec.sides[0].store.name
-        self.time_ms = context.times.get(self._time_key, self.time_ms)
+        self._reach(context.times.get(self._time_key, NEVER))
 
     # --- batches -----------------------------------------------------------------------------------------------------
 
@@ -151,7 +153,7 @@ class StreamJoinStep(PlainStep):
         if rows:
             self._function = self._joined
             pairs = list(chain.from_iterable(self._results(rows, _mixed(rows))[0]))
-        self.time_ms = max(self.time_ms, until_ms)
+        self._reach(max(self.time_ms, until_ms))
         oldest_ms = self._oldest_ms
         is_due = oldest_ms is not None and self._end_of(oldest_ms) <= self.time_ms
         if rows or is_due:
@@ -181,12 +183,15 @@ class StreamJoinStep(PlainStep):
         spec, own, other = self._spec, self._buffers[side], self._buffers[1 - side]
         raw_key = own.encode_key(key, time_ms)
         begin_ms, end_ms = spec.span(time_ms)
-        kept_ms = self._kept_from(watermark_ms if watermark_ms > self.time_ms else self.time_ms)
+        if watermark_ms > self.time_ms:
+            self._reach(watermark_ms)
+        kept_ms = self._kept_ms
         if self._has_windows:
             headers = _in_window(headers, begin_ms, end_ms)
-        data = own.encode_value(raw_key, value) if time_ms >= kept_ms else None  # before a function can change it
+        stored = ValueAndRecord(value, batch.values[index]) if spec.sides[side].keeps_records else value
+        data = own.encode_value(raw_key, stored) if time_ms >= kept_ms else None  # before a function can change it
         other_key = raw_key if self._has_one_key_codec else other.encode_key(key, time_ms)
-        near = other.between(other_key[TIME_BYTES:], max(begin_ms, kept_ms), end_ms)
+        near = other.between(other_key[TIME_BYTES:], begin_ms if begin_ms > kept_ms else kept_ms, end_ms)
         results: list[JoinRow] = []
         for other_ms, other_key, entry in near:
             for partner, _ in entry:
@@ -211,6 +216,9 @@ class StreamJoinStep(PlainStep):
 
     # --- eviction ----------------------------------------------------------------------------------------------------
 
+    def _reach(self, watermark_ms: int) -> None:
+        self.time_ms, self._kept_ms = watermark_ms, self._kept_from(watermark_ms)
+
     def _end_of(self, time_ms: int) -> int:
         """Return the watermark at which a record with this timestamp expires."""
         return self._spec.span(time_ms)[1] + self._spec.grace_ms
@@ -229,7 +237,7 @@ class StreamJoinStep(PlainStep):
 
         A side without such results loses at most ``count`` entries, so a jump of the watermark takes little memory.
         """
-        kept_ms = self._kept_from(self.time_ms)
+        kept_ms = self._kept_ms
 
         def unmatched(side: int) -> Iterator[tuple[bytes, int, bytes]]:
             keeps = self._spec.keeps[side]
@@ -274,8 +282,9 @@ class StreamJoinStep(PlainStep):
 
     @property
     def due_time_ms(self) -> int | None:
-        oldest_ms = None if self._spec.reach is None else self._oldest_ms
-        return None if oldest_ms is None else max(self.time_ms + 1, self._end_of(oldest_ms))
+        """Never None, so that the merge advances the watermarks alike whether records are buffered or not."""
+        oldest_ms = self._oldest_ms
+        return END_OF_TIME if oldest_ms is None else max(self.time_ms + 1, self._end_of(oldest_ms))
 
     @property
     def due_ms(self) -> int | None:

@@ -42,12 +42,16 @@ class CommitPacer:
         assert self._credits > 0
         self._credits -= 1
 
+    def is_useful(self, busy_s: float) -> bool:
+        """Return whether a record that arrives so long after the start of its transaction justifies the linger."""
+        return busy_s > BURST_SHARE * self._linger_s
+
     def lingered(self, busy_s: float) -> None:
         """Update the credits after a transaction has waited for its whole linger time.
 
         ``busy_s`` is the time from the transaction's start to its last record.
         """
-        if busy_s > BURST_SHARE * self._linger_s:
+        if self.is_useful(busy_s):
             self._reward = 0
         else:
             self._earn(self._reward)

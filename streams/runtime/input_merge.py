@@ -740,7 +740,7 @@ class InputMerger:
                     *(timed[topic].watermarks if topic in timed else ()),
                     self._channels[topic].watermark_ms,
                 ]
-            else:
+            elif self._task.has_due_times:  # as in ``_before_due``
                 next_ms = self._with_keys(queue[0]).keys[queue[0].at] if queue else NEVER
                 ahead[topic] = [*compress(times, map(topic.__eq__, topics)), next_ms]
         self._task.feed_run(MergedRun([*map(concatenated, parts.values()), *timed.values()], topics, times, ahead))

@@ -42,6 +42,7 @@ class Task:
         if self.takes_runs:
             self._moved, context.moved = context.moved, self._resume
         self._timed = [step for step in self._steps if step.follows_watermark]
+        self.has_due_times = any(type(step).due_time_ms is not Step.due_time_ms for step in self._timed)
         self._next: int | None = None
         self.committed: int | None = None
 

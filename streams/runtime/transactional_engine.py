@@ -82,6 +82,10 @@ MANY_MARKS = 10_000
 """Above this many watermark records per round, the log warns. One worker needs about a second for them."""
 BACKLOG = 5_000
 """Up to this many records are collected before the tasks take turns. A worker that finds as many is behind."""
+RECORD_BYTES = 1_000
+"""For BACKLOG and TRICKLE, a record counts once more for this many bytes of its value."""
+TRICKLE = 200
+"""If fewer records arrive at once in a linger, further ones stay prefetched until its end, and are read together."""
 INBOX_MAX = 20_000
 """A task with more unhandled records of a partition reads no further ones."""
 
@@ -533,7 +537,7 @@ class TransactionalEngine:
             self._read_s = asyncio.get_running_loop().time()
             task_key = self._graph.subtopology_of(batch.topic), batch.partition
             self._wake(task_key)
-            self._collected += len(batch.offsets)
+            self._collected += len(batch.offsets) + sum(map(len, filter(None, batch.values))) // RECORD_BYTES
             inbox = self._inbox(task_key)
             inbox.add(batch, self._now_ms())
             self._copartitioning.check(batch, self._partitions)
@@ -541,15 +545,22 @@ class TransactionalEngine:
                 self._paused.add(batch.topic_partition)
                 self._transactional_io.pause(batch.topic_partition)
 
-    async def _collect(self, until_s: float = -inf) -> None:
-        """Move the prefetched records into the inboxes, and those that arrive until ``until_s``, up to a backlog."""
+    async def _collect(self) -> None:
+        """Move the prefetched records into the inboxes, up to a backlog."""
         self._fill_inboxes()
-        while self._collected < BACKLOG and not self._must_commit:
-            if (left_s := until_s - asyncio.get_running_loop().time()) >= 1e-6:
-                await self._wait(left_s)
-            elif not await self._has_prefetched():
-                return
+        while self._collected < BACKLOG and not self._must_commit and await self._has_prefetched():
             self._fill_inboxes()
+
+    async def _linger(self, began_s: float) -> None:
+        """Collect records until the linger of a transaction ends, or there is a backlog."""
+        loop, is_trickle = asyncio.get_running_loop(), False
+        while self._collected < BACKLOG and not self._must_commit:
+            if (left_s := began_s + LINGER_S - loop.time()) < 1e-6:
+                return
+            await (asyncio.sleep(left_s) if is_trickle else self._wait(left_s))
+            before = self._collected
+            await self._collect()
+            is_trickle = 0 < self._collected - before < TRICKLE and self._pacer.is_useful(self._read_s - began_s)
 
     def _may_have_more(self, number: int, topic: str) -> bool:
         read, reading = self._read, self._reading
@@ -659,7 +670,7 @@ class TransactionalEngine:
             if has_records:
                 await self._wait(left_s)
             elif not self._pacer.may_skip:  # slow functions should begin early, and others get larger batches
-                await (self._wait(left_s) if outputs is None else self._collect(began_s + LINGER_S))
+                await (self._wait(left_s) if outputs is None else self._linger(began_s))
             elif not self._has_results():
                 await self._wait(min(left_s, self._end_poll_s()) if self._awaits_end() else left_s)
             elif (early_s := began_s + LINGER_S_MIN - loop.time()) >= 1e-6:

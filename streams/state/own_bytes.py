@@ -1,4 +1,4 @@
-"""Lets a table keep its records' own bytes, so that a later release can read the fields that today's class lacks.
+"""Lets a table or join keep its records' own bytes, so that a later release can read fields that today's class lacks.
 
 An entry needs no schema registry, and the codecs of 0.4.0 read it too:
 
@@ -68,7 +68,7 @@ class OwnBytes(NamedTuple):
             if not has_warned:
                 has_warned = True
                 log.warning(
-                    "A value for the table %s differs from its record, as after a change in place. The table keeps "
+                    "A value for the store %s differs from its record, as after a change in place. The store keeps "
                     "such values instead of their records, so a field that their class gains later has its default.",
                     store,
                 )

@@ -168,8 +168,11 @@ class DiskEntries:
         if sizes := [len(key or b"") + len(value) for key, value in sample if value is not None]:
             self.entry_bytes = self._overhead_bytes + sum(sizes) / len(sizes)
         before = len(self._behind)
-        self._behind.update(records)
+        self._add_changes(records)
         self._memory.fall_behind(len(records), (len(self._behind) - before) * self.entry_bytes)
+
+    def _add_changes(self, records: Sequence[EntryChange]) -> None:
+        self._behind.update(records)
 
     @property
     def is_behind(self) -> bool:
@@ -253,6 +256,14 @@ class JoinEntries(DiskEntries):
 
     def commit(self, records: Sequence[EntryChange]) -> None:
         self._fall_behind(records)
+
+    def _add_changes(self, records: Sequence[EntryChange]) -> None:
+        # An entry that the file never got needs no deletion there. So a short join seldom writes to its file.
+        self._behind.update(records)
+        unwritten = (self.newest_ms + 1).to_bytes(TIME_BYTES)
+        for key, value in records:
+            if value is None and key is not None and key >= unwritten and self._behind.get(key) is None:
+                self._behind.pop(key, None)
 
     def put(self, changes: Mapping[Any, bytes | None]) -> None:
         if changes:

@@ -185,7 +185,7 @@ class RepartitionSendStep(SendStep):
 
 
 class OwnBytesSendStep(RepartitionSendStep):
-    """Sends the records' own bytes to the repartition topic of a table. Its value codec is that of ``OwnBytes``."""
+    """Sends the records' own bytes to the repartition topic of a store. Its value codec is that of ``OwnBytes``."""
 
     def _encoded(
         self, what: str, codec: Codec[Any] | None, column: Sequence[Any], rows: Rows

@@ -151,7 +151,7 @@ class Order:
 def test_stores_that_encode_records_again_name_their_fields():
     app = App("fields")
     orders = app.stream("orders", key=str, value=Order)
-    orders.join(app.stream("other", key=str, value=dict), max, within="1m", name="pairs")
+    orders.map(print).key_by(str, key=str, value=Order).join(orders, max, within="1m", name="pairs")
     orders.process(print, app.store("own", key=str, value=int), on_time=print)
     orders.map(print).table("mapped", value=Order)
     orders.reduce("largest", max, value=Order)

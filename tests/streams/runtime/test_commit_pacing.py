@@ -17,7 +17,9 @@ from ottla.streams.rows import synthetic_rows
 from ottla.streams.runtime import transactional_engine
 from ottla.streams.runtime.cluster_io import IDLE_S, PromptOutputs
 from ottla.streams.runtime.commit_pacer import CREDITS_MAX
-from ottla.streams.runtime.input_merge import Channels
+from ottla.streams.runtime.input_merge import Channels, InputMerger
+from ottla.streams.runtime.stateful_task import StatefulTask
+from ottla.streams.runtime.task import Task
 from ottla.streams.runtime.transactional_engine import END_POLL_S_MAX, LINGER_S, LINGER_S_MIN, TransactionalEngine
 from ottla.streams.simulation.memory import MemoryTopics, MemoryTransactionalIO
 from ottla.streams.testing import VirtualLoop
@@ -240,3 +242,34 @@ async def test_a_worker_warns_of_many_watermark_records(monkeypatch, caplog) -> 
     app.stream("lines", value=str).key_by(str.lower, key=str).window(tumbling("1m")).count("counts").final().to("out")
     async with idle_worker(app):
         assert "gets 9 watermark records each second" in caplog.text
+
+
+def count_calls(monkeypatch: pytest.MonkeyPatch, owner: type, name: str) -> list[Any]:
+    """Return a list that gets the receiver of each call of a method."""
+    calls, method = [], getattr(owner, name)
+    monkeypatch.setattr(owner, name, lambda *given: calls.append(given[0]) or method(*given))
+    return calls
+
+
+@in_virtual_time
+async def test_a_record_costs_the_other_tasks_nothing(monkeypatch) -> None:
+    async with idle_worker(copy()) as worker:
+        worker.send("tea")
+        await worker.until_outputs(1)
+        merges, tasks = count_calls(monkeypatch, InputMerger, "_next"), count_calls(monkeypatch, StatefulTask, "commit")
+        worker.send("milk")
+        await worker.until_outputs(2)
+        assert len(set(merges)) == len(set(tasks)) == 1
+
+
+@pytest.mark.parametrize("pause_s", [0, LINGER_S / 50], ids=["backlog", "live"])
+@in_virtual_time
+async def test_small_reads_are_processed_together(pause_s: float, monkeypatch) -> None:
+    async with idle_worker(copy()) as worker:
+        worker.topics.batch, batches = 1, count_calls(monkeypatch, Task, "feed")
+        for _ in range(500):
+            worker.send("tea")
+            if pause_s:
+                await asyncio.sleep(pause_s)
+        await worker.until_outputs(500)
+        assert len(batches) < (2 * CREDITS_MAX + 30 if pause_s else 10)
