@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from ottla.client import OttlaError
-from ottla.common.command_errors import NotFound, check_complete
+from ottla.common.command_errors import NotFound, UsageProblem, check_complete
 from ottla.common.messages import counted, eprint, visible
 from ottla.streams.registry.entries import STANDBY
 from ottla.streams.registry.reader import Application, application, applications

@@ -18,6 +18,7 @@ from ..errors import REBUILD
 from ..registry.entries import StoreEntry
 from ..registry.reader import WorkerRegistry
 from ..state.changelog import SAVED, TIMES
+from ..state.store import JOIN
 from ..steps.step import time_keys
 from .history import History
 from .lineage import AUXILIARY, Lineage
@@ -77,7 +78,7 @@ def times_of(graph: Topology, topics: Collection[str], times: Mapping[str, int])
 
 def _kind(name: str, meaning: str) -> str:
     """Return what a store must have in common with one that it replaces."""
-    if meaning == "join":
+    if meaning == JOIN:
         return name.rpartition("-")[2]  # its side
     if meaning in (*AUXILIARY, "timers", "groups", "members"):
         return meaning

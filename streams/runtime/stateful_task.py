@@ -211,9 +211,13 @@ class StatefulTask:
 
     def to_commit(self, topic: str, offset: int, has_moved: bool) -> Commit | None:
         """Return the offset and metadata that the open transaction commits for one of the task's topics, if any."""
-        if self._store_positions is None or not self._is_in_transaction:
+        positions = self._store_positions
+        # Without any work, the offset may still have moved past transaction markers.
+        if positions is None or not (
+            self._is_in_transaction or (has_moved and self.is_current and not self.has_changes)
+        ):
             return None
-        return self._store_positions.to_commit(topic, offset, has_moved, self._context.now_ms())
+        return positions.to_commit(topic, offset, has_moved, self._context.now_ms())
 
     def write_marks(self, outputs: Outputs, partitions: Mapping[str, int], now_ms: int, *, are_wanted: bool) -> None:
         """Send a watermark record to each partition of the repartition topics whose watermark has advanced.
