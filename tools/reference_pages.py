@@ -41,7 +41,8 @@ INTERNAL = {
     "Producer Transaction": "encoded send_encoded encoded_columns send_encoded_columns",
     "Queue": "settle entered interrupted",
     "Store": (
-        "fold framed unframed raw_keys stored remove committed prefetch load changes changed_bytes commit roll_back"
+        "fold framed unframed raw_keys stored remove committed prefetch load changes changed_bytes commit roll_back "
+        "encoded put_raw discard_raw time_index unwritten_keys has_log rewind end_log"
     ),
     "Table": "converter chunks rows_of log_warnings",
 }

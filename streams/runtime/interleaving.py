@@ -26,11 +26,11 @@ from functools import partial
 from graphlib import CycleError, TopologicalSorter
 from typing import Any, NamedTuple
 
-from ..joins.steps import LookupJoinStep, TableStep, VersionedTableStep
+from ..joins.steps import ExpiringTableStep, LookupJoinStep, TableStep
 from ..joins.streams import StreamJoinStep, StreamSide
 from ..rows import MergedRun, MixedBatch, Rows, TimedBatch
-from ..state.steps import FoldStep
-from ..state.store import Store
+from ..state.steps import ExpiryStep, FoldStep
+from ..state.store import WRITE_TIMES
 from ..steps.calls import CallStep
 from ..steps.send import SendStep
 from ..steps.source import WRITTEN, SourceStep, next_split_ms
@@ -108,7 +108,7 @@ class Plan(NamedTuple):
     def positioned(self) -> set[Step]:
         """The steps that process each row at its position in the run."""
         sides: set[Step] = {step for step in self.head_of if isinstance(step, StreamSide)}
-        return sides.union(*([table.writer, *table.readers] for table in self.tables))
+        return sides.union(*([table.writer, *table.readers, *_expiries(table.writer)] for table in self.tables))
 
 
 def plan_runs(entries: Mapping[str, Sequence[SourceStep]], steps: Sequence[Step]) -> Plan | None:
@@ -136,10 +136,20 @@ def plan_runs(entries: Mapping[str, Sequence[SourceStep]], steps: Sequence[Step]
 
 
 def _behind(step: Step) -> Iterator[Step]:
-    """Yield the steps from the outputs of ``step`` to the end of their segment."""
+    """Yield the steps from the outputs of ``step`` to the end of their segment, except for expiry steps."""
     for output in () if isinstance(step, StreamSide) else step.outputs:
-        yield output
-        yield from _behind(output)
+        if not isinstance(output, ExpiryStep):  # it follows all steps that use its store
+            yield output
+            yield from _behind(output)
+
+
+def _expiries(step: Step) -> list[Step]:
+    return [output for output in step.outputs if isinstance(output, ExpiryStep)]
+
+
+def _stores(step: Step) -> frozenset[str]:
+    """Return the stores of a step, without those for the write times of others."""
+    return step.stores - {store + WRITE_TIMES for store in step.stores}
 
 
 def _divide(heads: Sequence[Step]) -> dict[Step, Step] | None:
@@ -153,7 +163,7 @@ def _shared_tables(head_of: Mapping[Step, Step]) -> list[SharedTable] | None:
     """Return the stores that several segments use, or None if one of them cannot be rewound for lookups."""
     users: defaultdict[str, list[Step]] = defaultdict(list)
     for step in head_of:
-        for store in sorted(step.stores):
+        for store in sorted(_stores(step)):
             users[store].append(step)
     tables = []
     for store, steps in users.items():
@@ -161,8 +171,10 @@ def _shared_tables(head_of: Mapping[Step, Step]) -> list[SharedTable] | None:
             continue
         readers = [step for step in steps if isinstance(step, LookupJoinStep)]
         writer, *others = [step for step in steps if step not in readers] or steps
-        if not isinstance(writer, TableStep | FoldStep) or len(writer.stores) > 1:  # a ttl adds a second store
+        if not isinstance(writer, TableStep | FoldStep):
             return None
+        if _expiries(writer) and (not isinstance(writer, ExpiringTableStep) or len(writer.outputs) > 1):
+            return None  # its removals would overtake its other rows
         if any(step.store_access != "change" or head_of[step] is not head_of[writer] for step in others):
             return None
         tables.append(SharedTable(store, writer, readers))
@@ -198,10 +210,10 @@ def _keeps_positions(plan: Plan) -> bool:
         later = positioned.intersection(_behind(step))
         if step.ways > 1 and (later or step in positioned):
             return False
-        if step in positioned and not step.stores <= shared:
+        if step in positioned and not _stores(step) <= shared:
             return False
-        # Such a step makes rows without a position, or has its segment advance a versioned table between two rows.
-        is_timed = step.follows_watermark or type(step).tick is not Step.tick
+        # Such a step makes rows without a position, or has its segment advance a table with a horizon between two rows.
+        is_timed = step.follows_watermark or type(step).tick is not Step.tick or bool(_expiries(step))
         if is_timed and step not in positioned and (later or head in versioned):
             return False
         # Without runs, the calls for a stream's later records begin while earlier ones still run.
@@ -216,32 +228,49 @@ def _keeps_positions(plan: Plan) -> bool:
 class TableReplay:
     """Lets the steps of a shared table see it as it is at each position of a run."""
 
-    def __init__(self, table: SharedTable, store: Store[Any, Any], segment_of: Mapping[Step, Segment]) -> None:
-        self.store = store
-        self.writer = table.writer
+    def __init__(self, table: SharedTable, context: TaskContext, segment_of: Mapping[Step, Segment]) -> None:
+        store = context.stores[table.store]
+        self.stores = [store, *([context.stores[store.spec.write_times.name]] if store.spec.ttl_ms else [])]
         self.segment = segment_of[table.writer]
-        # The watermarks of these steps decide which versions the table keeps.
-        steps: list[Step] = [table.writer, *table.readers] if isinstance(table.writer, VersionedTableStep) else []
+        self._writer = table.writer
+        self._expiries = _expiries(table.writer)
+        # With a history or a ttl, the watermarks of these steps decide which rows the table keeps.
+        steps: list[Step] = [table.writer, *table.readers] if table.writer.follows_watermark else []
         self.clocks = [(step, segment_of[step]) for step in steps]
         self._next = 0  # the first record of the run that the writer's watermark has not reached
 
-    def begin(self) -> None:
-        self._next = 0
-        self.store.position = 0
-
     def write_at(self, position: int) -> None:
+        """Prepare for a write, after deleting the rows that are due before it."""
         while self.clocks and self._next <= position >> 1:
-            before_ms = self.writer.time_ms
+            has_advanced = self.segment.watermarks[self._next] > self._writer.time_ms
             self._set_clocks(self._next)
-            if self.writer.time_ms > before_ms:
-                self.store.position = 2 * self._next
-                self.writer.on_time()
+            for expiry in self._expiries:
+                if (time_ms := min([step.time_ms for step, _ in self.clocks])) > expiry.time_ms:
+                    expiry.time_ms, has_advanced = time_ms, True
+            if has_advanced:
+                self._log_at(2 * self._next)
+                self._writer.on_time()
             self._next += 1
-        self.store.position = position
+        self._log_at(position)
+
+    def end_writes(self, last: int) -> None:
+        self.write_at(last)
+        self._log_at(None)
+        self._next = 0
 
     def read_at(self, position: int) -> None:
-        self.store.rewind(position)
+        for store in self.stores:
+            store.rewind(position)
         self._set_clocks(position >> 1)
+
+    def end_reads(self, last: int) -> None:
+        self.read_at(last)
+        for store in self.stores:
+            store.end_log()
+
+    def _log_at(self, position: int | None) -> None:
+        for store in self.stores:
+            store.position = position
 
     def _set_clocks(self, at: int) -> None:
         for step, segment in self.clocks:
@@ -262,7 +291,7 @@ class Interleaver:
                 self._sides[join].append(segment)
             if isinstance(step, CallStep) and plan.positioned.intersection(_behind(step)):
                 self._calls.append(step)
-        self._replays = [TableReplay(table, context.stores[table.store], segment_of) for table in plan.tables]
+        self._replays = [TableReplay(table, context, segment_of) for table in plan.tables]
         read: defaultdict[LookupJoinStep, list[TableReplay]] = defaultdict(list)
         for table, replay in zip(plan.tables, self._replays, strict=True):
             table.writer.at_positions = partial(self._writing, replay)
@@ -283,7 +312,7 @@ class Interleaver:
             yield argument
 
     def _reading(self, replays: list[TableReplay], arguments: Iterable[Any], rows: Rows, begin: int) -> Iterator[Any]:
-        changing = [replay for replay in replays if replay.clocks or replay.store.has_log]
+        changing = [replay for replay in replays if replay.clocks or replay.stores[0].has_log]
         if self._context.run is None or not changing:
             yield from arguments
             return
@@ -307,8 +336,6 @@ class Interleaver:
     def _phases(self, run: MergedRun) -> Iterator[None]:
         self._set_watermarks(run)
         last = 2 * len(run.topics) - 1
-        for replay in self._replays:
-            replay.begin()
         for segment in self._segments:
             if isinstance(segment.head, StreamJoinStep):
                 segment.head.join_run()
@@ -321,11 +348,9 @@ class Interleaver:
             yield
             for replay in self._replays:
                 if replay.segment is segment:
-                    replay.write_at(last)
-                    replay.store.position = None
+                    replay.end_writes(last)
         for replay in self._replays:
-            replay.read_at(last)
-            replay.store.end_log()
+            replay.end_reads(last)
         self._end(run)
 
     def _end(self, run: MergedRun) -> None:

@@ -238,6 +238,7 @@ class TransactionalEngine:
         self._read: list[InputBatch] = []  # what was read before ``lose``, and is not in an inbox yet
         self._read_s = -inf  # when records last reached an inbox
         self._transacted_s = -inf  # when the last transaction began
+        self._swept_s = -inf  # when one last included the tasks whose positions had moved without a record
         self._pacer = CommitPacer(LINGER_S)
         self._revocations = 0  # calls of ``revoke`` that wait; no transaction begins while there are any
         self._must_commit = False
@@ -478,12 +479,13 @@ class TransactionalEngine:
 
     def _has_skipped(self) -> bool:
         """Whether an idle worker should commit, because its positions have moved past markers or aborted records."""
-        if asyncio.get_running_loop().time() - self._transacted_s < IDLE_COMMIT_S:
-            return False
-        return any(
-            not self._inbox((self._graph.subtopology_of(topic), number)).counts[topic]
-            for topic, number in self._owned.intersection(self._transactional_io.uncommitted())
-        )
+        return asyncio.get_running_loop().time() - self._transacted_s >= IDLE_COMMIT_S and bool(self._skipped())
+
+    def _skipped(self) -> list[TopicPartitionKey]:
+        """Return the tasks with an uncommitted position in a partition of which they have no waiting record."""
+        moved = (each for each in self._transactional_io.uncommitted() if each in self._owned)
+        tasks = ((topic, (self._graph.subtopology_of(topic), number)) for topic, number in moved)
+        return [task_key for topic, task_key in tasks if not self._inbox(task_key).counts[topic]]
 
     def _has_records(self) -> bool:
         """Whether a task could handle a record now."""
@@ -636,6 +638,10 @@ class TransactionalEngine:
         loop = asyncio.get_running_loop()
         self._transacted_s = loop.time()
         self._pacer.begin(self._transacted_s)
+        if self._transacted_s - self._swept_s >= IDLE_COMMIT_S:
+            self._swept_s = self._transacted_s
+            for task_key in self._skipped():
+                self._wake(task_key)
         works_before_begin = self._is_slow or any(task.steps.has_calls for task in self.tasks.values())
         works_before_begin |= any(counts.is_slow for counts in self.counts.values())
         try:

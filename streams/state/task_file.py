@@ -437,6 +437,8 @@ class TaskFile:
     # --- for the task ------------------------------------------------------------------------------------------------
 
     def layer(self, spec: StoreSpec) -> CommittedEntries:
+        if spec.meaning == JOIN:  # a join touches all pages, and mapped ones count as the worker's resident memory
+            self.run("PRAGMA mmap_size = 0")
         layer = (JoinEntries if spec.meaning == JOIN else DiskEntries)(self, _table(spec.changelog), self._memory)
         self.layers.append(layer)
         return layer

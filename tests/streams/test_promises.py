@@ -327,6 +327,7 @@ def test_records_without_a_result_move_the_commit_on_and_a_crash_in_a_handler_do
 
 def test_a_slow_output_stops_reading_but_no_restoring(monkeypatch: pytest.MonkeyPatch) -> None:
     room = asyncio.Event()
+    monkeypatch.setattr("ottla.streams.runtime.transactional_engine.BACKLOG", COUNT // 10)
     monkeypatch.setattr(MemoryTransactionalIO, "wait_for_capacity", lambda self: room.wait())
     with counting().test(partitions=2) as world:
         place = "in", partition_for_key(b"a", 2)

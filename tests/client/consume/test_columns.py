@@ -43,6 +43,20 @@ async def test_they_have_the_fields_of_the_records() -> None:
             assert list(found.records()) == records, "both batches have arrived, and are one item"
 
 
+async def test_the_batches_of_several_fetches_are_one_item_for_each_partition() -> None:
+    async with FakeCluster() as cluster, connect(cluster.servers) as client:
+        topic = cluster.create("t", 2)
+        async with client.consumer("t") as consumer:
+            for end in (8, 16, 24):
+                for number in range(2):
+                    store_some(topic.partitions[number])
+                await until(
+                    lambda end=end: {each.fetch_offset for each in consumer._fetcher.partitions.values()} == {end}
+                )
+            columns = consumer.columns()
+            assert [offsets_of(await soon(anext(columns))) for _ in range(2)] == [list(range(24))] * 2
+
+
 @pytest.mark.parametrize("kind", [bytes, str])
 async def test_an_item_has_one_partition_and_no_more_than_is_wanted(kind: Any) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:

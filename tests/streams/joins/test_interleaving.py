@@ -66,6 +66,8 @@ SHAPES: dict[str, Callable[[Callable[[str], Any], Callable[..., Any]], Any]] = {
     "one topic": lambda s, t: halves(s("a")),
     "two tables": lambda s, t: windowed(s("a").join(t("b").filter(is_even), pair).left_join(t("c"), pair)),
     "repartitioned table": lambda s, t: rekeyed(s("a")).left_join(rekeyed(s("b")).table("t"), pair, name="both"),
+    "ttl": lambda s, t: s("a").left_join(t("b", ttl="30ms"), pair),
+    "ttl, then a window": lambda s, t: windowed(s("a").left_join(t("b", ttl="30ms"), pair)),
     "history": lambda s, t: s("a").left_join(t("b", history="10ms"), pair),
     "history after a join": lambda s, t: s("a").join(s("b"), pair, within="9ms").join(t("c", history="9ms"), pair),
     "a call before a join": lambda s, t: s("a").filter(waits_at_times).left_join(s("b"), pair, within="20ms"),

@@ -256,10 +256,21 @@ async def test_a_record_costs_the_other_tasks_nothing(monkeypatch) -> None:
     async with idle_worker(copy()) as worker:
         worker.send("tea")
         await worker.until_outputs(1)
+        await asyncio.sleep(1)
         merges, tasks = count_calls(monkeypatch, InputMerger, "_next"), count_calls(monkeypatch, StatefulTask, "commit")
         worker.send("milk")
         await worker.until_outputs(2)
         assert len(set(merges)) == len(set(tasks)) == 1
+
+
+@in_virtual_time
+async def test_a_position_that_has_moved_without_a_record_is_committed(monkeypatch) -> None:
+    async with idle_worker(copy()) as worker:
+        worker.send("tea")
+        await asyncio.sleep(1)
+        worker.io.uncommitted, tasks = lambda: {("lines", 2): 1}, count_calls(monkeypatch, StatefulTask, "commit")
+        await asyncio.sleep(3)
+        assert {task.number for task in tasks} == {2}
 
 
 @pytest.mark.parametrize("pause_s", [0, LINGER_S / 50], ids=["backlog", "live"])

@@ -243,6 +243,8 @@ def test_records_that_wait_for_a_slow_partition_survive_crashes_in_their_store(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(input_merge, "PART_BYTES", 500)
+    monkeypatch.setattr("ottla.streams.runtime.transactional_engine.BACKLOG", 10)
+    monkeypatch.setattr("ottla.streams.runtime.transactional_engine.COMMIT_S", 0.1)
     with collecting().test(partitions=3, workers=2, batch=7, seed=seed) as world:
         for partition in (2, 0, 1):
             for number in range(partition, 300, 3):
