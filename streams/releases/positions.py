@@ -46,6 +46,7 @@ class StorePosition(msgspec.Struct, frozen=True, omit_defaults=True):
     written_ms: int = 0  # the wall clock at its last commit
     layout: str = ""  # of a table: a digest of the fields that its rows have
     is_partial: bool = False  # a rebuild is replacing the changelog
+    no_ttl: bool = False  # its last release kept no write times, so any that exist are outdated
 
     def skipped_to(self, offset: int) -> "StorePosition":
         """Return the position of a store that continues at ``offset`` without the records that it lacks."""

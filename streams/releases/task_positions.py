@@ -137,6 +137,7 @@ class TaskPositions:
         self._inputs: dict[str, InputPositions] = {}  # as of the start, and of the commits of catch-ups
         self._catch_ups: list[CatchUp] = []
         self._gaps: dict[str, tuple[int, frozenset[str]]] = {}  # until they are committed: arguments of ``Task.miss``
+        self.new_ttls: dict[str, int] = {}  # likewise: the newest event time of each store that has gained a ttl
         self._encoded: dict[str, str] = {}  # the positions while the task processes records
         self._changed: set[str] = set()  # the topics in which these differ from the committed ones
         self._newest: dict[str, int] = {}  # the largest event times
@@ -165,9 +166,18 @@ class TaskPositions:
             await self._find_gaps(topic, [name for name in names if name not in tables], steps)
             stores = {name: found.stores[name].skipped_to(found.offset) for name in names} | caught_up
             stores = {name: replace(each, layout=self._lineage.layout_of(name)) for name, each in stores.items()}
+            self._note_ttls(stores, found.newest_ms)
             self._encoded[topic] = found.updated(stores).encoded(names)
             if commit is not None and not commit[1].endswith(self._encoded[topic]):
                 self._changed.add(topic)
+
+    def _note_ttls(self, stores: dict[str, StorePosition], newest_ms: int) -> None:
+        """Find the stores that have gained a ttl, and mark the positions of those that have none."""
+        specs = self._lineage.graph.stores
+        for name in stores.keys() & specs.keys():
+            if specs[name].ttl_ms and stores[name].no_ttl:
+                self.new_ttls[name] = max(newest_ms, self.new_ttls.get(name, NEVER))
+            stores[name] = replace(stores[name], no_ttl=not specs[name].ttl_ms)
 
     async def _plan_catch_up(self, topic: str, table: str) -> StorePosition:
         found = self._inputs[topic]
@@ -214,6 +224,7 @@ class TaskPositions:
         while self._catch_ups:
             self._catch_ups.pop().stop()
         self._gaps.clear()
+        self.new_ttls.clear()
 
     # --- transactions ------------------------------------------------------------------------------------------------
 
@@ -248,6 +259,7 @@ class TaskPositions:
         if (catch_up := self.catch_up) is None:
             self._changed.clear()
             self._gaps.clear()
+            self.new_ttls.clear()
             return False
         self._inputs[catch_up.partition[0]], catch_up.committed = self._with_progress(catch_up), self._reached
         if catch_up.committed < catch_up.end:

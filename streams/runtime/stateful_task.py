@@ -83,6 +83,8 @@ class StatefulTask:
             )
             catch_up.start(self._store_positions.history, context.now_ms, context.moved)
         self.steps = Task(graph, self.subtopology, context)
+        if self._store_positions is not None:
+            context.restart_expiries(self._store_positions.new_ttls)
         channels = {}
         for topic in inputs.inbox.queues.keys() & graph.repartition_topics:
             store = context.store(graph.ordered[topic]) if topic in graph.ordered else None

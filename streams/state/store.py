@@ -529,9 +529,14 @@ PREFIX = b"k"
 
 
 class Expiry:
-    """Enforces the ttl of one store. ``times`` has the event time of each key's last write, by encoded key."""
+    """Enforces the ttl of one store. ``times`` has the event time of each key's last write, by encoded key.
 
-    def __init__(self, store: Store[Any, Any], times: Store[bytes, int]) -> None:
+    ``saved`` has the event times that the task commits.
+    """
+
+    def __init__(self, store: Store[Any, Any], times: Store[bytes, int], saved: dict[str, int]) -> None:
+        self._saved = saved
+        self._undated_key = f"undated of {store.spec.name}"  # entries without a write time may be this new
         self._store = store
         self._times = times
         self._ttl_ms = store.spec.ttl_ms
@@ -542,6 +547,12 @@ class Expiry:
         heapify(self._heap)
         self._undated = [raw_key for raw_key in store.raw_keys() if raw_key not in self._queued]  # from before the ttl
         self.on_removed: Callable[[Any, Any, int], None] | None = None  # gets the key, the value and the expiry time
+
+    def restart(self, newest_ms: int) -> None:
+        """Forget all write times, because a release without the ttl has written up to the event time ``newest_ms``."""
+        self._times.clear()
+        self._queued, self._heap, self._undated = {}, [], list(self._store.raw_keys())
+        self._saved[self._undated_key] = newest_ms
 
     def hides(self, raw_key: bytes) -> bool:
         """Return whether an entry has expired as of the event time of the record that is being processed."""
@@ -592,7 +603,7 @@ class Expiry:
         while self._undated:
             raw_key = self._undated.pop()
             if PREFIX + raw_key not in self._times and self._store.stored(raw_key) is not None:
-                self._date(raw_key, watermark_ms)
+                self._date(raw_key, max(watermark_ms, self._saved.get(self._undated_key, NEVER)))
         while self._heap and self._heap[0][0] + self._ttl_ms <= watermark_ms:
             queued_ms, raw_key = heappop(self._heap)
             if self._queued.get(raw_key) != queued_ms:

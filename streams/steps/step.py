@@ -74,8 +74,15 @@ class TaskContext:
             store.journal = self.journal
             store.message_bytes_max = self.limits.of(spec.changelog).max_message_bytes
             if spec.ttl_ms:
-                store.expiry = Expiry(store, self.store(spec.write_times))
+                store.expiry = Expiry(store, self.store(spec.write_times), self.times)
         return store
+
+    def restart_expiries(self, newest_ms: Mapping[str, int]) -> None:
+        """Call ``Expiry.restart`` for those of these stores that the steps use."""
+        for name in newest_ms.keys() & self.stores.keys():
+            store = self.stores[name]
+            if store.expiry is not None and store.journal is self.journal:
+                store.expiry.restart(newest_ms[name])
 
     def own_watermarks(self, rows: Rows) -> list[int]:
         """Return for each row the watermark of its own input partition, instead of the minimum over all partitions."""
