@@ -41,6 +41,7 @@ nav:
       - guides/streams.md
       - guides/windows.md
       - guides/joins.md
+      - guides/streams-releases.md
       - guides/tables.md
   - Copy data in and out:
       - guides/connect.md
@@ -91,6 +92,7 @@ nav:
       - reference/queues.md
       - reference/schemas.md
       - reference/streams.md
+      - reference/streams-releases.md
       - reference/event-time.md
       - reference/http.md
       - reference/kafka.md

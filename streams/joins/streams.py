@@ -285,10 +285,16 @@ class StreamJoinStep(PlainStep):
         self._join([], time_ms)
 
     def saved_time_ms(self, times: Mapping[str, int], store: str) -> int:
-        """Return a watermark at which the same unmatched records are emitted, even if the window has changed."""
+        """Return a watermark that expires no unmatched record without a result, even if the window is shorter."""
         time_ms, kept_ms = times.get(store, NEVER), times.get(REACH + store, NEVER)
-        is_same = kept_ms < 0 or not any(self._spec.keeps) or kept_ms == self._kept_from(time_ms)
-        return time_ms if is_same else self._end_of(kept_ms - 1)
+        return time_ms if kept_ms < 0 or not any(self._spec.keeps) else min(time_ms, self._end_of(kept_ms) - 1)
+
+    def inherited_times(self, times: Mapping[str, int], store: str) -> dict[str, int]:
+        """With a longer window, withhold the unmatched records that the shorter one has emitted."""
+        kept_ms = times.get(REACH + store, NEVER)
+        if self._has_windows or kept_ms <= max(0, self._kept_from(times.get(store, NEVER))):
+            return {}
+        return {INCOMPLETE + self.time_key: self._spec.span(kept_ms - 1)[0]}
 
     def miss(self, time_ms: int, topics: Collection[str] | None) -> None:
         if time_ms != NEVER and (topics is None or self._spec.sides[0].store.changelog in topics):

@@ -130,9 +130,9 @@ class Handover:
         steps = [step for node in lineage.nodes if (step := lineage.step(node)).time_key in self._graph.stores]
         for subtopology, topics in self._graph.subtopologies.items():
             own = [step for step in steps if self._subtopology_of(step.time_key) == subtopology]
+            await self._find_times(subtopology, partitions[topics[0]], [step.time_key for step in own])
             for step in own:
                 await self._find_watermarks(step, partitions[topics[0]])
-            await self._find_times(subtopology, partitions[topics[0]], [step.time_key for step in own])
 
     def _subtopology_of(self, store: str) -> str:
         return self._graph.subtopology_of(self._graph.changelogs[self._graph.stores[store].changelog])
@@ -172,6 +172,9 @@ class Handover:
             for number in range(count):
                 tasks = [found[number]] if len(found) == count else found
                 time_ms = max(step.saved_time_ms(times, store) for times in tasks)
+                times = self.times[self._subtopology_of(step.time_key), number]
+                for key, inherited_ms in step.inherited_times(tasks[0], store).items():
+                    times[key] = max(inherited_ms, times.get(key, NEVER))
                 # A store that has only just begun empty is at no watermark, but the earlier windows are not open.
                 has_run = store in self._deployment.release.earlier and INCOMPLETE + store not in tasks[0]
                 if time_ms != NEVER or has_run or any(self.in_flight.values()):

@@ -232,6 +232,10 @@ class Step(ABC):
         """Return the watermark at which this step continues after one that has saved ``times`` for ``store``."""
         return times.get(store, NEVER)
 
+    def inherited_times(self, times: Mapping[str, int], store: str) -> dict[str, int]:
+        """Return further times that this step needs in order to repeat no result of that one."""
+        return {}
+
     def miss(self, time_ms: int, topics: Collection[str] | None) -> None:
         """Note that rows with event times up to ``time_ms`` were not delivered, because the program has changed.
 

@@ -389,7 +389,8 @@ def _task_times(
     inputs = {it for name, topic in lineage.topics.items() if topic in replaced for it in lineage.inputs_of(name)}
     for task in replay.tasks:
         times = times_of(graph, inputs, task.times) | handover.times[task.subtopology, task.number]
-        yield f"{task.subtopology} {task.number}", times | times_of(graph, own, task.times)
+        times |= {key: max(it, times.get(key, it)) for key, it in times_of(graph, own, task.times).items()}
+        yield f"{task.subtopology} {task.number}", times
 
 
 def _contents(replay: Replay, topics: Mapping[str, int], queues: Collection[str]) -> Iterator[tuple[Any, ...]]:

@@ -205,6 +205,25 @@ async def test_streams_reset_deletes_the_stores_and_moves_to_its_position(ottla,
     assert await ottla.destroy(f"streams reset {program} --to @{FIRST_MS + 3000}", state) == (False, 3)
     assert await ottla.destroy(f"streams reset {program} --to end", state) == (False, 5)
     assert await ottla.destroy(f"streams reset {program}", state) == (False, 0)
+    await ottla(f"streams reset {program} --input wordz -y", code=3)
+    assert await ottla.destroy(f"streams reset {program} --input words --to end", state) == (False, 5)
+
+
+@pytest.mark.slow
+async def test_streams_rebuild_fills_only_the_chosen_stores(ottla, client, tmp_path):
+    async def state():
+        rows = await ottla.json(f"streams plan {program}")
+        return [(row["outcome"], len(row["missing"])) for row in rows if row["what"] == "store"]
+
+    program = tmp_path / "rebuilt_tally.py"
+    counts = "".join(f'app.stream("terms").key_by(len, key=int).count("{name}")\n' for name in "ab")
+    program.write_text(f'from ottla.streams import App\napp = App("rebuilt")\n{counts}')
+    await fill(client, "terms")
+    await client.admin.set_offsets("rebuilt", {("terms", 0): 4})
+    command = f"streams rebuild {program} --data {tmp_path}"
+    assert "They read terms-0 from offset 0 to 3." in (await ottla(f"{command} --dry-run")).err
+    assert await ottla.destroy(f"{command} --store b", state) == [("begins empty", 1), ("continues", 0)]
+    assert await ottla.destroy(command, state) == [("continues", 0)] * 2
 
 
 @pytest.mark.slow
