@@ -12,7 +12,7 @@ from ..awaitables import is_awaitable
 from ..errors import OnError, SharedValueChanged
 from ..joins.global_table import GlobalTable
 from ..outputs import Outputs
-from ..rows import InputRecordOrigin, Rows, TimedBatch
+from ..rows import InputRecordOrigin, MergedRun, Rows, TimedBatch
 from ..runtime.watermarks import AHEAD_MS, NEVER, InputProgress, TimeContext
 from ..state.store import Expiry, Store, StoreSpec
 from ..values import copied_all
@@ -22,7 +22,7 @@ from .topic_limits import TopicLimits
 
 GRACE, INCOMPLETE, REACH = "grace of ", "incomplete of ", "reach of "
 """The prefixes of a store's further keys in a task's times: its grace period, the newest event time that
-it has missed, and for how long it keeps records."""
+it has missed, and how far back it keeps records."""
 
 
 def time_keys(store: str) -> list[str]:
@@ -62,6 +62,7 @@ class TaskContext:
     global_tables: Mapping[str, GlobalTable] = field(default_factory=dict)
     shared: dict[str, Any] = field(default_factory=dict)  # objects that several steps use, by the name of their store
     journal: Journal = field(default_factory=Journal)
+    run: MergedRun | None = None  # the interleaved records that the task is processing
     partition: int = 0
     partitions: Mapping[str, int] = field(default_factory=dict)  # the partition count of each topic
     progress: InputProgress | None = None  # set if the application has stores, even without ``time``
@@ -237,6 +238,10 @@ class Step(ABC):
     def saved_time_ms(self, times: Mapping[str, int], store: str) -> int:
         """Return the watermark at which this step continues after one that has saved ``times`` for ``store``."""
         return times.get(store, NEVER)
+
+    def inherited_times(self, times: Mapping[str, int], store: str) -> dict[str, int]:
+        """Return further times that this step needs in order to repeat no result of that one."""
+        return {}
 
     def miss(self, time_ms: int, topics: Collection[str] | None) -> None:
         """Note that rows with event times up to ``time_ms`` were not delivered, because the program has changed.

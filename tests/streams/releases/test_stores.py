@@ -281,6 +281,30 @@ async def test_a_changed_grace_or_size_neither_loses_nor_repeats_nor_shortens_a_
     assert await site.values("final") == results
 
 
+def paying(name, within):
+    app = App("shop")
+    orders, payments = (app.stream(topic, key=str, value=int) for topic in ("orders", "payments"))
+    orders.left_join(payments, lambda due, paid: due if paid else -due, within=within, name=name).to("final")
+    return app
+
+
+@pytest.mark.parametrize("is_rebuilt", [False, True])
+@pytest.mark.parametrize("name", ["paid", "renamed"])
+@on_a_site
+async def test_a_join_reports_no_record_as_unmatched_whose_match_it_has_missed(site, name, is_rebuilt):
+    await site.topics("orders", "payments", "final")
+    await site.send("orders", ("x", 7, 0), ("y", 1, 20))
+    await site.send("payments", ("tea", 1, 1), ("y", 1, 20))
+    await site.run(paying("paid", "5s"))
+    assert await site.values("final") == [-7, 1]
+    if is_rebuilt:
+        await site.rebuild(paying(name, "30s"), f"{name}-left")
+    await site.send("orders", ("tea", 2, 21), ("jam", 3, 60), ("end", 4, 200))
+    await site.send("payments", ("end", 1, 200))
+    await site.run(paying(name, "30s"))
+    assert await site.values("final") == [*[2] * is_rebuilt, -3, 4]
+
+
 @on_a_site
 async def test_windows_until_a_deadline_need_all_input(site):
     kind = until(lambda _: site.began_ms + 100_000)
