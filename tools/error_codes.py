@@ -304,7 +304,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "STORAGE-FAILED": ("A write or sync failed, and the node stopped.", "Check the disk, then start it."),
     "STORE-UNREADABLE": (
         "A store has a key or value that its present type cannot decode.",
-        "Go back to the old type, or rename the store. `ottla streams reset` deletes all stores.",
+        "Run `ottla streams rebuild`, or go back to the old type.",
     ),
     "TRANSACTION-ABORTED": (
         "The transaction was aborted, for the reason in the message.",

@@ -62,6 +62,7 @@ class Topology:
         self.stores: dict[str, StoreSpec] = {}
         self.changelogs: dict[str, str] = {}  # by changelog: a topic whose records use the store
         self.formats: dict[str, tuple[str, ...]] = {}  # of the keys and values, by internal topic
+        self.fields: dict[str, tuple[tuple[str, ...], ...]] = {}  # of the classes of the keys and values, by store
         self.tables: set[str] = set()
         self.global_tables: dict[str, GlobalTableSpec] = {}
         self.codecs: list[Codec[Any] | None] = []  # of all topics
@@ -119,6 +120,7 @@ class Topology:
             lossy_fields=fields_of(records),
         )
         self.formats[spec.changelog] = tuple(map(format_of, contents or (key, value)))
+        self.fields[name] = tuple(map(fields_of, contents or (key, value)))
         if ttl is not None:
             ttl_ms, times = duration_ms("ttl", ttl), f"{name}{WRITE_TIMES}"
             write_times = self.add_store(times, None, codec_for(int), keeps_times=True, meaning="write times")

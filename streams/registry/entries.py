@@ -56,6 +56,7 @@ class StoreEntry(msgspec.Struct, frozen=True):
     outputs: tuple[str, ...] = ()
     depth: int = 0
     lossy_fields: tuple[str, ...] = ()
+    key_fields: tuple[str, ...] = ()
     is_newer: bool = False
 
 

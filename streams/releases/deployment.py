@@ -183,10 +183,14 @@ class Deployment:
         known = self.registry.lineage.get(name, StoreEntry()).lossy_fields
         if not known or not self.exists(name) or self.lineage.layout_of(name):
             return []
-        return sorted({*self.graph.stores[name].lossy_fields} - {*known})
+        return sorted({*self.graph.fields[name][1]} - {*known})
 
     def refusal(self, name: str) -> ConfigError | None:
         """Return the error if workers must not start before a store is rebuilt."""
+        known, fields = self.registry.lineage.get(name, StoreEntry()).key_fields, self.graph.fields[name][0]
+        if known and known != fields and self.exists(name):
+            text = f"the store {name} has keys with the fields {', '.join(known)}, which this release would not find."
+            return ConfigError(text, hint=REBUILD)
         for partition, found, position in self.of(name):
             if error := self.release.refusal(partition, name, found):
                 return error
@@ -208,13 +212,23 @@ class Deployment:
     def entry_of(self, name: str) -> StoreEntry:
         if name not in self.lineage.stores:
             return StoreEntry(is_newer=name in self._newer)
-        lineage, fields = self.lineage, self.graph.stores[name].lossy_fields
-        return StoreEntry(tuple(lineage.outputs_of(name)), lineage.depth_of(name), fields, name in self._newer)
+        lineage, lossy = self.lineage, self.graph.stores[name].lossy_fields
+        (key_fields, value_fields), known = self.graph.fields[name], self.registry.lineage.get(name)
+        if self.exists(name) and lineage.is_table(name) and (known is None or known.lossy_fields):
+            lossy = value_fields  # 0.4.0 has encoded its rows again
+        outputs = tuple(lineage.outputs_of(name))
+        return StoreEntry(outputs, lineage.depth_of(name), lossy, key_fields, name in self._newer)
 
     # --- stores of other releases ------------------------------------------------------------------------------------
 
     def changelog_of(self, store: str) -> str:
         return f"{self.graph.app}-{store}{CHANGELOG_SUFFIX}"
+
+    def unused_topics(self) -> list[str]:
+        """Return the changelogs and repartition topics that only earlier releases have."""
+        names = [it for it in (*self.release.earlier, *self.registry.lineage) if it.endswith(REPARTITION_SUFFIX)]
+        topics = {*map(self.changelog_of, self.registry.stores), *(f"{self.graph.app}-{name}" for name in names)}
+        return sorted(topics.intersection(self.present).difference(self.graph.changelogs, self.graph.topics))
 
     def predecessors(self, name: str) -> list[str]:
         """Return the stores of earlier releases that a store replaces: of its kind, and with one of its outputs."""

@@ -99,9 +99,9 @@ def _behind(row: PlannedChange, deployment: Deployment, lacks: str) -> PlannedCh
 
 
 async def _unused_repartition_topics(deployment: Deployment) -> list[PlannedChange]:
-    graph, changes = deployment.graph, []
-    for name in sorted({*deployment.release.earlier, *deployment.registry.lineage} - deployment.lineage.topics.keys()):
-        if name.endswith(REPARTITION_SUFFIX) and (topic := f"{graph.app}-{name}") in deployment.present:
+    changes = []
+    for topic in deployment.unused_topics():
+        if topic.endswith(REPARTITION_SUFFIX):
             try:
                 count = str(len(await in_flight(deployment, topic)))
             except (ConfigError, NotAuthorized):

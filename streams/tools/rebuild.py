@@ -24,10 +24,11 @@ from msgspec.structs import replace
 
 from ottla.client import Client, ConfigError, OttlaError
 from ottla.client.spi.cluster import Need, commits_of, group_if_any, require_all, set_commits
+from ottla.common.command_errors import NotFound
 
 from ..dsl.topic_codecs import open_codecs
 from ..dsl.topology import open_resources
-from ..registry.entries import SUFFIX
+from ..registry.entries import SUFFIX, StoreEntry
 from ..releases.deployment import Deployment, OffsetRange, describe_ranges, pending_changelog, times_of
 from ..releases.handover import Handover
 from ..releases.history import History
@@ -94,7 +95,7 @@ async def _checked(client: Client, app: AppDefinition, values_max: int | None) -
     for what, name, _, error, _ in checks.refusals:
         if not (stores := deployment.lineage.stores_with(name) if what == "topic" else [name]):
             raise ConfigError(error.args[0], hint="It feeds no store. Keep the type, or give its step another name.")
-        reasons = dict.fromkeys(stores, str(error.args[0])) | reasons
+        reasons = dict.fromkeys(stores, str(error.args[0]).replace(f"the store {name} has", "it has")) | reasons
     return deployment, reasons
 
 
@@ -104,22 +105,29 @@ async def preview_rebuild(client: Client, app: AppDefinition, named: Collection[
     lineage = deployment.lineage
     for name in {*named} - {*lineage.stores}:
         hint = f"It has {', '.join(sorted(lineage.stores)) or 'none'}."
-        raise OttlaError(f"{app.name} has no store {name!r:.100} to rebuild.", code="OTTLA-NOT-FOUND", hint=hint)
+        raise NotFound(f"{app.name} has no store {name!r:.100} to rebuild.", hint=hint)
     logs = await deployment.log_offsets(sorted({it for name in lineage.stores for it in lineage.inputs_of(name)}))
     reasons = {name: refused.get(name) or _reason(deployment, name, logs) for name in lineage.stores}
     chosen, notes = _chosen(deployment, named, reasons, refused, logs)
-    if not chosen:
-        return RebuildPreview({}, [], [], [], notes)
-    graph, replaced = lineage.for_rebuild(chosen), _replaced(deployment, chosen)
+    stores = {
+        name: reasons[name] or ("it was named." if name in named else "it belongs to another.") for name in chosen
+    }
+    return await _preview(app, deployment, stores, notes) if stores else RebuildPreview({}, [], [], [], notes)
+
+
+async def _preview(
+    app: AppDefinition, deployment: Deployment, chosen: Mapping[str, str], notes: list[str]
+) -> RebuildPreview:
+    graph, replaced = deployment.lineage.for_rebuild(chosen), _replaced(deployment, chosen)
     needs = [Need(each, "topic", topic) for topic in (*replaced, app.name + SUFFIX) for each in ("create", "write")]
     needs += [Need("delete", "topic", topic) for topic in replaced if topic in deployment.present]
-    await require_all(client.cluster, f"a rebuild of {app.name}", needs)
+    await require_all(deployment.client.cluster, f"a rebuild of {app.name}", needs)
     handover = Handover(deployment, graph, replaced)
     await handover.find_ends()
     starts = {it: min(end, handover.logs[it].start) for it, end in handover.ends.items()}
     steps = list(dict.fromkeys(map(str.strip, str(graph).splitlines())))
     return RebuildPreview(
-        {name: reasons[name] or ("it was named." if name in named else "it belongs to another.") for name in chosen},
+        chosen,
         steps,
         [OffsetRange(*it, starts[it], end) for it, end in handover.ends.items() if starts[it] < end],
         [OffsetRange(*it, 0, start) for it, start in starts.items() if start],
@@ -332,6 +340,8 @@ class Rebuild:
             if replaced.keys() & deployment.changelogs_with_times(subtopology):
                 await deployment.write_times(subtopology, {n: checkpoint.times[name] for n, name in names.items()})
         await self._write(_contents(replay, replaced, graph.repartition_topics))
+        for name in self._stores:  # nothing is left of their entries
+            deployment.registry.lineage[name] = StoreEntry(depth=-1)
         await update_registry(client, graph.app, registry_updates(deployment, replaced))
         await self._set_positions(deployment, replaced, checkpoint.starts)
         if checkpoint.failed:

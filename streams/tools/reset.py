@@ -9,8 +9,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, TopicNotFound
+from ottla.client import Client, ConfigError, NotAuthorized, TopicNotFound
 from ottla.client.spi.cluster import Need, require_all, set_commits
+from ottla.common.command_errors import NotFound
 
 from ..app import App
 from ..registry.entries import SUFFIX
@@ -42,9 +43,7 @@ async def reset(
     moved = _checked_inputs(lineage, inputs)
     names = _fed_topics(lineage, moved)
     is_whole = len(moved) + len(graph.repartition_topics) == len(graph.topics)
-    needs = [Need("read", "group", app.name), *(Need("read", "topic", topic) for topic in moved)]
-    needs += (Need("delete", "topic", topic) for topic in (*names, *[app.name + SUFFIX] * is_whole))
-    await require_all(client.cluster, f"a reset of {app.name}", needs)
+    await _check_permissions(client, app.name, moved, [*names, app.name + SUFFIX] if is_whole else names)
     whole = [] if to == EARLIEST else [topic for topic in moved if lineage.needs_whole_input(topic)]
     changes = await client.admin.set_offsets(app.name, to, topics=moved, validate_only=True)
     changes += await client.admin.set_offsets(app.name, EARLIEST, topics=whole, validate_only=True) if whole else ()
@@ -53,12 +52,30 @@ async def reset(
     of_kept = {graph.stores[each].changelog for name in kept for each in lineage.companions(name)}
     names += [pending_changelog(topic) for topic in graph.repartition_topics if topic in names]  # see ``keep_order``
     names += [app.name + SUFFIX] * (is_whole and not kept)
-    deleted = [topic for topic in dict.fromkeys(names) if topic in deployment.present and topic not in of_kept]
-    for topic in deleted:  # before the first one is deleted
-        await client.admin.delete_topic(topic, validate_only=True)
+    deleted = await _deletable(deployment, [it for it in names if it not in of_kept], with_unused=is_whole)
     if not validate_only:
         await _apply(deployment, deleted, {(it.topic, it.partition): it.after for it in changes})
     return ResetResult(deleted, whole, kept)
+
+
+async def _check_permissions(client: Client, app: str, inputs: Collection[str], internal: Collection[str]) -> None:
+    needs = [Need("read", "group", app), *(Need("read", "topic", topic) for topic in inputs)]
+    needs += (Need("delete", "topic", topic) for topic in internal)
+    await require_all(client.cluster, f"a reset of {app}", needs)
+
+
+async def _deletable(deployment: Deployment, own: Collection[str], *, with_unused: bool) -> list[str]:
+    """Return those of ``own`` that exist, after the topics of earlier releases. Raises what a deletion would raise."""
+    admin, found = deployment.client.admin, []
+    for topic in deployment.unused_topics() if with_unused else ():  # first, since only the registry names them
+        with suppress(NotAuthorized):
+            await admin.delete_topic(topic, validate_only=True)
+            found.append(topic)
+    for topic in own:
+        if topic in deployment.present and topic not in found:
+            await admin.delete_topic(topic, validate_only=True)
+            found.append(topic)
+    return found
 
 
 def _checked_inputs(lineage: Lineage, chosen: Collection[str]) -> list[str]:
@@ -67,7 +84,7 @@ def _checked_inputs(lineage: Lineage, chosen: Collection[str]) -> list[str]:
     for topic in chosen:
         if topic not in inputs:
             hint = f"It has offsets in {', '.join(inputs)}."
-            raise OttlaError(f"{graph.app} has no input {topic!r:.100}.", code="OTTLA-NOT-FOUND", hint=hint)
+            raise NotFound(f"{graph.app} has no input {topic!r:.100}.", hint=hint)
         for name in lineage.fed[topic]:
             if others := [each for each in lineage.inputs_of(name) if each not in chosen]:
                 raise ConfigError(

@@ -220,10 +220,10 @@ async def test_streams_rebuild_fills_only_the_chosen_stores(ottla, client, tmp_p
     program.write_text(f'from ottla.streams import App\napp = App("rebuilt")\n{counts}')
     await fill(client, "terms")
     await client.admin.set_offsets("rebuilt", {("terms", 0): 4})
-    command = f"streams rebuild {program} --data {tmp_path}"
-    assert "They read terms-0 from offset 0 to 3." in (await ottla(f"{command} --dry-run")).err
-    assert await ottla.destroy(f"{command} --store b", state) == [("begins empty", 1), ("continues", 0)]
-    assert await ottla.destroy(command, state) == [("continues", 0)] * 2
+    assert "They read terms-0 from offset 0 to 3." in (await ottla(f"streams rebuild {program} --dry-run")).err
+    one = await ottla.destroy(f"streams rebuild {program} --data {tmp_path} --store b", state)
+    assert one == [("begins empty", 1), ("continues", 0)]
+    assert await ottla.destroy(f"streams rebuild {program} --data {tmp_path}", state) == [("continues", 0)] * 2
 
 
 @pytest.mark.slow

@@ -184,6 +184,24 @@ async def test_the_plan_and_the_log_name_what_an_aggregate_lacks(site, monkeypat
     assert not (await site.rebuild(summing("a", "b"))).stores
 
 
+@on_a_site
+async def test_a_class_of_keys_that_gains_a_field_needs_a_rebuild(site):
+    def release(*fields):
+        app, key = App("shop"), make_dataclass("Key", [("size", int), *fields], frozen=True)
+        app.stream("sales", value=int).key_by(key, key=key).count("a").key_by(str).to("a")
+        return app
+
+    await site.topics("sales", "a")
+    await site.send("sales", ("tea", 1, 0))
+    await site.run(release())
+    assert "keys with the fields size" in await site.refused(new := release(("unit", str, "kg")))
+    await site.rebuild(new)
+    await site.send("sales", ("tea", 1, 1))
+    await site.run(new)
+    assert await site.values("a") == [1, 2]
+    assert {"shop-a-changelog", "shop-a-repartition"} < {*(await site.reset(summing(), "earliest")).deleted}
+
+
 @pytest.mark.parametrize("remedy", ["seek", "rebuild"])
 @on_a_site
 async def test_a_seek_backwards_counts_nothing_twice(site, remedy):
