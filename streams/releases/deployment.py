@@ -141,7 +141,7 @@ class Deployment:
 
     async def log_offsets(self, topics: Collection[str]) -> dict[TopicPartitionKey, range]:
         """Return the offsets that the partitions of these topics retain."""
-        found = {}
+        found: dict[TopicPartitionKey, range] = {}
         for topic in topics:
             async with self.client.consumer(topic, start="latest") as consumer:
                 starts, ends = await consumer.beginning_offsets(), await consumer.end_offsets()

@@ -228,7 +228,7 @@ class Lineage:
 
 def _ranks(graph: Topology) -> dict[TopologyNode, int]:
     """Return for each node how many subtopologies its task depends on."""
-    ranks = {}
+    ranks: dict[TopologyNode, int] = {}
     for name, topics in graph.subtopologies.items():
         upstream = (graph.subtopologies_upstream(topic) for topic in topics if topic in graph.repartition_topics)
         nodes = _reachable((source for source in graph.sources if source.topic in topics), lambda node: node.outputs)
