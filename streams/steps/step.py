@@ -75,8 +75,15 @@ class TaskContext:
             store.journal = self.journal
             store.message_bytes_max = self.limits.of(spec.changelog).max_message_bytes
             if spec.ttl_ms:
-                store.expiry = Expiry(store, self.store(spec.write_times))
+                store.expiry = Expiry(store, self.store(spec.write_times), self.times)
         return store
+
+    def restart_expiries(self, newest_ms: Mapping[str, int]) -> None:
+        """Call ``Expiry.restart`` for those of these stores that the steps use."""
+        for name in newest_ms.keys() & self.stores.keys():
+            store = self.stores[name]
+            if store.expiry is not None and store.journal is self.journal:
+                store.expiry.restart(newest_ms[name])
 
     def own_watermarks(self, rows: Rows) -> list[int]:
         """Return for each row the watermark of its own input partition, instead of the minimum over all partitions."""
@@ -231,6 +238,10 @@ class Step(ABC):
     def saved_time_ms(self, times: Mapping[str, int], store: str) -> int:
         """Return the watermark at which this step continues after one that has saved ``times`` for ``store``."""
         return times.get(store, NEVER)
+
+    def inherited_times(self, times: Mapping[str, int], store: str) -> dict[str, int]:
+        """Return further times that this step needs in order to repeat no result of that one."""
+        return {}
 
     def miss(self, time_ms: int, topics: Collection[str] | None) -> None:
         """Note that rows with event times up to ``time_ms`` were not delivered, because the program has changed.
