@@ -46,6 +46,7 @@ class StorePosition(msgspec.Struct, frozen=True, omit_defaults=True):
     written_ms: int = 0  # the wall clock at its last commit
     layout: str = ""  # of a table: a digest of the fields that its rows have
     is_partial: bool = False  # a rebuild is replacing the changelog
+    is_passed: bool = False  # a table catches up with records that it has had, or that a seek may have skipped
     no_ttl: bool = False  # its last release kept no write times, so any that exist are outdated
 
     def skipped_to(self, offset: int) -> "StorePosition":
@@ -73,12 +74,14 @@ class StoreIdentity(NamedTuple):
 class InputPositions(NamedTuple):
     """A partition's committed offset, and the positions of stores by name.
 
-    ``newest_ms`` is the largest event time before ``offset``, or NEVER if it is unknown.
+    ``newest_ms`` is the largest event time before ``offset``, or NEVER if it is unknown. ``is_moved`` means that the
+    offset was committed outside of a transaction.
     """
 
     offset: int
     stores: Mapping[str, StorePosition]
     newest_ms: int = NEVER
+    is_moved: bool = False
 
     def updated(self, stores: Mapping[str, StorePosition]) -> "InputPositions":
         return self._replace(stores={**self.stores, **stores})
@@ -145,4 +148,4 @@ def _decoded(commit: Commit) -> InputPositions:
         name: replace(position, offset=offset, written_ms=written_ms) if position.offset == CURRENT else position
         for name, position in msgspec.json.decode(data, type=dict[str, StorePosition]).items()
     }
-    return InputPositions(commit[0], stores, newest_ms if offset == commit[0] else NEVER)
+    return InputPositions(commit[0], stores, newest_ms if offset == commit[0] else NEVER, offset != commit[0])

@@ -79,10 +79,13 @@ class Release(NamedTuple):
 class CatchUp:
     """Reads the records that one table lacks into ``inbox``. ``graph`` has the steps that lead to the table."""
 
-    def __init__(self, lineage: Lineage, table: str, partition: tuple[str, int], begin: int, end: int) -> None:
+    def __init__(
+        self, lineage: Lineage, table: str, partition: tuple[str, int], begin: StorePosition, end: int
+    ) -> None:
         self.graph = lineage.for_catch_up(table)
         self.table, self.partition, self.end = table, partition, end
-        self.committed = self._read = begin
+        self.committed = self._read = begin.offset
+        self.skips_failures = begin.is_passed  # or a record that the operator has dealt with would stop it for ever
         self.inbox = Inbox([partition[0]])
         self._reading: asyncio.Task[None] | None = None
 
@@ -183,6 +186,8 @@ class TaskPositions:
         found = self._inputs[topic]
         start = min(found.offset, await self.history.offset(topic, self._number, "earliest"))
         position = found.stores[table]
+        if position.offset and (found.is_moved or position.offset >= found.offset):
+            position = replace(position, is_passed=True)
         if position.offset < start:
             text = "The table %s lacks the deleted records of %s-%d from offset %d to %d."
             log.warning(text, table, topic, self._number, position.offset, start - 1)
@@ -194,8 +199,8 @@ class TaskPositions:
         if position.offset < found.offset:
             text = "The table %s catches up with %s-%d, from offset %d to %d."
             log.info(text, table, topic, self._number, position.offset, found.offset - 1)
-            self._catch_ups.append(CatchUp(self._lineage, table, (topic, self._number), position.offset, found.offset))
-        return position
+            self._catch_ups.append(CatchUp(self._lineage, table, (topic, self._number), position, found.offset))
+        return replace(position, is_passed=False)
 
     async def _find_gaps(self, topic: str, names: Sequence[str], steps: Task) -> None:
         found, lineage = self._inputs[topic], self._lineage

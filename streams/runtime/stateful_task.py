@@ -78,6 +78,7 @@ class StatefulTask:
             # The records are old, so they must not affect the task's times, or what other tasks know of its inputs.
             graph, inputs = catch_up.graph, TaskInputs(catch_up.inbox, lambda _: True, inputs.senders, InputProgress())
             context.times, context.progress = {}, None
+            context.on_error = "skip" if catch_up.skips_failures else context.on_error
             context.time = context.time and TimeContext(
                 IdlePolicy(wall_clock=False), inputs.progress, {}, (), is_watched=False
             )

@@ -12,7 +12,7 @@ from ottla.client.spi.records import JsonCodec, timestamp_error
 
 from ..awaitables import refuse_awaitables, synchronous
 from ..rows import InputBatch, Rows, TimedBatch
-from ..runtime.watermarks import NEVER, IdlePolicy, PartitionWatermark, TimeContext, not_ahead
+from ..runtime.watermarks import AHEAD_MS, NEVER, IdlePolicy, PartitionWatermark, TimeContext, not_ahead
 from ..state.codecs import format_of
 from .plain import KEY_BY, MAP, TIME, PlainStep, StepOperation, UserFunction
 from .step import Step, TaskContext
@@ -73,8 +73,9 @@ class SourceStep(PlainStep):
             self._function = function if operation is TIME else unless_none(function, given)
             results, kept = self._results(given, rows)
             rows = operation.combine(results, kept)
-        if rows.values and max(rows.times) > self.newest_ms:
-            self.newest_ms = max(self.newest_ms, max(not_ahead(rows.times, self._context.now_ms())))
+        if (largest_ms := max(rows.times, default=NEVER)) > self._context.now_ms() + AHEAD_MS:
+            largest_ms = max(not_ahead(rows.times, self._context.now_ms()))
+        self.newest_ms = max(self.newest_ms, largest_ms)
         if self._time is not None and rows.values:
             rows = rows._replace(batch=self._with_watermarks(self._time, rows))
         elif self._liveness is not None and rows.values:

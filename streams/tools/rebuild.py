@@ -328,10 +328,12 @@ class Rebuild:
         async with client.transaction(f"{graph.app}-rebuild"):  # fences another rebuild
             await self._set_positions(deployment, replaced, None)
         for topic, count in replaced.items():
+            replication = None
             if topic in deployment.present:
+                replication = min(len(each.replicas) for each in (await client.cluster.topic(topic)).partitions)
                 await client.admin.delete_topic(topic)
             config = {**internal_configs(graph)[topic], **deployment.configs.get(topic, {})}
-            await client.admin.create_topic(topic, partitions=count, config=config)
+            await client.admin.create_topic(topic, count, replication, config)
         deployment.commits = {it: commit for it, commit in deployment.commits.items() if it[0] not in replaced}
         await deployment.identify_stores()
         assert checkpoint.times is not None

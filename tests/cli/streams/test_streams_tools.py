@@ -158,5 +158,5 @@ async def test_a_release_is_planned_and_a_changed_store_refused(
         assert await asyncio.to_thread(plan) == (
             0,
             {"input texts": "stays", **stay, "output new": "new", "output parities": "unused"}
-            | {"store new": "new", "store parities": "unused"},
+            | {"store new": "new", "store parities": "unused", "topic parser-parities-repartition": "unused"},
         )

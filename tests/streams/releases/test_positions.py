@@ -10,7 +10,7 @@ COMMIT = (7, 'ottla.streams 1 7 50 99 {"a":{"topic_id":"1"},"b":{"topic_id":"2",
 
 def test_the_stored_form():
     found = positions_at(COMMIT, {})
-    assert found == (7, {"a": StorePosition("1", 7, (), 99), "b": StorePosition("2", 4, ((0, 2),))}, 50)
+    assert found == (7, {"a": StorePosition("1", 7, (), 99), "b": StorePosition("2", 4, ((0, 2),))}, 50, False)
     assert found.commit(99) == COMMIT
 
 

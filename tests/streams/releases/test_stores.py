@@ -89,6 +89,18 @@ async def test_a_catch_up_continues_at_its_last_commit(site, monkeypatch):
 
 
 @on_a_site
+async def test_a_seek_still_gets_a_table_past_a_bad_record(site):
+    await site.topics("prices", "orders", "bills", "seen")
+    await site.send("prices", ("tea", 3, 0))
+    await site.run(billing())
+    await site.send("prices", ("tea", 4, 1), ("jam", "no number", 2))
+    await site.admin.set_offsets("shop", "latest")
+    await site.send("orders", ("tea", 1, 5))
+    assert await site.run(billing()) == {"skipped": 1}
+    assert await site.values("bills") == [4]
+
+
+@on_a_site
 async def test_a_dropped_table_that_was_deleted_as_advised_returns_with_all_rows(site):
     await site.topics("prices", "orders", "bills", "seen")
     await site.send("prices", ("tea", 3, 0))
