@@ -40,7 +40,9 @@ from .history import History
 from .replay_file import Checkpoint, LocalPartition, NoChangelogs, SharedStorage, note_checkpoint
 
 COMMIT_S = 2.0
-"""How often the replay writes a checkpoint, and reports its progress."""
+"""How often the replay commits its stores, and reports its progress."""
+WRITE_S = 20.0
+"""How often it writes them to its file, which is the work that a kill repeats. Short-lived entries never get there."""
 TURN_RECORDS = 5_000
 HELD = " in flight"
 """The name suffix of the queue with the records that a repartition topic leaves to the workers."""
@@ -110,7 +112,7 @@ class Replay:
         self._awaited: dict[str, set[tuple[bytes | None, int]]] = {}  # keys and times of the records in flight
         self._blocked: set[TopicPartitionKey] = set()  # queues whose next batch has one of them
         self._complete: set[str] = set()  # repartition topics that get no more records
-        self._committed_s = asyncio.get_running_loop().time()
+        self._committed_s = self._written_s = asyncio.get_running_loop().time()
         self.on_progress: Callable[[int, int], None] = lambda done, total: None  # gets numbers of offsets
 
     @property
@@ -196,7 +198,7 @@ class Replay:
             has_worked |= self._queues.has_new_marks
             is_full = sum(task.changed_bytes for task in self.tasks) > self._app.memory_bytes / 4
             if is_full or loop.time() - self._committed_s > COMMIT_S:
-                self.commit()
+                self.commit(is_durable=loop.time() - self._written_s > WRITE_S)
 
     async def _give_turn(self, task: StatefulTask) -> bool:
         count = 0
@@ -248,8 +250,8 @@ class Replay:
         queue.take(batch)
         return batch
 
-    def commit(self) -> None:
-        """Write the stores, the queues and the checkpoint to the file."""
+    def commit(self, *, is_durable: bool = True) -> None:
+        """Commit the stores, the queues and the checkpoint. Unless ``is_durable``, they may stay in memory."""
         self._refuse_wall_timers()
         unhandled: dict[TopicPartitionKey, int] = {}
         for task, inbox in self._inboxes.items():
@@ -264,7 +266,10 @@ class Replay:
         checkpoint.offsets |= {f"{it[0]} {it[1]}": unhandled.get(it, offset) for it, offset in self._read.items()}
         checkpoint.failed = self._failed_before + sum(counts.errors for counts in self._counts.values())
         note_checkpoint(self._file, checkpoint)
-        self._file.write()
+        self._file.save()
+        if is_durable:
+            self._file.write()
+            self._written_s = asyncio.get_running_loop().time()
         if self._file.failure is not None:
             raise self._file.failure
         self._committed_s, first = asyncio.get_running_loop().time(), sum(checkpoint.starts.values())
