@@ -64,6 +64,7 @@ def test_a_file_gives_the_results_of_memory(kind: str, seed: int, tmp_path: Path
                 world.records("out")
                 if rng.random() < 0.2:
                     world.crash()
+                    world.advance("1s")  # what a late record finds depends on the first tick
         return [(record.key, record.value, record.timestamp_ms) for record in world.records("out")]
 
     with World(joining(kind, "20ms")) as world:

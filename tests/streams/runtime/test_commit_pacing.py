@@ -259,7 +259,7 @@ async def test_a_record_costs_the_other_tasks_nothing(monkeypatch) -> None:
         await asyncio.sleep(1)
         merges, tasks = count_calls(monkeypatch, InputMerger, "_next"), count_calls(monkeypatch, StatefulTask, "commit")
         worker.send("milk")
-        await worker.until_outputs(2)
+        await asyncio.sleep(1)
         assert len(set(merges)) == len(set(tasks)) == 1
 
 

@@ -14,7 +14,7 @@ from ottla.streams.runtime import input_merge
 from ottla.streams.runtime.http_server import StreamsMetrics
 from ottla.streams.runtime.repartition import IDLE, MARK, ORDER, ORDER_TIMES
 from ottla.streams.runtime.watermarks import NEVER, IdlePolicy, InputProgress, PartitionWatermark, TimeContext
-from ottla.streams.simulation.memory import MemoryTransactionalIO
+from ottla.streams.simulation.memory import MemoryInputs, MemoryTransactionalIO
 from ottla.streams.state.store import StoreSpec
 from ottla.streams.testing import BEGAN_MS, World
 
@@ -243,8 +243,13 @@ def test_records_that_wait_for_a_slow_partition_survive_crashes_in_their_store(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(input_merge, "PART_BYTES", 500)
-    monkeypatch.setattr("ottla.streams.runtime.transactional_engine.BACKLOG", 10)
-    monkeypatch.setattr("ottla.streams.runtime.transactional_engine.COMMIT_S", 0.1)
+    read = MemoryInputs.read
+
+    async def read_slowly(inputs: MemoryInputs) -> Any:
+        await asyncio.sleep(0.01)
+        return await read(inputs)
+
+    monkeypatch.setattr(MemoryInputs, "read", read_slowly)
     with collecting().test(partitions=3, workers=2, batch=7, seed=seed) as world:
         for partition in (2, 0, 1):
             for number in range(partition, 300, 3):
