@@ -1,7 +1,7 @@
 """The last step of a stream: writes keys and values as bytes to a topic."""
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache, partial
 from types import NoneType
 from typing import Any
@@ -9,9 +9,10 @@ from typing import Any
 from ottla.client import Codec
 from ottla.client.spi.records import encoder_for, header_list
 
-from ..rows import Headers, InputRecordOrigin, Rows, TimedBatch
-from ..runtime.repartition import ORDER, ORDER_TIMES
+from ..rows import Headers, InputRecordOrigin, Rows, TimedBatch, synthetic_rows
+from ..runtime.repartition import ORDER, ORDER_TIMES, gap_headers
 from ..runtime.watermarks import NEVER
+from ..state.own_bytes import with_records
 from .plain import MAP, PlainStep, UserFunction
 from .source import WRITTEN, milliseconds, unless_none
 from .step import TaskContext
@@ -171,6 +172,15 @@ class RepartitionSendStep(SendStep):
     def pass_time(self, time_ms: int) -> None:
         self._context.marks[self.topic] = time_ms
 
+    def miss(self, time_ms: int, topics: Collection[str] | None) -> None:
+        """Tell the downstream tasks, before any later watermark. If the topic has all records, they know themselves."""
+        if topics is None or self.topic in topics:
+            context = self._context
+            headers = gap_headers(context.channel, time_ms, topics)
+            rows = synthetic_rows(self.topic, [None], [None], [context.now_ms()], [headers])
+            for number in range(context.partitions[self.topic]):
+                context.outputs.send(self.topic, rows, rows, number)
+
     def _accepts_all(self, encoded: Rows, limits: RecordLimits, now_ms: int) -> bool:
         return not limits.is_log_append_time and limits.accepts_all(encoded, now_ms)
 
@@ -181,6 +191,15 @@ class RepartitionSendStep(SendStep):
 
     def _note_restamped(self, time_ms: int, record: InputRecordOrigin) -> None:
         """Do not count or log the replaced timestamp, because the downstream task restores the event time."""
+
+
+class OwnBytesSendStep(RepartitionSendStep):
+    """Sends the records' own bytes to the repartition topic of a table. Its value codec is that of ``OwnBytes``."""
+
+    def _encoded(
+        self, what: str, codec: Codec[Any] | None, column: Sequence[Any], rows: Rows
+    ) -> tuple[Sequence[Any], Rows]:
+        return super()._encoded(what, codec, with_records(rows) if what == "value" else column, rows)
 
 
 def _listed(headers: Any) -> Any:

@@ -2,8 +2,9 @@
 
 import logging
 from bisect import bisect_left
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any, NamedTuple
 
 from ottla.client import Codec
@@ -11,7 +12,7 @@ from ottla.client.spi.records import JsonCodec, timestamp_error
 
 from ..awaitables import refuse_awaitables, synchronous
 from ..rows import InputBatch, Rows, TimedBatch
-from ..runtime.watermarks import NEVER, PartitionWatermark
+from ..runtime.watermarks import NEVER, IdlePolicy, PartitionWatermark, TimeContext, not_ahead
 from ..state.codecs import format_of
 from .plain import KEY_BY, MAP, TIME, PlainStep, StepOperation, UserFunction
 from .step import Step, TaskContext
@@ -47,6 +48,7 @@ class SourceStep(PlainStep):
     def __init__(self, name: str, context: TaskContext, given: InputTopic, *, is_repartition: bool = False) -> None:
         super().__init__(name, context, MAP, bytes)
         self.given = given
+        self.newest_ms = NEVER  # the largest event time that the step has forwarded, or reported as missed
         self.timed: Sequence[Step] = ()
         self._decoders: list[tuple[UserFunction, StepOperation, int]] = []
         if given.key is not None:
@@ -56,10 +58,13 @@ class SourceStep(PlainStep):
         if (time := given.time) is not None:
             self._decoders.append((lambda value: milliseconds(time(value)), TIME, 1))
         self._time: PartitionWatermark | None = None
+        self._liveness: PartitionWatermark | None = None  # without event time: for a release that adds a ttl
+        watermark = partial(PartitionWatermark, name, given.topic, given.disorder_ms, partition=context.partition)
         if context.time is not None and not is_repartition:
-            self._time = PartitionWatermark(
-                name, given.topic, given.disorder_ms, context.time, context.times, context.now_ms()
-            )
+            self._time = watermark(context.time, context.times, context.now_ms())
+        elif context.progress is not None and not is_repartition:
+            unwatched = TimeContext(IdlePolicy(), context.progress, {}, (), is_watched=False)
+            self._liveness = watermark(unwatched, {}, context.now_ms())
 
     def feed(self, rows: Rows) -> None:
         self._counts.records += len(rows.values)
@@ -68,8 +73,12 @@ class SourceStep(PlainStep):
             self._function = function if operation is TIME else unless_none(function, given)
             results, kept = self._results(given, rows)
             rows = operation.combine(results, kept)
+        if rows.values and max(rows.times) > self.newest_ms:
+            self.newest_ms = max(self.newest_ms, max(not_ahead(rows.times, self._context.now_ms())))
         if self._time is not None and rows.values:
             rows = rows._replace(batch=self._with_watermarks(self._time, rows))
+        elif self._liveness is not None and rows.values:
+            self._liveness.sample(rows.times[-1], self._context.now_ms())
         if isinstance(rows.batch, TimedBatch) and rows.values:
             self._pass_on_timed(rows, rows.batch)
         else:
@@ -108,6 +117,10 @@ class SourceStep(PlainStep):
             self.pass_on(rows if end - begin == count else rows.part(begin, end))
             begin = end
         self.advance(self, watermarks[-1])
+
+    def miss(self, time_ms: int, topics: Collection[str] | None) -> None:
+        self.newest_ms = max(self.newest_ms, time_ms)
+        super().miss(time_ms, topics)
 
     def event_times(self, batch: InputBatch) -> Sequence[int]:
         """Return the event times of a batch without processing it. A record whose time cannot be read gets NEVER."""
