@@ -113,7 +113,7 @@ class Model:
 
     def needs_rebuild(self, name: str, pipeline: Pipeline) -> bool:
         is_misplaced = bool(self.missed(name, pipeline.inputs)) or self.is_ahead(name, pipeline.inputs)
-        return name not in self.operators or self.is_changed(name, pipeline) or is_misplaced
+        return self.is_changed(name, pipeline) or is_misplaced
 
     def has_other_steps(self, name: str, pipeline: Pipeline) -> bool:
         """Whether other functions or inputs have filled a store. Only the developer knows that."""
