@@ -133,7 +133,8 @@ class Shop:
         for number in WORKERS:
             await self.end(signal.SIGKILL if number == 1 else signal.SIGTERM, number)
             await self.start(release, number)
-            await self.work()
+            await self.work("bills")  # windows behind key_by may wait until all workers join the same tables
+        await self.work()
 
     async def collect(self, topic: str) -> None:
         async with self._client.consumer(topic, key=str, value=dict) as consumer:
@@ -147,15 +148,15 @@ class Shop:
 
         await until(checked, what, explain=self.logs, interval_s=0.2, timeout_s=300)
 
-    async def work(self) -> None:
-        """Wait for all workers, and for a window that begins later. Behind key_by, it needs all input partitions."""
+    async def work(self, topic: str = "sales") -> None:
+        """Wait for all workers, and for a result of later records. One of the sales needs all input partitions."""
 
         async def have_joined() -> bool:
             return await self._members() == len(WORKERS)
 
         await self.until(have_joined, "all workers have joined")
         time_ms = self.feed.time_ms + 10_000
-        await self.until(lambda: any(row["ms"] > time_ms for row in self.results["sales"]), "a window has closed")
+        await self.until(lambda: any(row["ms"] > time_ms for row in self.results[topic]), f"{topic} has new results")
 
 
 async def deploy_all(shop: Shop, directory: Path) -> range:

@@ -55,7 +55,7 @@ class Builder:
         if name == TABLES[name]:
             return self.app.table(name, key=str, value=row_type)
         rows = self.app.stream(TABLES[name], key=str, value=row_type)
-        if name == "odd-prices":
+        if name == "odd-catalog":
             return rows.filter(lambda row: row is None or row.amount % 2).table(name)
         return rows.key_by(lambda row: row.payee, key=str).table(name)
 
@@ -80,6 +80,8 @@ class Builder:
                 kind = streams.tumbling(size, grace=grace)
             case "hopping":
                 kind = streams.hopping(2 * size, every=size, grace=grace)
+            case "sliding":
+                kind = streams.sliding(size, grace=grace)
             case _:
                 kind = streams.session(gap=size, grace=grace)
         results = _aggregated(stream.window(kind), pipeline)

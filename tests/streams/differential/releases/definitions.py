@@ -60,7 +60,7 @@ def aggregate(pipeline: Pipeline, rows: list[Input]) -> Any:
 def versions(table: str, key: str, records: Iterable[Input]) -> list[Input]:
     """Return the records that change a key's row of a table."""
     records = [record for record in records if record.topic == TABLES[table]]
-    if table == "odd-prices":
+    if table == "odd-catalog":
         records = [record for record in records if record.amount is None or record.amount % 2]
     return [record for record in records if key == (record.payee if table == "payments-by-payee" else record.key)]
 
@@ -80,6 +80,8 @@ def _windows(pipeline: Pipeline, rows: list[Input]) -> Results:
         if is_session:
             start = spans.pop()[0] if spans and row.time_ms <= spans[-1][1] else row.time_ms
             spans.append((start, row.time_ms + size_ms))
+        elif pipeline.kind == "sliding":
+            spans.append((row.time_ms + 1 - size_ms, row.time_ms + 1))
         else:
             count, last = 2 if pipeline.kind == "hopping" else 1, row.time_ms // size_ms
             spans += [((last - back) * size_ms, (last - back + count) * size_ms) for back in range(count)]

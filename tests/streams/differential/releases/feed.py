@@ -32,13 +32,13 @@ class Feed:
     async def burst(self) -> None:
         for _ in range(self._rng.randint(3, 12)):
             await self._send(
-                self._rng.choice(("orders", "orders", *STREAMS, "payments", "prices")), self._rng.choice(KEYS)
+                self._rng.choice(("orders", "orders", *STREAMS, "payments", "catalog")), self._rng.choice(KEYS)
             )
 
     async def to_each_partition(self, partitions: int) -> None:
         keys = {partition_for_key(key.encode(), partitions): key for key in KEYS}
         assert len(keys) == partitions
-        for topic in ("prices", *STREAMS):
+        for topic in ("catalog", *STREAMS):
             for key in keys.values():
                 await self._send(topic, key)
 
@@ -49,7 +49,7 @@ class Feed:
         time_ms = self.time_ms - (rng.randrange(0, self._disorder_ms + 1, 100) if topic in STREAMS else 0)
         if any(record.time_ms == time_ms for record in self._inputs.values()):
             time_ms = self.time_ms
-        amount = None if topic == "prices" and rng.random() < 0.15 else rng.randrange(1_000)
+        amount = None if topic == "catalog" and rng.random() < 0.15 else rng.randrange(1_000)
         record = Input(len(self._inputs) + 1, time_ms, self.time_ms, topic, key, amount)
         sent = await self._producer.send(topic, record.value, key=key, timestamp_ms=time_ms)
         self._inputs[record.id] = record._replace(partition=sent.partition, offset=sent.offset)

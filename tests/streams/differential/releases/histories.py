@@ -35,8 +35,9 @@ class History:
         self._seed, self._directory = seed, directory
         self._rng = rng = Random(f"history {seed}")
         self._developer = Developer(Random(f"releases {seed}"))
-        self._partitions, self._workers = rng.choice((1, 2, 2, 3)), rng.choice((1, 2, 2, 3))
-        self._disorder_ms, self._is_live = rng.choice((0, 0, 1_500)), rng.random() < 0.35
+        self._disorder_ms, self._is_live = rng.choice((0, 0, 1_500)), rng.random() < 0.25
+        counts = (1, 2) if self._is_live else (1, 2, 2, 2, 3)  # idle live tasks commit each second, which is costly
+        self._partitions, self._workers = rng.choice(counts), rng.choice(counts)
         self._options = rng.choice(({}, {}, {}, {"store": "memory"}, {"standbys": 1}))
         self._running: list[int] = []  # the releases since the last stop
         self.model = Model(self._partitions, self._disorder_ms)
@@ -164,8 +165,8 @@ class History:
 
     async def _deploy(self) -> None:
         self._publish(self._developer.next(self.model.releases))
-        rebuilds = self._chance(0.4)
-        if rebuilds and self._chance(0.3):
+        rebuilds = self._chance(0.6)
+        if rebuilds and self._chance(0.2):
             await self._rebuild_beside_workers()
         await self._stop(drains=self._chance(0.4))
         await self._start(rebuilds=rebuilds)

@@ -45,6 +45,7 @@ class Operator:
     emitted: set[Any] = field(default_factory=set)  # results that must not come again
     excused: set[Any] = field(default_factory=set)  # results that need not come
     closed_ms: int = NEVER  # the results that end until then are certainly closed
+    offsets: Offsets = field(default_factory=dict)  # up to which it has certainly run
     is_drained: bool = True
 
     @property
@@ -104,6 +105,10 @@ class Model:
     def _missed_ms(self, operator: Operator) -> int:
         return max((record.time_ms for record in self._missed(operator, operator.pipeline.inputs)), default=NEVER)
 
+    def _is_behind(self, operator: Operator) -> bool:
+        """Whether it has missed records since it ran. A rebuild treats its records in flight like these."""
+        return any(not _is_before(each, operator.offsets) for each in self._missed(operator, operator.pipeline.inputs))
+
     def is_ahead(self, name: str, topics: tuple[str, ...]) -> bool:
         rows = self.operators[name].rows if name in self.operators else ()
         return any(record.id in rows and not _is_before(record, self.offsets) for record in self.records(topics))
@@ -155,7 +160,7 @@ class Model:
         is_replacing = any(old is each for each in self.operators.values())
         if pipeline.size_ms:
             self._take_over_results(new, old, is_replacing=is_replacing)
-        elif is_replacing:
+        elif is_replacing and not self._is_behind(old):
             new.pending = {row.time_ms: row for row in new.rows.values() if row and row.time_ms in old.pending}
         self.operators[name] = self._writers[output] = new
 
@@ -177,7 +182,8 @@ class Model:
             new.emitted = {key for key, each in results.items() if NEVER < each.end_ms <= new.closed_ms}
             if (old.pipeline.size_ms, old.pipeline.is_rekeyed) == (pipeline.size_ms, pipeline.is_rekeyed):
                 new.emitted |= old.emitted
-                new.excused -= self._owed(old).keys()
+                owed = {key for key, each in self._owed(old).items() if each.end_ms > NEVER or not self._is_behind(old)}
+                new.excused -= owed
 
     # --- runs --------------------------------------------------------------------------------------------------------
 
@@ -189,7 +195,7 @@ class Model:
         if clock_ms is not None:
             self._clock_watermark_ms = clock_ms - IDLE_MS - self._disorder_ms
         for number in numbers:
-            self._start(self.releases[number])
+            self._start(self.releases[number], offsets if number == numbers[-1] else earlier_offsets)
         self._consume(numbers, earlier_offsets, [output for output in outputs if output.topic == "consumed"])
         for output in outputs:
             if output.topic != "consumed":
@@ -197,10 +203,10 @@ class Model:
                 self.checked += 1
         self._table_offsets |= Counter(offsets)
 
-    def _start(self, release: Release) -> None:
+    def _start(self, release: Release, offsets: Offsets) -> None:
         for name, pipeline in operators_of(release).items():
             operator = self.operators.setdefault(name, Operator(pipeline))
-            operator.pipeline, operator.is_drained = pipeline, False
+            operator.pipeline, operator.offsets, operator.is_drained = pipeline, offsets, False
             operator.upstream = None if name == pipeline.name else self.operators[pipeline.name]
             self._writers[pipeline.output + name.removeprefix(pipeline.name)] = operator
 

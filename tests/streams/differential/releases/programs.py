@@ -4,11 +4,12 @@ from dataclasses import dataclass, replace
 from random import Random
 
 STREAMS = ("orders", "payments")
-TOPICS = (*STREAMS, "prices")
-TABLES = {"prices": "prices", "payments": "payments", "odd-prices": "prices", "payments-by-payee": "payments"}
+TOPICS = (*STREAMS, "catalog")
+"""A subtopology is named after its first topic in the alphabet, so a join with the catalog renames it."""
+TABLES = {"catalog": "catalog", "payments": "payments", "odd-catalog": "catalog", "payments-by-payee": "payments"}
 """The topic of each table. The last two are behind a filter and behind ``key_by``."""
 KEYS = ("k0", "k1", "k2", "k3", "k4")
-WINDOWS = ("tumbling", "hopping", "session")
+WINDOWS = ("tumbling", "hopping", "session", "sliding")
 JOINS = ("join", "left_join", "outer_join")
 AGGREGATES = ((), ("ids",), ("ids", "total"))
 """Without any aggregate, a store is a ``count``, whose repartition topic has no values and no order."""
@@ -107,13 +108,13 @@ class Developer:
         inputs = (rng.choice(("orders", *STREAMS)),)
         pipeline = Pipeline(f"out-{name}", kind, name, inputs, rng.choice((0, 0, 3)), rng.random() < 0.5)
         if kind == "lookup":
-            return replace(pipeline, inputs=("orders",), table=rng.choice(("prices", *TABLES)))
+            return replace(pipeline, inputs=("orders",), table=rng.choice(("catalog", *TABLES)))
         if kind == "running":
             return replace(pipeline, aggregates=rng.choice(AGGREGATES))
         pipeline = replace(pipeline, size_ms=rng.choice(SIZES_MS), has_totals=kind != "session" and rng.random() < 0.25)
         if kind in JOINS:
             return replace(pipeline, inputs=STREAMS)
-        has_changes = kind != "session" and rng.random() < 0.4
+        has_changes = kind in ("tumbling", "hopping") and rng.random() < 0.4
         return replace(
             pipeline, aggregates=rng.choice(AGGREGATES), grace_ms=rng.choice(GRACES_MS), has_changes=has_changes
         )
@@ -132,9 +133,11 @@ class Developer:
         if old.kind == "running" and old.is_rekeyed:
             changes += [other("inputs", (STREAMS[:1], STREAMS))] * 2
         if old.kind in WINDOWS:
-            changes += [perhaps_renamed | other("size_ms", SIZES_MS), perhaps_renamed | other("grace_ms", GRACES_MS)]
-        if old.kind in JOINS:
-            changes.append(renamed | other("size_ms", SIZES_MS))
+            changes.append(perhaps_renamed | other("grace_ms", GRACES_MS))
+        if old.size_ms:  # the model does not know which records a join or a sliding window has deleted
+            changes.append(
+                (renamed if old.kind in (*JOINS, "sliding") else perhaps_renamed) | other("size_ms", SIZES_MS)
+            )
         if old.size_ms and old.kind != "session":
             changes.append({"has_totals": not old.has_totals})
         return replace(old, **self._rng.choice(changes))
