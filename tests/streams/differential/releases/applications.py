@@ -63,6 +63,8 @@ class Builder:
         stream = self._streams[topic]
         if pipeline.divisor:
             stream = stream.filter(lambda item: item.amount % pipeline.divisor)
+        if pipeline.is_repartitioned:
+            stream = stream.repartition()
         return stream.key_by(lambda item: KEYS[item.amount % len(KEYS)], key=str) if pipeline.is_rekeyed else stream
 
     def _results(self, pipeline: Pipeline) -> Stream:

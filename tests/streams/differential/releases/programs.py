@@ -29,6 +29,7 @@ class Pipeline:
     inputs: tuple[str, ...]
     divisor: int = 0  # a filter drops the amounts that are its multiples
     is_rekeyed: bool = False
+    is_repartitioned: bool = False  # with its own keys
     aggregates: tuple[str, ...] = ()
     size_ms: int = 0
     grace_ms: int = 0
