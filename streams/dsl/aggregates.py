@@ -393,7 +393,9 @@ def aggregates_fold(aggregates: Mapping[str, Aggregate]) -> Fold:
         return {name: function.result(each) for (name, function), each in zip(aggregates.items(), state, strict=True)}
 
     names = (f"{name}={type(aggregate).__name__}" for name, aggregate in aggregates.items())
-    return Fold(add, merge, _codec(functions), result, name=f"agg {', '.join(names)}", result_codec=ExactCodec(dict))
+    fold = Fold(add, merge, _codec(functions), result, name=f"agg {', '.join(names)}", result_codec=ExactCodec(dict))
+    fields = (getattr(function, "_field", None) for function in functions)  # a subclass may have none
+    return fold._replace(arguments=tuple(field if isinstance(field, str) else "" for field in fields))
 
 
 def _codec(functions: tuple[Aggregate, ...]) -> Bounded:

@@ -396,6 +396,7 @@ class Stream(Generic[K, V]):
             fold.codec,
             result=fold.result,
             meaning=fold.name,
+            arguments=fold.arguments,
             ttl=ttl,
             records=fold.records,
         )

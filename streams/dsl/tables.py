@@ -348,13 +348,13 @@ class GroupedTable(Generic[K, V]):
 
     def agg(self, store: str, /, **figures: Aggregate) -> Table[K, dict[str, Any]]:
         """Calculate Count, Sum and Mean of the values of each group: ``agg("stock", total=Sum("amount"))``."""
-        meaning = aggregates_fold(figures).name
+        declared = aggregates_fold(figures)
         reversibles = {name: reversible(name, aggregate) for name, aggregate in figures.items()}
 
         def subtract(state: tuple[Any, ...], value: Any) -> tuple[Any, ...]:
             return tuple(part.subtract(each, value) for part, each in zip(reversibles.values(), state, strict=True))
 
-        fold = aggregates_fold(reversibles)._replace(name=meaning)
+        fold = aggregates_fold(reversibles)._replace(name=declared.name, arguments=declared.arguments)
         return self._folded(store, fold, subtract, {})
 
     def _values(self, store: str) -> Codec[Any]:
@@ -378,6 +378,7 @@ class GroupedTable(Generic[K, V]):
             after_numbers(fold.codec),
             result=result,
             meaning=f"{fold.name} of a grouped table",
+            arguments=fold.arguments,
             contents=(self._key, fold.codec),
         )
         groups = graph.add_store(

@@ -98,6 +98,7 @@ class Topology:
         ttl: Duration | None = None,
         contents: Iterable[Codec[Any] | None] = (),
         records: Codec[Any] | None = None,
+        arguments: tuple[str, ...] = (),
     ) -> StoreSpec:
         """Add a store: see StoreSpec. Raises ConfigError for an invalid name or ttl, or a name that is taken.
 
@@ -118,6 +119,7 @@ class Topology:
             tracks_mutations=tracks_mutations,
             framing=framing,
             lossy_fields=fields_of(records),
+            arguments=arguments,
         )
         self.formats[spec.changelog] = tuple(map(format_of, contents or (key, value)))
         self.fields[name] = tuple(map(fields_of, contents or (key, value)))

@@ -214,6 +214,7 @@ class Windowed(Generic[K, V]):
             state,
             keeps_times=True,
             meaning=meaning,
+            arguments=fold.arguments,
             grouped=shown,
             contents=(key, fold.codec),
             records=fold.records,

@@ -58,6 +58,9 @@ class StoreEntry(msgspec.Struct, frozen=True):
     lossy_fields: tuple[str, ...] = ()
     key_fields: tuple[str, ...] = ()
     is_newer: bool = False
+    inputs: tuple[str, ...] = ()
+    has_new_keys: bool = False
+    arguments: tuple[str, ...] = ()
 
 
 class WorkerEntry(msgspec.Struct, frozen=True):

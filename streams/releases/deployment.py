@@ -100,6 +100,7 @@ class Deployment:
         self.configs: dict[str, Mapping[str, str]] = {}
         self.commits: dict[TopicPartitionKey, Commit] = {}
         self.positions: dict[TopicPartitionKey, InputPositions] = {}
+        self.absent_fields: dict[str, list[str]] = {}  # that no entry has, of stores without a recorded lineage
         self._newer: set[str] = set()
 
     async def load(self, listed: Collection[str], *, stable: bool = False) -> None:
@@ -180,10 +181,31 @@ class Deployment:
 
     def new_fields(self, name: str) -> list[str]:
         """Return the fields that a store's class has gained, and that its entries have not kept of their records."""
-        known = self.registry.lineage.get(name, StoreEntry()).lossy_fields
-        if not known or not self.exists(name) or self.lineage.layout_of(name):
+        if not self.exists(name) or self.lineage.layout_of(name):
             return []
-        return sorted({*self.graph.fields[name][1]} - {*known})
+        known = self.registry.lineage.get(name, StoreEntry()).lossy_fields
+        return sorted({*self.graph.fields[name][1]} - {*known} if known else self.absent_fields.get(name, ()))
+
+    def redefinition(self, name: str) -> str:
+        """Describe how a store's entries were computed differently, if a release has visibly changed that."""
+        known, own = self.registry.lineage.get(name), self.entry_of(name)
+        if known is None or not known.inputs or not self.exists(name):
+            return ""
+        if known.has_new_keys != own.has_new_keys:
+            return f"were computed {'with' if known.has_new_keys else 'without'} key_by"
+        pairs = zip(known.arguments, own.arguments, strict=False)
+        changed = [f"{old} instead of {new}" for old, new in pairs if old and new and old != new]
+        return f"were computed from {' and '.join(changed)}" if changed else ""
+
+    def outdated(self, name: str) -> str:
+        """Return a sentence about "its entries" with advice, if the release would have computed others."""
+        inputs = self.registry.lineage.get(name, StoreEntry()).inputs if self.exists(name) else ()
+        removed, fields = sorted({*inputs} - {*self.lineage.inputs_of(name)}), self.new_fields(name)
+        texts = [self.redefinition(name)]
+        texts += [f"lack {', '.join(fields)}, even if their records had a value"] * bool(fields)
+        texts += [f"include records of {', '.join(removed)}, which no longer feeds it"] * bool(removed)
+        text = ", and ".join(filter(None, texts))
+        return text and f"Its entries {text}. To compute them again, run ottla streams rebuild --store {name}"
 
     def refusal(self, name: str) -> ConfigError | None:
         """Return the error if workers must not start before a store is rebuilt."""
@@ -216,8 +238,16 @@ class Deployment:
         (key_fields, value_fields), known = self.graph.fields[name], self.registry.lineage.get(name)
         if self.exists(name) and lineage.is_table(name) and (known is None or known.lossy_fields):
             lossy = value_fields  # 0.4.0 has encoded its rows again
-        outputs = tuple(lineage.outputs_of(name))
-        return StoreEntry(outputs, lineage.depth_of(name), lossy, key_fields, name in self._newer)
+        return StoreEntry(
+            tuple(lineage.outputs_of(name)),
+            lineage.depth_of(name),
+            lossy,
+            key_fields,
+            name in self._newer,
+            tuple(lineage.inputs_of(name)),
+            lineage.has_new_keys(name),
+            self.graph.stores[name].arguments,
+        )
 
     # --- stores of other releases ------------------------------------------------------------------------------------
 

@@ -121,6 +121,10 @@ class Lineage:
         """Return how many steps that follow event time are upstream of a store."""
         return sum(bool(self.step(node).time_key) for node in self._before(store) if node not in self._writers[store])
 
+    def has_new_keys(self, store: str) -> bool:
+        """Whether a store comes after ``key_by``."""
+        return any(isinstance(step, CallStep) and step.sets_keys for step in map(self.step, self._before(store)))
+
     def companions(self, store: str) -> set[str]:
         """Return a store and those that are only valid together with it, such as both sides of a join."""
 

@@ -35,6 +35,7 @@ class Fold(NamedTuple):
     counts: bool = False
     name: str = ""
     result_codec: Codec[Any] | None = None  # if results are not states
+    arguments: tuple[str, ...] = ()  # the name of the field that each aggregate reads, or ""
 
     @property
     def records(self) -> Codec[Any] | None:

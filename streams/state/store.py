@@ -228,6 +228,7 @@ class StoreSpec(NamedTuple):
     write_times: Any = None  # a StoreSpec
     framing: Codec[Any] | None = None
     lossy_fields: tuple[str, ...] = ()
+    arguments: tuple[str, ...] = ()  # see ``Fold``
 
     @property
     def codecs(self) -> tuple[Codec[Any], Codec[Any]]:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from ..awaitables import NEVER_AWAITABLE, discard, has_awaitable, is_awaitable
 from ..errors import OnError
 from ..rows import InputBatch, Rows
-from .plain import FOR_EACH, PlainStep, StepOperation, UserFunction
+from .plain import FOR_EACH, KEY_BY, PlainStep, StepOperation, UserFunction
 from .step import TaskContext
 
 
@@ -99,6 +99,10 @@ class CallStep(PlainStep):
         self._fed += len(rows.values)
         self._waiting.extend(map(_Call, zip(*rows[:5], strict=True), arguments, repeat(rows.batch), repeat(are_called)))
         self._begin()
+
+    @property
+    def sets_keys(self) -> bool:
+        return self._operation is KEY_BY
 
     @property
     def has_effects(self) -> bool:

@@ -6,7 +6,7 @@ The checks change nothing. A worker raises the first refusal; `ottla streams pla
 import asyncio
 import contextlib
 import logging
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 import msgspec
@@ -16,6 +16,7 @@ from ottla.client.spi.cluster import Need, check_permission, group_if_any, requi
 
 from ..dsl.topology import Topology
 from ..errors import REBUILD, START_OVER
+from ..joins.views import VERSIONS
 from ..registry.announcer import create_registry
 from ..registry.entries import LINEAGE, STORE, SUFFIX
 from ..registry.formats import WRITE_S
@@ -25,7 +26,7 @@ from ..releases.deployment import Deployment, keep_order
 from ..runtime.app_definition import AppDefinition
 from ..runtime.internal_topics import internal_configs, layout_of
 from ..state.changelog import TIMES
-from ..state.store import StoreSpec
+from ..state.store import JOIN, StoreSpec
 from ..state.task_file import TOMBSTONES_MS
 from ..steps.topic_limits import broker_settings
 from .lost_offsets import LostOffsetsCheck
@@ -120,6 +121,9 @@ async def check_start(client: Client, app: AppDefinition, transactional_id: str)
         log.warning("%s: %s", app.name, text)
     deployment = checks.deployment
     assert deployment is not None
+    for name in deployment.lineage.stores:
+        if text := deployment.outdated(name):
+            log.warning("The store %s continues. %s", name, text)
     try:
         async with asyncio.timeout(WRITE_S):
             await update_registry(client, app.name, registry_updates(deployment, internal_configs(app.graph)))
@@ -384,9 +388,6 @@ class StartChecks:
         for name in deployment.lineage.stores:
             if not self._is_refused(("store", name)) and (error := deployment.refusal(name)):
                 self._require_rebuild("store", name, error, REFUSED)
-            elif fields := deployment.new_fields(name):
-                text = f"the entries of the store {name} lack {', '.join(fields)}, even if their records had a value."
-                self.warnings.append(("store", name, f"{text} {REBUILD}"))
 
     async def _check_records(self) -> None:
         if not self._is_refused(("application", self._app.name)):
@@ -423,6 +424,7 @@ class StartChecks:
     async def _check_values(self, spec: StoreSpec) -> None:
         """Refuse the start if a store's codecs cannot decode a changelog entry that no later record replaces."""
         count, failures = 0, dict[tuple[int, bytes], tuple[int, str]]()
+        unrecorded = UnrecordedFields(self._graph, spec, self.registry)
         async with self._client.consumer(spec.changelog, start="latest") as consumer:
             starts, ends = await consumer.beginning_offsets(), await consumer.end_offsets()
         for number, end in ends.items():
@@ -438,9 +440,12 @@ class StartChecks:
                     failures.pop((number, record.key), None)
                     if record.value is not None:
                         count += 1
-                        if reason := _decode_error(spec, record.key, record.value):
+                        entry = record.key, record.value
+                        if reason := _decode_error(spec, *entry) or unrecorded.check(*entry):
                             failures[number, record.key] = record.offset, reason
         self.decoded[spec.name] = count
+        if count and self.deployment is not None:
+            self.deployment.absent_fields[spec.name] = unrecorded.absent
         if failures:
             (number, key), (offset, reason) = next(iter(failures.items()))
             error = ConfigError(
@@ -449,6 +454,41 @@ class StartChecks:
                 hint=f"{REBUILD} Or keep the types of its keys and fields, and give new fields a default.",
             )
             self._require_rebuild("store", spec.name, error)
+
+
+class UnrecordedFields:
+    """Finds new fields by the names in a store's entries, since 0.4.0 has not recorded the fields of its classes."""
+
+    def __init__(self, graph: Topology, spec: StoreSpec, registry: WorkerRegistry) -> None:
+        keys, values = ((), ()) if spec.name in registry.lineage else graph.fields[spec.name]
+        self._key = spec.codecs[0]
+        self._key_fields = keys if spec.key is not None else ()
+        self._fields = values if spec.lossy_fields or spec.meaning in ("table", VERSIONS, JOIN) else ()
+        self._unseen = list(self._fields)
+
+    def check(self, key: bytes, value: bytes) -> str | None:
+        """Note the fields of an entry that decodes. Returns a reason if this release would not find it."""
+        self._unseen = self._unseen and _lacking(value, self._unseen)
+        lacking = _lacking(key, self._key_fields) if self._key_fields else []
+        if lacking and lacking != _lacking(self._key.encode(self._key.decode(key)), lacking):
+            return f"its key lacks {', '.join(lacking)}"
+        return None
+
+    @property
+    def absent(self) -> list[str]:
+        """The fields that no entry has, although some have other fields of their class."""
+        parents = {field.rpartition(".")[0] for field in self._fields if field not in self._unseen}
+        return [field for field in self._unseen if field.rpartition(".")[0] in parents]
+
+
+def _lacking(data: bytes, fields: Iterable[str]) -> list[str]:
+    """Return the dotted fields whose names are not in some JSON, in snake case or any other."""
+
+    def plain(text: bytes) -> bytes:
+        return text.lower().translate(None, b"_-")
+
+    text = plain(data)
+    return [field for field in fields if b'"%b"' % plain(field.rpartition(".")[2].encode()) not in text]
 
 
 def _decode_error(spec: StoreSpec, key: bytes, value: bytes) -> str | None:

@@ -60,6 +60,7 @@ async def _stores(graph: Topology, checks: StartChecks) -> list[PlannedChange]:
             if name in deployment.lineage.stores:
                 tables = deployment.lineage.inputs_of(name) if deployment.lineage.can_catch_up(name) else ()
                 row = _with_positions(row, deployment, await deployment.log_offsets(tables))
+                row = _if_outdated(row, deployment)
         changes.append(row)
     for name in sorted(checks.registry.stores.keys() - graph.stores.keys()):
         if (topic := f"{graph.app}-{name}{CHANGELOG_SUFFIX}") in checks.present:
@@ -79,13 +80,18 @@ def _with_positions(row: PlannedChange, deployment: Deployment, logs: Mapping[tu
         return row._replace(outcome=CATCHES_UP, advice=advice)
     if deployment.is_behind(name):
         return _behind(row, deployment, lacks)
-    if fields := deployment.new_fields(name):
-        advice = f"Its entries lack {', '.join(fields)}, even if their records had a value. {REBUILD}"
-        return row._replace(change=INCOMPLETE if lineage.is_table(name) else STAYS, outcome=HAS_A_GAP, advice=advice)
     if row.change == NEW:
         outcome = CATCHES_UP if lineage.is_table(name) else BEGINS_EMPTY
         return row._replace(outcome=outcome, advice="It gets all retained records, since none has been read yet.")
     return row._replace(advice=f"{row.advice} {lacks}".strip()) if row.missing else row
+
+
+def _if_outdated(row: PlannedChange, deployment: Deployment) -> PlannedChange:
+    has_new_fields = bool(deployment.new_fields(row.name))
+    if deployment.redefinition(row.name) or (has_new_fields and deployment.lineage.is_table(row.name)):
+        row = row._replace(change=INCOMPLETE)
+    advice = f"{row.advice} {deployment.outdated(row.name)}".strip()
+    return row._replace(advice=advice, outcome=HAS_A_GAP if has_new_fields else row.outcome)
 
 
 def _behind(row: PlannedChange, deployment: Deployment, lacks: str) -> PlannedChange:

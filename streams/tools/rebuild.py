@@ -110,7 +110,7 @@ async def preview_rebuild(client: Client, app: AppDefinition, named: Collection[
     reasons = {name: refused.get(name) or _reason(deployment, name, logs) for name in lineage.stores}
     chosen, notes = _chosen(deployment, named, reasons, refused, logs)
     stores = {
-        name: reasons[name] or ("it was named." if name in named else "it belongs to another.") for name in chosen
+        name: reasons[name] or ("it was named." if name in named else "another store depends on it.") for name in chosen
     }
     return await _preview(app, deployment, stores, notes) if stores else RebuildPreview({}, [], [], [], notes)
 
@@ -140,6 +140,8 @@ def _reason(deployment: Deployment, name: str, logs: Mapping[tuple[str, int], ra
         return "it has a gap." if deployment.exists(name) else "it is new."
     if any(each.end > logs.get(each[:2], range(0)).start for each in deployment.missing(name, logs)):
         return "it lacks earlier records."
+    if text := deployment.redefinition(name):
+        return f"its entries {text}."
     return "its entries lack new fields." if deployment.new_fields(name) else ""
 
 

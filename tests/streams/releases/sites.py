@@ -80,6 +80,15 @@ class Site:
         assert first.advice == str(refusal.value)
         return first.advice
 
+    async def forget_lineage(self, store):
+        """Leave the registry without the store's lineage, as 0.4.0 does."""
+        async with self.client.consumer("shop-roster") as consumer:
+            records = [it async for it in consumer.read_to_end() if it.key != b"lineage " + store.encode()]
+        await self.admin.delete_topic("shop-roster")
+        await self.admin.create_topic("shop-roster", 1)
+        async with self.client.producer() as producer:
+            await producer.send_columns("shop-roster", [it.value for it in records], [it.key for it in records])
+
     async def rebuild(self, app, *stores):
         return await rebuild(self.client, app, stores, self.data)
 

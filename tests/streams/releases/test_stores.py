@@ -140,17 +140,18 @@ def with_fields(*fields, mapped=False, keyed=False):
     return app
 
 
-@pytest.mark.parametrize("way", ["mapped", "keyed", "upgraded"])
+@pytest.mark.parametrize("way", ["mapped", "keyed", "upgraded", "keyed, upgraded"])
 @on_a_site
 async def test_a_table_that_has_not_kept_a_new_field_gets_it(site, way):
     await site.topics("customers", "orders", "bills")
     await site.send("customers", ("ann", {"name": "ann", "discount": 15}, 0))
-    await site.run(with_fields(mapped=True, keyed=way == "keyed"))
-    if way == "upgraded":  # 0.4.0 has encoded all rows again, and has committed no positions
+    await site.run(with_fields(mapped=True, keyed="keyed" in way))
+    if "upgraded" in way:  # 0.4.0 has encoded all rows again, and has committed no positions
+        await site.forget_lineage("known")
         await set_commits(site.client.cluster, "shop", {("customers", 0): (1, "-")})
-    new = with_fields(("discount", int, 0), mapped=way != "upgraded", keyed=way == "keyed")
+    new = with_fields(("discount", int, 0), mapped="upgraded" not in way, keyed="keyed" in way)
     row = (await site.plan(new))["known"]
-    assert (row.change, row.outcome) == (("incomplete", "has a gap") if way == "keyed" else ("stays", "catches up"))
+    assert (row.change, row.outcome) == (("incomplete", "has a gap") if "keyed" in way else ("stays", "catches up"))
     if "rebuild" in row.advice:
         await site.rebuild(new)
     await site.send("orders", ("ann", 1, 5))
@@ -208,11 +209,39 @@ async def test_a_class_of_keys_that_gains_a_field_needs_a_rebuild(site):
     await site.run(release())
     new = release(("unit", str, "kg"))
     assert "keys with the fields size" in await site.refused(new)
+    await site.forget_lineage("a")
+    assert "its key lacks unit" in await site.refused(new)
     await site.rebuild(new)
     await site.send("sales", ("tea", 1, 1))
     await site.run(new)
     assert await site.values("a") == [1, 2]
     assert {"shop-a-changelog", "shop-a-repartition"} < {*(await site.reset(summing(), "earliest")).deleted}
+
+
+@on_a_site
+async def test_the_plan_names_a_visible_change_of_how_a_store_is_computed(site):
+    def release(field="euros", topic="sales", *, keyed=False):
+        app = App("shop")
+        sales = app.stream(topic, key=str, value=dict)
+        sales = sales.key_by(lambda _: "all", key=str) if keyed else sales
+        sales.agg("a", total=Sum(field)).map(operator.itemgetter("total")).to("a")
+        return app
+
+    await site.topics("sales", "others", "a")
+    await site.send("sales", sale := ("tea", {"euros": 1, "cents": 100}, 0))
+    await site.run(release())
+    for app, change, text in (
+        (release(topic="others"), "stays", "include records of sales"),
+        (release(keyed=True), "incomplete", "without key_by"),
+        (release("cents"), "incomplete", "from euros instead of cents"),
+    ):
+        row = (await site.plan(app))["a"]
+        assert (row.change, text in row.advice) == (change, True)
+    await site.rebuild(app, row.advice.split()[-1])
+    assert (await site.plan(app))["a"].change == "stays"
+    await site.send("sales", sale)
+    await site.run(app)
+    assert await site.values("a") == [1, 200]
 
 
 @pytest.mark.parametrize("remedy", ["seek", "rebuild"])
