@@ -93,6 +93,30 @@ async def until_no_older_format(client: Client, graph: Topology) -> None:
         await asyncio.sleep(OLDER_POLL_S)
 
 
+def _moved_stores(own: Program, other: Program) -> set[str]:
+    """Return the stores that two topologies have in tasks without a common topic."""
+    apart = ((mine, theirs) for mine in own for theirs in other if {*mine.topics}.isdisjoint(theirs.topics))
+    return {store.partition(" ")[0] for mine, theirs in apart for store in mine.stores if store in theirs.stores}
+
+
+async def until_no_moved_stores(client: Client, graph: Topology) -> None:
+    """Wait while a running worker has a store in other tasks, as both would write its changelog. Raises OttlaError."""
+    own, has_logged = program_of(graph), False
+    while graph.stores:
+        others = await running_programs(client, graph.app, await read_snapshot(client, graph.app))
+        if not (moved := {store for other in others for store in _moved_stores(own, other)}):
+            return
+        if not has_logged:
+            has_logged = True
+            log.warning(
+                "%s: workers of another release fill %s from other topics. "
+                "They do all the work until the last of them has stopped; this worker waits.",
+                graph.app,
+                _listed(moved),
+            )
+        await asyncio.sleep(OLDER_POLL_S)
+
+
 async def check_program(client: Client, graph: Topology, registry: WorkerRegistry) -> list[str]:
     """Compare a topology with those of the running workers, and return how they differ. Raises OTTLA-NAME-IN-USE."""
     own, differences = program_of(graph), []

@@ -260,6 +260,11 @@ class Deployment:
         topics = {*map(self.changelog_of, self.registry.stores), *(f"{self.graph.app}-{name}" for name in names)}
         return sorted(topics.intersection(self.present).difference(self.graph.changelogs, self.graph.topics))
 
+    def bypassed_topic(self, store: str) -> str | None:
+        """Return the repartition topic through which an earlier release has fed a store, if this one does not."""
+        topic = f"{self.graph.app}-{store}{REPARTITION_SUFFIX}"
+        return topic if topic in self.present and topic not in self.graph.repartition_topics else None
+
     def predecessors(self, name: str) -> list[str]:
         """Return the stores of earlier releases that a store replaces: of its kind, and with one of its outputs."""
         kind, own = _kind(name, self.graph.stores[name].meaning), self.entry_of(name)

@@ -28,7 +28,7 @@ from ..registry.announcer import Announcer, Description, task_lags
 from ..registry.formats import FormatRecorder, FormatTaken
 from ..registry.reader import WorkerRegistry
 from ..registry.times import RegistryPeriods, record_liveness
-from ..registry.topologies import program_of, until_no_older_format
+from ..registry.topologies import program_of, until_no_moved_stores, until_no_older_format
 from ..releases.deployment import Deployment
 from ..releases.history import History
 from ..releases.task_positions import TaskPositions
@@ -185,6 +185,7 @@ class ApplicationWorker:
             if app.is_transactional and self._identity is None:
                 self._name, directory = opened.enter_context(worker_identity(self._data, app.name))
                 self._stores = directory if app.has_files and app.graph.stores else None
+            await until_no_moved_stores(client, app.graph)
             deployment = await check_start(client, app, self._name)
             registry, self._program = deployment.registry, program_of(app.graph)
             recorder = FormatRecorder(client, app.name, registry.output_formats)

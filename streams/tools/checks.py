@@ -23,6 +23,7 @@ from ..registry.formats import WRITE_S
 from ..registry.reader import WorkerRegistry, read_snapshot
 from ..registry.topologies import check_program
 from ..releases.deployment import Deployment, keep_order
+from ..releases.handover import in_flight
 from ..runtime.app_definition import AppDefinition
 from ..runtime.internal_topics import internal_configs, layout_of
 from ..state.changelog import TIMES
@@ -388,6 +389,20 @@ class StartChecks:
         for name in deployment.lineage.stores:
             if not self._is_refused(("store", name)) and (error := deployment.refusal(name)):
                 self._require_rebuild("store", name, error, REFUSED)
+            if not self._is_refused(("store", name)) and deployment.exists(name):
+                await self._check_bypassed_topic(deployment, name)
+
+    async def _check_bypassed_topic(self, deployment: Deployment, store: str) -> None:
+        """Refuse a store whose position counts records that are left in the last release's repartition topic."""
+        topic = deployment.bypassed_topic(store)
+        if topic is None or deployment.lineage.name_of(topic) not in deployment.release.earlier:
+            return
+        if count := len(await in_flight(deployment, topic)):
+            error = ConfigError(
+                f"the store {store} lacks records in {topic}, which this release does not read: {count}.",
+                hint="Let the last release handle them. Or add them without their results: ottla streams rebuild",
+            )
+            self._require_rebuild("store", store, error, REFUSED)
 
     async def _check_records(self) -> None:
         if not self._is_refused(("application", self._app.name)):

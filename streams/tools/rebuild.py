@@ -121,6 +121,7 @@ async def _preview(
     graph, replaced = deployment.lineage.for_rebuild(chosen), _replaced(deployment, chosen)
     needs = [Need(each, "topic", topic) for topic in (*replaced, app.name + SUFFIX) for each in ("create", "write")]
     needs += [Need("delete", "topic", topic) for topic in replaced if topic in deployment.present]
+    needs += [Need("delete", "topic", topic) for topic in _bypassed(deployment, chosen)]
     await require_all(deployment.client.cluster, f"a rebuild of {app.name}", needs)
     handover = Handover(deployment, graph, replaced)
     await handover.find_ends()
@@ -209,6 +210,12 @@ def _replaced(deployment: Deployment, stores: Collection[str]) -> list[str]:
         if (own := lineage.stores_with(topic)) and {*own} <= {*stores}:
             topics |= {topic, pending_changelog(topic)} & internal_configs(graph).keys()
     return sorted(topics)
+
+
+def _bypassed(deployment: Deployment, stores: Collection[str]) -> list[str]:
+    """Return the unused topics whose records a rollback would add to the rebuilt stores a second time."""
+    topics = filter(None, map(deployment.bypassed_topic, stores))
+    return [each for topic in topics for each in (pending_changelog(topic), topic) if each in deployment.present]
 
 
 # --- running ----------------------------------------------------------------------------------------------------------
@@ -329,6 +336,8 @@ class Rebuild:
         self._report("Writing the stores.")
         async with client.transaction(f"{graph.app}-rebuild"):  # fences another rebuild
             await self._set_positions(deployment, replaced, None)
+        for topic in _bypassed(deployment, self._stores):
+            await client.admin.delete_topic(topic)
         for topic, count in replaced.items():
             replication = None
             if topic in deployment.present:
