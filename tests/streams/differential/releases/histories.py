@@ -3,6 +3,7 @@
 import asyncio
 import re
 from collections import Counter
+from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from pathlib import Path
 from random import Random
@@ -26,13 +27,14 @@ from .plans import check_plan
 from .programs import TOPICS, TOTALS_MS, Developer, Pipeline, Release
 
 SETTINGS = {"num_partitions": 1, "offsets_topic_num_partitions": 1, "transaction_state_log_num_partitions": 1}
+Script = Callable[["History"], Awaitable[None]]
 
 
 class History:
     """Raises AssertionError at the first difference from the model. ``log`` has what the operator has done."""
 
-    def __init__(self, seed: int, directory: Path) -> None:
-        self._seed, self._directory = seed, directory
+    def __init__(self, seed: int, directory: Path, script: Script) -> None:
+        self._seed, self._directory, self._script = seed, directory, script
         self._rng = rng = Random(f"history {seed}")
         self._developer = Developer(Random(f"releases {seed}"))
         self._disorder_ms, self._is_live = rng.choice((0, 0, 1_500)), rng.random() < 0.25
@@ -62,13 +64,14 @@ class History:
             for topic in TOPICS:
                 await client.admin.create_topic(topic, partitions=self._partitions)
             await self._feed.to_each_partition(self._partitions)
-            self._publish(self._developer.first())
-            await self._start()
-            for _ in range(self._rng.randint(2, 5)):
-                await self._work()
-                await self._rng.choice((*[self._deploy] * 5, *[self._roll] * 3, self._reset, self._reset, self._seek))()
-            await self._work()
+            await self._script(self)
             await self._finish()
+
+    async def at_random(self) -> None:
+        await self.deploy(self._developer.first())
+        procedures = (*[self._deploy_next] * 5, *[self._roll] * 3, self._reset, self._reset, self._seek)
+        for _ in range(self._rng.randint(2, 5)):
+            await self._rng.choice(procedures)()
 
     def _note(self, text: str) -> None:
         self.log.append(f"{self._loop.now:6.1f} s, after record {len(self.model.inputs)}: {text}")
@@ -115,6 +118,7 @@ class History:
         self._running = [len(self.model.releases) - 1]
         for host in self._deployment.workers:
             self._deployment.start(host, self._app())
+        await self._work()
 
     async def _work(self) -> None:
         await self._feed.burst()
@@ -163,16 +167,31 @@ class History:
 
     # --- procedures --------------------------------------------------------------------------------------------------
 
-    async def _deploy(self) -> None:
-        self._publish(self._developer.next(self.model.releases))
-        rebuilds = self._chance(0.6)
-        if rebuilds and self._chance(0.2):
-            await self._rebuild_beside_workers()
-        await self._stop(drains=self._chance(0.4))
+    async def deploy(self, release: Release, *, rebuilds: bool = False, drains: bool = False) -> None:
+        """Stop all workers, and run another release."""
+        self._publish(release)
+        if self._running:
+            if rebuilds and self._chance(0.2):
+                await self._rebuild_beside_workers()
+            await self._stop(drains=drains)
         await self._start(rebuilds=rebuilds)
 
+    def _next_release(self, *, drains: bool = False) -> Release:
+        """Choose one that removes no ``repartition`` with records in flight, of which the model knows too little."""
+        last = {pipeline.name: pipeline for release in self.model.releases for pipeline in release.pipelines}
+        drained = self._release.pipelines if drains else ()
+        kept = {name for name, pipeline in last.items() if pipeline.is_repartitioned and pipeline not in drained}
+        while True:
+            release = self._developer.next(self.model.releases)
+            if all(pipeline.is_repartitioned for pipeline in release.pipelines if pipeline.name in kept):
+                return release
+
+    async def _deploy_next(self) -> None:
+        drains = self._chance(0.4)
+        await self.deploy(self._next_release(drains=drains), rebuilds=self._chance(0.6), drains=drains)
+
     async def _roll(self) -> None:
-        self._publish(self._developer.next(self.model.releases))
+        self._publish(self._next_release())
         if any(row.change in REFUSALS for row in await plan(self._client, self._app())):
             await self._stop(drains=False)
             await self._start()
@@ -183,12 +202,13 @@ class History:
             for _ in range(2):
                 await asyncio.sleep(self._rng.uniform(0.1, 2))
                 await self._feed.burst()
+        await self._work()
 
     async def _reset(self) -> None:
         model, rng = self.model, self._rng
         await self._stop(drains=self._chance(0.4))
         if self._chance(0.3):
-            self._publish(self._developer.next(model.releases))
+            self._publish(self._next_release())
         time_ms = rng.choice(list(model.inputs.values())).time_ms if self._chance(0.6) else None
         to = "earliest" if time_ms is None else f"@{datetime.fromtimestamp(time_ms / 1000, UTC).isoformat()}"
         inputs = (rng.choice(self._release.topics),) if self._chance(0.4) else ()
@@ -289,10 +309,10 @@ class History:
                 self.model.delete(name)
 
 
-def difference(seed: int, trace: Path | None = None) -> str | None:
+def difference(seed: int, trace: Path | None = None, script: Script = History.at_random) -> str | None:
     """Return how a history differs from the model, or None. ``trace`` gets the logs, inputs and outputs."""
     with TemporaryDirectory() as directory:
-        history = History(seed, Path(directory))
+        history = History(seed, Path(directory), script)
         outcome = simulate(seed, history.run, brokers=1, settings=SETTINGS)
     if trace:
         for record in history.model.inputs.values():

@@ -13,6 +13,7 @@ A run is *drained* if the workers had time to finish. Otherwise results may stay
 """
 
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -44,7 +45,6 @@ class Operator:
     pending: dict[int, Input] = field(default_factory=dict)  # rows without their running result or lookup, by time
     emitted: set[Any] = field(default_factory=set)  # results that must not come again
     excused: set[Any] = field(default_factory=set)  # results that need not come
-    closed_ms: int = NEVER  # the results that end until then are certainly closed
     offsets: Offsets = field(default_factory=dict)  # up to which it has certainly run
     is_drained: bool = True
 
@@ -82,7 +82,6 @@ class Model:
         self.releases: list[Release] = []
         self.offsets: Offsets = {}
         self.operators: dict[str, Operator] = {}
-        self.checked = 0  # results of pipelines
         self._writers: dict[str, Operator] = {}  # the last one of each output
         self._table_offsets: Counter[tuple[str, int]] = Counter()  # as far as any table may have been read
         self._clock_watermark_ms = NEVER  # as far as the clock may have advanced any watermark
@@ -105,9 +104,10 @@ class Model:
     def _missed_ms(self, operator: Operator) -> int:
         return max((record.time_ms for record in self._missed(operator, operator.pipeline.inputs)), default=NEVER)
 
-    def _is_behind(self, operator: Operator) -> bool:
-        """Whether it has missed records since it ran. A rebuild treats its records in flight like these."""
-        return any(not _is_before(each, operator.offsets) for each in self._missed(operator, operator.pipeline.inputs))
+    def _keeps_in_flight(self, old: Operator, new: Operator) -> bool:
+        """Whether records in flight get results after a rebuild: no gap follows them, and a topic takes them."""
+        has_gap = any(not _is_before(each, old.offsets) for each in self._missed(old, old.pipeline.inputs))
+        return not has_gap and new.pipeline.has_repartition_topic
 
     def is_ahead(self, name: str, topics: tuple[str, ...]) -> bool:
         rows = self.operators[name].rows if name in self.operators else ()
@@ -160,15 +160,14 @@ class Model:
         is_replacing = any(old is each for each in self.operators.values())
         if pipeline.size_ms:
             self._take_over_results(new, old, is_replacing=is_replacing)
-        elif is_replacing and not self._is_behind(old):
-            new.pending = {row.time_ms: row for row in new.rows.values() if row and row.time_ms in old.pending}
+        elif is_replacing and self._keeps_in_flight(old, new):
+            new.pending = {row.time_ms: row for row in new.rows.values() if row in old.pending.values()}
         self.operators[name] = self._writers[output] = new
 
     def _take_over_results(self, new: Operator, old: Operator | None, *, is_replacing: bool) -> None:
         pipeline, results, watermarks = new.pipeline, new.results(), self._watermarks(new)
         if old is None:
-            new.closed_ms = max(NEVER, min(watermarks) - new.delay_ms)
-            new.emitted = _ending_until(results, new.closed_ms)
+            new.emitted = _ending_until(results, max(NEVER, min(watermarks) - new.delay_ms))
             new.excused = _ending_until(results, max(NEVER, max(watermarks) - pipeline.grace_ms))
             return
         reached_ms = max(*watermarks, *self._watermarks(old), self._clock_watermark_ms)
@@ -178,11 +177,13 @@ class Model:
             return
         new.excused = _ending_until(results, reached_ms)
         if is_replacing:
-            new.closed_ms = min(old.closed_ms, min(watermarks) - new.delay_ms)
-            new.emitted = {key for key, each in results.items() if NEVER < each.end_ms <= new.closed_ms}
+            if old.pipeline.is_rekeyed == pipeline.is_rekeyed:  # no window ends before one that its key has emitted
+                ends = {window[0]: window[2] for window in sorted(_windows(old.emitted), key=lambda each: each[2])}
+                new.emitted = {window for window in _windows(results) if window[2] <= ends.get(window[0], NEVER)}
             if (old.pipeline.size_ms, old.pipeline.is_rekeyed) == (pipeline.size_ms, pipeline.is_rekeyed):
                 new.emitted |= old.emitted
-                owed = {key for key, each in self._owed(old).items() if each.end_ms > NEVER or not self._is_behind(old)}
+                keeps_pairs = self._keeps_in_flight(old, new)
+                owed = {key for key, each in self._owed(old).items() if each.end_ms > NEVER or keeps_pairs}
                 new.excused -= owed
 
     # --- runs --------------------------------------------------------------------------------------------------------
@@ -200,7 +201,6 @@ class Model:
         for output in outputs:
             if output.topic != "consumed":
                 self._check_output(output, earlier_offsets)
-                self.checked += 1
         self._table_offsets |= Counter(offsets)
 
     def _start(self, release: Release, offsets: Offsets) -> None:
@@ -291,13 +291,17 @@ class Model:
             owed = {time_ms: row for time_ms, row in operator.pending.items() if time_ms not in operator.excused}
             if pipeline.size_ms:
                 watermark_ms = max(min(self._watermarks(operator)), clock_watermark_ms)
-                operator.closed_ms = max(NEVER, operator.closed_ms, watermark_ms - operator.delay_ms)
-                owed = {key: each for key, each in self._owed(operator).items() if each.end_ms <= operator.closed_ms}
+                closed_ms = max(NEVER, watermark_ms - operator.delay_ms)
+                owed = {key: each for key, each in self._owed(operator).items() if each.end_ms <= closed_ms}
             assert not owed, f"lost results of {name}, which has missed until {self._missed_ms(operator)}: {owed}"
 
 
 def _is_before(record: Input, offsets: Offsets) -> bool:
     return record.offset < offsets.get((record.topic, record.partition), 0)
+
+
+def _windows(keys: Iterable[Any]) -> list[tuple[str, int, int]]:
+    return [key for key in keys if isinstance(key[0], str)]
 
 
 def _ending_until(results: Results, time_ms: int) -> set[Any]:

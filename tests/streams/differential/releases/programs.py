@@ -42,6 +42,10 @@ class Pipeline:
         """What cannot change while the store continues."""
         return self.aggregates, self.size_ms
 
+    @property
+    def has_repartition_topic(self) -> bool:
+        return self.is_rekeyed or self.is_repartitioned or (self.kind == "running" and len(self.inputs) > 1)
+
     def __repr__(self) -> str:
         return f"({', '.join(f'{name}={value}' for name, value in vars(self).items() if value)})"
 
@@ -126,7 +130,10 @@ class Developer:
 
         renamed = {"name": self._name()}
         perhaps_renamed = self._rng.choice((renamed, {}))
-        changes = [renamed, other("divisor", (0, 3, 4)), renamed | {"is_rekeyed": not old.is_rekeyed}]
+        rekeyed = renamed | {"is_rekeyed": not old.is_rekeyed, "is_repartitioned": False}
+        changes = [renamed, other("divisor", (0, 3, 4)), rekeyed]
+        if not old.is_rekeyed:
+            changes.append({"is_repartitioned": not old.is_repartitioned})
         if old.kind == "lookup":
             changes += [other("table", tuple(TABLES))] * 3
         if old.kind in ("running", *WINDOWS):
