@@ -86,7 +86,7 @@ MANY_MARKS = 10_000
 BACKLOG = 5_000
 """Up to this many records are collected before the tasks take turns. A worker that finds as many is behind."""
 RECORD_BYTES = 1_000
-"""For BACKLOG and TRICKLE, a record counts once more for this many bytes of its value."""
+"""The assumed memory of a record. For BACKLOG and TRICKLE, a larger one counts as several."""
 TRICKLE = 200
 """If fewer records arrive at once in a linger, further ones stay prefetched until its end, and are read together."""
 INBOX_MAX = 20_000
@@ -768,7 +768,8 @@ class TransactionalEngine:
         count = 0
         task.batch_sizer.begin()
         try:
-            count = task.merge.handle(task.batch_sizer.records)
+            # The memory of changes is checked only between turns.
+            count = task.merge.handle(min(task.batch_sizer.records, self._app.memory_bytes // 4 // RECORD_BYTES))
         except OttlaError:
             if not task.must_start_again:
                 raise

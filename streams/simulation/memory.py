@@ -252,6 +252,7 @@ class MemoryTransactionalIO(MemoryInputs):
             self._positions.update(
                 {topic_partition: self._topics.committed.get(topic_partition, 0) for topic_partition in self._positions}
             )
+            self._topics.wake()  # a read may be waiting
             raise
         positions = {**self._positions, **self._up_to}
         await self._topics.delay()
