@@ -296,6 +296,9 @@ class StreamJoinStep(PlainStep):
             return {}
         return {INCOMPLETE + self.time_key: self._spec.span(kept_ms - 1)[0]}
 
+    def forgotten_ms(self, time_ms: int) -> int | None:
+        return self._end_of(time_ms)
+
     def miss(self, time_ms: int, topics: Collection[str] | None) -> None:
         if time_ms != NEVER and (topics is None or self._spec.sides[0].store.changelog in topics):
             self._missed_ms = self._context.times[INCOMPLETE + self.time_key] = max(self._missed_ms, time_ms)

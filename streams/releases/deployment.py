@@ -13,6 +13,7 @@ from ottla.client.spi.origins import origin_of
 from ottla.client.spi.records import TopicPartitionKey
 from ottla.common.streams_topics import CHANGELOG_SUFFIX, REPARTITION_SUFFIX
 
+from ..dsl.topic_codecs import open_codecs
 from ..dsl.topology import PENDING, Topology
 from ..errors import REBUILD
 from ..registry.entries import StoreEntry
@@ -101,6 +102,7 @@ class Deployment:
         self.commits: dict[TopicPartitionKey, Commit] = {}
         self.positions: dict[TopicPartitionKey, InputPositions] = {}
         self.absent_fields: dict[str, list[str]] = {}  # that no entry has, of stores without a recorded lineage
+        self.absent_key_fields: dict[str, list[str]] = {}
         self._newer: set[str] = set()
 
     async def load(self, listed: Collection[str], *, stable: bool = False) -> None:
@@ -149,6 +151,16 @@ class Deployment:
             found |= {(topic, number): range(starts[number], end) for number, end in ends.items()}
         return found
 
+    async def deleted_times(self, logs: Mapping[TopicPartitionKey, range]) -> dict[TopicPartitionKey, int]:
+        """Return an upper bound for the event times of the deleted records, in each partition that has lost any."""
+        graph, found = self.graph, {}
+        history = History(self.client, await open_codecs(graph.codecs, (), self.client))
+        for partition, log in logs.items() if graph.follows_time else ():
+            if start := min(log.start, self.positions[partition].offset):
+                known_ms, times = self.positions[partition].newest_before(start), self.lineage.event_times
+                found[partition] = await history.newest_before(*partition, start, times, graph.disorder_ms, known_ms)
+        return found
+
     # --- one store ---------------------------------------------------------------------------------------------------
 
     def exists(self, name: str) -> bool:
@@ -181,7 +193,11 @@ class Deployment:
 
     def new_fields(self, name: str) -> list[str]:
         """Return the fields that a store's class has gained, and that its entries have not kept of their records."""
-        if not self.exists(name) or self.lineage.layout_of(name):
+        return [] if self.lineage.layout_of(name) else self.gained_fields(name)
+
+    def gained_fields(self, name: str) -> list[str]:
+        """Do the same as ``new_fields``, but also for a table that reads its input again to get them."""
+        if not self.exists(name):
             return []
         known = self.registry.lineage.get(name, StoreEntry()).lossy_fields
         return sorted({*self.graph.fields[name][1]} - {*known} if known else self.absent_fields.get(name, ()))
@@ -189,6 +205,8 @@ class Deployment:
     def redefinition(self, name: str) -> str:
         """Describe how a store's entries were computed differently, if a release has visibly changed that."""
         known, own = self.registry.lineage.get(name), self.entry_of(name)
+        if fields := self.absent_key_fields.get(name):
+            return f"have keys without {', '.join(fields)}"
         if known is None or not known.inputs or not self.exists(name):
             return ""
         if known.has_new_keys != own.has_new_keys:
@@ -246,8 +264,18 @@ class Deployment:
             name in self._newer,
             tuple(lineage.inputs_of(name)),
             lineage.has_new_keys(name),
-            self.graph.stores[name].arguments,
+            self._arguments(name),
         )
+
+    def _arguments(self, name: str) -> tuple[str, ...]:
+        """Return the fields that a store's aggregates read, or for a side of a join, its input if it has only one."""
+        spec = self.graph.stores[name]
+        if spec.meaning != JOIN:
+            return spec.arguments
+        topic = self.graph.changelogs[spec.changelog]
+        is_input = topic not in self.graph.repartition_topics
+        inputs = (topic,) if is_input else tuple(self.lineage.inputs_of(self.lineage.name_of(topic)))
+        return inputs if len(inputs) == 1 else ()
 
     # --- stores of other releases ------------------------------------------------------------------------------------
 

@@ -108,6 +108,7 @@ class Handover:
         self._saved: dict[str, list[dict[str, int]]] = {}
         self.logs: dict[TopicPartitionKey, range] = {}
         self.ends: dict[TopicPartitionKey, int] = {}
+        self.deleted_ms: dict[TopicPartitionKey, int] = {}  # see ``Deployment.deleted_times``
         self.in_flight: dict[str, list[InFlight]] = {}
         self.watermarks: dict[tuple[str, int], int] = {}
         self.times: dict[tuple[str, int], dict[str, int]] = {}
@@ -119,6 +120,19 @@ class Handover:
         for partition, log in self.logs.items():
             # A table that is only looked up may be new, and the merge keeps its later rows from earlier records.
             self.ends[partition] = deployment.positions[partition].offset if partition[0] in feeding else log.stop
+        self.deleted_ms = await deployment.deleted_times({it: log for it, log in self.logs.items() if it[0] in feeding})
+
+    async def tables_to_copy(self) -> list[str]:
+        """Return the tables that are only looked up, and whose inputs have lost records that their stores have had."""
+        deployment, lineage, found = self._deployment, self._deployment.lineage, []
+        for name in lineage.looked_up(self._stores):
+            logs = [(it, log) for it, log in self.logs.items() if it[0] in lineage.inputs_of(name)]
+            for partition, log in logs if lineage.is_table(name) and deployment.exists(name) else ():
+                is_compacted = "compact" in deployment.configs[partition[0]].get("cleanup.policy", "")
+                if log.start or (is_compacted and await deployment.history.has_holes(*partition, log)):
+                    found.append(name)
+                    break
+        return found
 
     async def find_progress(self, partitions: dict[str, int]) -> None:
         """Read the watermarks and the records in flight. ``partitions`` has the partition count of each topic."""

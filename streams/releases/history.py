@@ -84,10 +84,14 @@ class History:
         begin = max(start, offset - BATCH_RECORDS)
         if before := await times(begin, offset):
             return max(*before, min(before) + disorder_ms if begin else NEVER)
-        if not begin or known_ms != NEVER:
+        if not begin:
             return known_ms
         after = await times(max(start, offset), max(start, offset) + BATCH_RECORDS)
-        return min(now_ms, after[0] + disorder_ms) if after else now_ms
+        return min([now_ms if known_ms == NEVER else known_ms, *(time_ms + disorder_ms for time_ms in after[:1])])
+
+    async def has_holes(self, topic: str, number: int, log: range) -> bool:
+        """Whether some offsets of a partition have no record, as after compaction."""
+        return sum([len(batch.offsets) async for batch in self.read(topic, number, log.start, log.stop)]) < log.stop
 
     async def task_times(self, changelogs: Iterable[str], number: int) -> dict[str, int]:
         """Return the event times that a task has committed to these changelogs."""

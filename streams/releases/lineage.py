@@ -6,7 +6,7 @@ Only steps know which stores they use, so each step is created once, for a task 
 import copy
 import dataclasses
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from graphlib import TopologicalSorter
 
 from ottla.common.streams_topics import REPARTITION_SUFFIX
@@ -16,10 +16,11 @@ from ..joins.global_table import GlobalTable
 from ..joins.steps import UNKNOWN_VALUE, TableChange, TableMapStep, TableStep
 from ..joins.streams import StreamJoinStep
 from ..outputs import NoOutputs
-from ..rows import Rows
+from ..rows import InputBatch, Rows
 from ..state.steps import ExpiryStep
 from ..steps.calls import CallStep
 from ..steps.failures import FailureHandler
+from ..steps.source import SourceStep
 from ..steps.step import Step, TaskContext
 from ..windows.fixed import DeadlineWindows
 from ..windows.step import WindowStep
@@ -160,6 +161,26 @@ class Lineage:
         readers = (step for step in self._steps.values() if not isinstance(step, TableStep | TableMapStep | ExpiryStep))
         is_joined = self.is_table(store) and any(store in step.stores for step in readers)
         return is_joined or self._is_written_by(store, DeadlineWindows)
+
+    def forgotten_ms(self, store: str, time_ms: int) -> int | None:
+        """Return the watermark from which a store's results no longer depend on input up to an event time, if any."""
+        before, reached_ms = self._before(store), time_ms
+        for node in self.nodes:
+            if node in before and self._written(node):
+                if (later_ms := self.step(node).forgotten_ms(reached_ms)) is None:
+                    return None
+                reached_ms = later_ms
+        return reached_ms
+
+    def event_times(self, batch: InputBatch) -> Sequence[int]:
+        steps = (self.step(source) for source in self.graph.sources if source.topic == batch.topic)
+        timed = (step for step in steps if isinstance(step, SourceStep) and step.given.time is not None)
+        return next((step.event_times(batch) for step in timed), batch.times)
+
+    def looked_up(self, stores: Collection[str]) -> list[str]:
+        """Return the other stores that a rebuild of these only reads."""
+        own = {each for name in stores for each in (*self.companions(name), *self.stores_before(name))}
+        return [name for name in self.for_rebuild(stores).stores if name in self.stores and name not in own]
 
     def undoing_steps(self, store: str) -> list[Step]:
         """Return the later steps whose failure, unless it stops the worker, undoes a change of the store."""

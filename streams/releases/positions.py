@@ -4,7 +4,7 @@ All stores share the offsets of one consumer group, but a release may add a stor
 committed offset carries the positions of the stores that its partition feeds, or has fed, as its metadata. They are
 committed in the same transaction as the changelog records, and need no topic, request or permission of their own:
 
-    ottla.streams 1 OFFSET NEWEST_EVENT_TIME COMMIT_TIME {"STORE": {...}, "NAME-repartition": {...}}
+    ottla.streams 1 OFFSET NEWEST_EVENT_TIME COMMIT_TIME PAUSE_OFFSET PAUSE_EVENT_TIME {"STORE": {...}, ...}
 
 A store counts as fed once a record is in its repartition topic, so these topics have positions too. A store that is at
 OFFSET has no offset of its own in the text, which therefore changes only with a release. A long text is compressed.
@@ -28,9 +28,10 @@ from ..runtime.watermarks import NEVER
 
 PLAIN_CHARS_MAX = 500
 """Longer positions are compressed."""
-HEADER_CHARS_MAX = 100
+HEADER_CHARS_MAX = 120
 RANGES_MAX = 8
 """Above this many gaps of a store in one partition, the oldest two are described as one."""
+PAUSE_MS = 86_400_000
 CURRENT = -1
 
 Commit = tuple[int, str]
@@ -75,20 +76,36 @@ class InputPositions(NamedTuple):
     """A partition's committed offset, and the positions of stores by name.
 
     ``newest_ms`` is the largest event time before ``offset``, or NEVER if it is unknown. ``is_moved`` means that the
-    offset was committed outside of a transaction.
+    offset was committed outside of a transaction. ``pause`` is an offset and the largest event time before it, from
+    the last time that the partition was quiet for long. Retention may delete just these records.
     """
 
     offset: int
     stores: Mapping[str, StorePosition]
     newest_ms: int = NEVER
     is_moved: bool = False
+    pause: tuple[int, int] = 0, NEVER
+
+    def advanced(self, offset: int, newest_ms: int) -> "InputPositions":
+        has_paused = self.newest_ms != NEVER and newest_ms - self.newest_ms >= PAUSE_MS
+        return InputPositions(
+            offset, self.stores, newest_ms, pause=(self.offset, self.newest_ms) if has_paused else self.pause
+        )
+
+    def newest_before(self, offset: int) -> int:
+        """Return an upper bound for the event times before an offset, or NEVER if none is known."""
+        return self.pause[1] if offset <= self.pause[0] else self.newest_ms if offset <= self.offset else NEVER
+
+    def metadata(self, now_ms: int, stores: str) -> str:
+        """Return the metadata of the offset. ``stores`` is from ``encoded``."""
+        return f"{POSITIONS_PREFIX}{self.offset} {self.newest_ms} {now_ms} {self.pause[0]} {self.pause[1]} {stores}"
 
     def updated(self, stores: Mapping[str, StorePosition]) -> "InputPositions":
         return self._replace(stores={**self.stores, **stores})
 
     def commit(self, now_ms: int) -> Commit:
         current = [name for name, position in self.stores.items() if position.offset == self.offset]
-        return self.offset, metadata_of(self.offset, self.newest_ms, now_ms, self.encoded(current))
+        return self.offset, self.metadata(now_ms, self.encoded(current))
 
     def encoded(self, current: Iterable[str]) -> str:
         """Return the part of the metadata with the stores. Those in ``current`` are at whichever offset it goes with.
@@ -103,11 +120,6 @@ class InputPositions(NamedTuple):
             if len(text) + HEADER_CHARS_MAX <= POSITIONS_CHARS_MAX or not removed:
                 return text
             del stores[min(removed)[1]]
-
-
-def metadata_of(offset: int, newest_ms: int, now_ms: int, stores: str) -> str:
-    """Return the metadata of an offset. ``stores`` is from ``InputPositions.encoded``."""
-    return f"{POSITIONS_PREFIX}{offset} {newest_ms} {now_ms} {stores}"
 
 
 def has_positions(commit: Commit) -> bool:
@@ -141,11 +153,13 @@ def _of_store(position: StorePosition | None, identity: StoreIdentity) -> StoreP
 
 
 def _decoded(commit: Commit) -> InputPositions:
-    *numbers, text = commit[1].removeprefix(POSITIONS_PREFIX).split(" ", 3)
-    offset, newest_ms, written_ms = map(int, numbers)
+    *numbers, text = commit[1].removeprefix(POSITIONS_PREFIX).split(" ", 5)
+    offset, newest_ms, written_ms, *pause = map(int, numbers)
     data = text.encode() if text.startswith("{") else zlib.decompress(base64.b64decode(text))
     stores = {
         name: replace(position, offset=offset, written_ms=written_ms) if position.offset == CURRENT else position
         for name, position in msgspec.json.decode(data, type=dict[str, StorePosition]).items()
     }
-    return InputPositions(commit[0], stores, newest_ms if offset == commit[0] else NEVER, offset != commit[0])
+    return InputPositions(
+        commit[0], stores, newest_ms if offset == commit[0] else NEVER, offset != commit[0], (pause[0], pause[1])
+    )

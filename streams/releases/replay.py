@@ -10,7 +10,7 @@ since that is known only once all records upstream are processed.
 
 import asyncio
 from collections import Counter, defaultdict
-from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
+from collections.abc import AsyncGenerator, Callable, Collection, Iterator, Mapping
 from contextlib import AsyncExitStack, aclosing
 from functools import partial
 from operator import attrgetter
@@ -28,6 +28,7 @@ from ..runtime.input_merge import Inbox
 from ..runtime.repartition import NONE_PENDING, WatermarkRecord, channel_of
 from ..runtime.stateful_task import StatefulTask, TaskInputs
 from ..runtime.watermarks import NEVER, IdlePolicy, InputProgress, TimeContext
+from ..state.changelog import ClusterChangelogs
 from ..state.store import Store
 from ..state.task_file import TaskFile
 from ..state.timers import TimedProcess
@@ -37,7 +38,7 @@ from ..steps.topic_limits import TopicLimits
 from .deployment import Deployment
 from .handover import Handover, InFlight, identified
 from .history import History
-from .replay_file import Checkpoint, LocalPartition, NoChangelogs, SharedStorage, note_checkpoint
+from .replay_file import Checkpoint, CopiedChangelogs, LocalPartition, SharedStorage, note_checkpoint
 
 COMMIT_S = 2.0
 """How often the replay commits its stores, and reports its progress."""
@@ -126,8 +127,9 @@ class Replay:
 
     # --- the start ---------------------------------------------------------------------------------------------------
 
-    async def open(self, limits: TopicLimits, opened: AsyncExitStack) -> None:
-        """Create the tasks with the stores of the file. ``opened`` ends them."""
+    async def open(self, limits: TopicLimits, copied: Collection[str], opened: AsyncExitStack) -> None:
+        """Create the tasks with the stores of the file, and the entries of the changelogs ``copied``."""
+        changelogs = CopiedChangelogs(ClusterChangelogs(self._deployment.client), copied, self._file)
         graph, progress = self._graph, InputProgress()
         time = TimeContext(
             IdlePolicy(wall_clock=False), progress, {}, (), is_watched=False, disorder_ms=graph.disorder_ms
@@ -148,7 +150,7 @@ class Replay:
                 inputs = TaskInputs(Inbox(topics), partial(self._may_have_more, number), self._senders, progress)
                 task = StatefulTask(graph, subtopology, number, make_context, SharedStorage(self._file, number), inputs)
                 opened.callback(task.drop)
-                task.start(NoChangelogs(), self._moved.set)
+                task.start(changelogs, self._moved.set)
                 assert task.loading is not None
                 await task.loading
                 self._inboxes[task] = inputs.inbox
@@ -176,10 +178,9 @@ class Replay:
         for (topic, number), end in handover.ends.items():
             name, steps = f"{topic} {number}", tasks[self._graph.subtopology_of(topic), number].steps
             if name not in self.checkpoint.starts:
-                self.checkpoint.starts[name] = start = min(end, handover.logs[topic, number].start)
-                if start and self._graph.follows_time:
-                    newest = history.newest_before(topic, number, start, steps.event_times, self._graph.disorder_ms)
-                    steps.miss(topic, await newest, None)
+                self.checkpoint.starts[name] = min(end, handover.logs[topic, number].start)
+                if (topic, number) in handover.deleted_ms:
+                    steps.miss(topic, handover.deleted_ms[topic, number], None)
             self._read[topic, number] = begin = self.checkpoint.offsets.get(name, self.checkpoint.starts[name])
             reader = aclosing(history.read(topic, number, begin, end))
             self._readers[topic, number] = await opened.enter_async_context(reader)

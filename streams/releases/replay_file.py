@@ -12,6 +12,7 @@ import msgspec
 from ottla.client import OttlaError
 
 from ..rows import InputBatch
+from ..state.changelog import Changelogs
 from ..state.storage import ChangelogBounds
 from ..state.store import CommittedEntries, EntryChange, StoreSpec
 from ..state.task_file import TaskFile
@@ -78,8 +79,13 @@ class SharedStorage:
     def close(self) -> None: ...
 
 
-class NoChangelogs:
-    """The ``Changelogs`` of a replay, whose file is the only copy of its stores."""
+class CopiedChangelogs:
+    """The ``Changelogs`` of a replay. Its stores begin empty, except for those whose changelogs are in ``copied``."""
+
+    def __init__(self, cluster: Changelogs, copied: Collection[str], file: TaskFile) -> None:
+        self._cluster = cluster
+        self._copied = copied
+        self._file = file
 
     async def bounds(self, topic: str, partition: int) -> ChangelogBounds:
         return NO_CHANGELOG
@@ -87,6 +93,11 @@ class NoChangelogs:
     async def read(
         self, topic: str, partition: int, begin: int, end: int
     ) -> AsyncIterator[tuple[int, Sequence[EntryChange]]]:
+        if topic in self._copied:
+            bounds = await self._cluster.bounds(topic, partition)
+            async for _, records in self._cluster.read(topic, partition, bounds.start, bounds.end):
+                yield end, records
+                self._file.save()
         yield end, ()
 
 

@@ -24,7 +24,7 @@ from ..runtime.task import Task
 from ..runtime.watermarks import NEVER
 from .history import History
 from .lineage import Lineage
-from .positions import Commit, InputPositions, StoreIdentity, StorePosition, metadata_of, positions_at
+from .positions import Commit, InputPositions, StoreIdentity, StorePosition, positions_at
 
 log = logging.getLogger("ottla.streams")
 
@@ -144,6 +144,7 @@ class TaskPositions:
         self._encoded: dict[str, str] = {}  # the positions while the task processes records
         self._changed: set[str] = set()  # the topics in which these differ from the committed ones
         self._newest: dict[str, int] = {}  # the largest event times
+        self._last: dict[str, InputPositions] = {}  # with the offsets that were last given to a transaction
         self._prepared: dict[str, Commit] | None = None  # for the open transaction of a catch-up
         self._reached = 0  # by the catch-up in that transaction
 
@@ -154,19 +155,19 @@ class TaskPositions:
 
     # --- the start ---------------------------------------------------------------------------------------------------
 
-    async def load(self, steps: Task) -> None:
-        """Find out which stores are behind. ``steps`` only extracts event times. Raises ConfigError, OttlaError."""
+    async def load(self) -> None:
+        """Find out which stores are behind. Raises ConfigError, OttlaError."""
         self.drop()
         for topic in self._topics:
             commit, names = self._last_commit(topic, self._number), self._lineage.fed[topic]
-            self._inputs[topic] = found = self._release.positions(topic, commit)
+            self._inputs[topic] = self._last[topic] = found = self._release.positions(topic, commit)
             self._newest[topic] = found.newest_ms
             for name in names:
                 if error := self._release.refusal((topic, self._number), name, found):
                     raise error
             tables = [name for name in names if self._release.catches_up(topic, name, found)]
             caught_up = {table: await self._plan_catch_up(topic, table) for table in tables}
-            await self._find_gaps(topic, [name for name in names if name not in tables], steps)
+            await self._find_gaps(topic, [name for name in names if name not in tables])
             stores = {name: found.stores[name].skipped_to(found.offset) for name in names} | caught_up
             stores = {name: replace(each, layout=self._lineage.layout_of(name)) for name, each in stores.items()}
             self._note_ttls(stores, found.newest_ms)
@@ -202,7 +203,7 @@ class TaskPositions:
             self._catch_ups.append(CatchUp(self._lineage, table, (topic, self._number), position, found.offset))
         return replace(position, is_passed=False)
 
-    async def _find_gaps(self, topic: str, names: Sequence[str], steps: Task) -> None:
+    async def _find_gaps(self, topic: str, names: Sequence[str]) -> None:
         found, lineage = self._inputs[topic], self._lineage
         behind = [name for name in names if found.stores[name].offset < found.offset]
         stores = [name for name in behind if name in lineage.stores]
@@ -215,7 +216,7 @@ class TaskPositions:
             # The last records of a repartition topic may all be from its slowest channel.
             if topic not in lineage.graph.repartition_topics or found.newest_ms == NEVER:
                 self._newest[topic] = await self.history.newest_before(
-                    topic, self._number, found.offset, steps.event_times, lineage.graph.disorder_ms, found.newest_ms
+                    topic, self._number, found.offset, lineage.event_times, lineage.graph.disorder_ms, found.newest_ms
                 )
             self._gaps[topic] = self._newest[topic], frozenset(lineage.topics[name] for name in behind)
             self._changed.add(topic)
@@ -256,7 +257,8 @@ class TaskPositions:
         if self._prepared is not None and self._inputs[topic].offset:  # a new input needs its first offset
             return self._prepared.get(topic)
         if has_moved or topic in self._changed:
-            return offset, metadata_of(offset, self._newest[topic], now_ms, self._encoded[topic])
+            self._last[topic] = last = self._last[topic].advanced(offset, self._newest[topic])
+            return offset, last.metadata(now_ms, self._encoded[topic])
         return None
 
     def commit(self) -> bool:

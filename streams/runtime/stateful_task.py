@@ -188,7 +188,7 @@ class StatefulTask:
 
     async def _begin_at_positions(self, stores: dict[str, Store[Any, Any]]) -> None:
         if self._store_positions is not None:
-            await self._store_positions.load(self.steps)
+            await self._store_positions.load()
         self._begin(stores)
 
     # --- transactions ------------------------------------------------------------------------------------------------

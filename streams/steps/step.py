@@ -243,6 +243,10 @@ class Step(ABC):
         """Return further times that this step needs in order to repeat no result of that one."""
         return {}
 
+    def forgotten_ms(self, time_ms: int) -> int | None:
+        """Return the watermark from which the step's results no longer depend on rows up to this time, if any."""
+        return None
+
     def miss(self, time_ms: int, topics: Collection[str] | None) -> None:
         """Note that rows with event times up to ``time_ms`` were not delivered, because the program has changed.
 

@@ -6,7 +6,7 @@ The checks change nothing. A worker raises the first refusal; `ottla streams pla
 import asyncio
 import contextlib
 import logging
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -439,7 +439,7 @@ class StartChecks:
     async def _check_values(self, spec: StoreSpec) -> None:
         """Refuse the start if a store's codecs cannot decode a changelog entry that no later record replaces."""
         count, failures = 0, dict[tuple[int, bytes], tuple[int, str]]()
-        unrecorded = UnrecordedFields(self._graph, spec, self.registry)
+        keys, values = map(_FieldSearch, _unrecorded_fields(self._graph, spec, self.registry))
         async with self._client.consumer(spec.changelog, start="latest") as consumer:
             starts, ends = await consumer.beginning_offsets(), await consumer.end_offsets()
         for number, end in ends.items():
@@ -455,12 +455,14 @@ class StartChecks:
                     failures.pop((number, record.key), None)
                     if record.value is not None:
                         count += 1
-                        entry = record.key, record.value
-                        if reason := _decode_error(spec, *entry) or unrecorded.check(*entry):
+                        keys.note(record.key)
+                        values.note(record.value)
+                        if reason := _decode_error(spec, record.key, record.value):
                             failures[number, record.key] = record.offset, reason
         self.decoded[spec.name] = count
-        if count and self.deployment is not None:
-            self.deployment.absent_fields[spec.name] = unrecorded.absent
+        if self.deployment is not None:
+            self.deployment.absent_fields[spec.name] = values.absent
+            self.deployment.absent_key_fields[spec.name] = keys.absent
         if failures:
             (number, key), (offset, reason) = next(iter(failures.items()))
             error = ConfigError(
@@ -471,23 +473,21 @@ class StartChecks:
             self._require_rebuild("store", spec.name, error)
 
 
-class UnrecordedFields:
+class _FieldSearch:
     """Finds new fields by the names in a store's entries, since 0.4.0 has not recorded the fields of its classes."""
 
-    def __init__(self, graph: Topology, spec: StoreSpec, registry: WorkerRegistry) -> None:
-        keys, values = ((), ()) if spec.name in registry.lineage else graph.fields[spec.name]
-        self._key = spec.codecs[0]
-        self._key_fields = keys if spec.key is not None else ()
-        self._fields = values if spec.lossy_fields or spec.meaning in ("table", VERSIONS, JOIN) else ()
-        self._unseen = list(self._fields)
+    def __init__(self, fields: Sequence[str]) -> None:
+        self._fields = fields
+        self._unseen = {field: b'"%b"' % self._plain(field.rpartition(".")[2].encode()) for field in fields}
 
-    def check(self, key: bytes, value: bytes) -> str | None:
-        """Note the fields of an entry that decodes. Returns a reason if this release would not find it."""
-        self._unseen = self._unseen and _lacking(value, self._unseen)
-        lacking = _lacking(key, self._key_fields) if self._key_fields else []
-        if lacking and lacking != _lacking(self._key.encode(self._key.decode(key)), lacking):
-            return f"its key lacks {', '.join(lacking)}"
-        return None
+    @staticmethod
+    def _plain(text: bytes) -> bytes:
+        return text.lower().translate(None, b"_-")  # a class may write its names in camel case
+
+    def note(self, data: bytes) -> None:
+        if self._unseen:
+            text = self._plain(data)
+            self._unseen = {field: name for field, name in self._unseen.items() if name not in text}
 
     @property
     def absent(self) -> list[str]:
@@ -496,14 +496,9 @@ class UnrecordedFields:
         return [field for field in self._unseen if field.rpartition(".")[0] in parents]
 
 
-def _lacking(data: bytes, fields: Iterable[str]) -> list[str]:
-    """Return the dotted fields whose names are not in some JSON, in snake case or any other."""
-
-    def plain(text: bytes) -> bytes:
-        return text.lower().translate(None, b"_-")
-
-    text = plain(data)
-    return [field for field in fields if b'"%b"' % plain(field.rpartition(".")[2].encode()) not in text]
+def _unrecorded_fields(graph: Topology, spec: StoreSpec, registry: WorkerRegistry) -> tuple[Sequence[str], ...]:
+    keys, values = ((), ()) if spec.name in registry.lineage else graph.fields[spec.name]
+    return keys, values if spec.lossy_fields or spec.meaning in ("table", VERSIONS, JOIN) else ()
 
 
 def _decode_error(spec: StoreSpec, key: bytes, value: bytes) -> str | None:

@@ -196,7 +196,8 @@ class _StatelessContext(TaskContext):
             hint="Only dead letters of steps without a store before or behind them can be retried: choose these with "
             "--step. The other records have changed no store of their step, so they can be written to the input "
             "again. Other branches, and stores before a key_by, table, window, join or asynchronous step, then get "
-            "them twice.",
+            "them twice, and so does a later rebuild. If they need no results of their own, add them with ottla "
+            "streams rebuild --store instead.",
         )
 
 

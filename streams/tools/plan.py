@@ -77,6 +77,9 @@ def _with_positions(row: PlannedChange, deployment: Deployment, logs: Mapping[tu
         advice = "It reads its input before other records are handled, and emits nothing meanwhile."
         if row.missing:
             return row._replace(outcome=HAS_A_GAP, advice=f"{advice} {lacks} These records are deleted.")
+        if (fields := deployment.gained_fields(name)) and any(log.start for log in logs.values()):
+            advice += f" Rows whose records are deleted have the defaults of {', '.join(fields)}."
+            return row._replace(outcome=HAS_A_GAP, advice=advice)
         return row._replace(outcome=CATCHES_UP, advice=advice)
     if deployment.is_behind(name):
         return _behind(row, deployment, lacks)

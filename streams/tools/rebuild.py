@@ -16,6 +16,7 @@ import hashlib
 import shutil
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import AsyncExitStack
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import quote
@@ -37,6 +38,7 @@ from ..releases.replay import Replay
 from ..releases.replay_file import Checkpoint, read_checkpoint
 from ..runtime.app_definition import AppDefinition
 from ..runtime.internal_topics import internal_configs, layout_of
+from ..runtime.watermarks import NEVER
 from ..runtime.worker import SESSION_S
 from ..state.directory import DEFAULT_DIRECTORY, store_files, worker_identity
 from ..state.store import Store
@@ -108,7 +110,7 @@ async def preview_rebuild(client: Client, app: AppDefinition, named: Collection[
         raise NotFound(f"{app.name} has no store {name!r:.100} to rebuild.", hint=hint)
     logs = await deployment.log_offsets(sorted({it for name in lineage.stores for it in lineage.inputs_of(name)}))
     reasons = {name: refused.get(name) or _reason(deployment, name, logs) for name in lineage.stores}
-    chosen, notes = _chosen(deployment, named, reasons, refused, logs)
+    chosen, notes = await _chosen(deployment, named, reasons, refused, logs)
     stores = {
         name: reasons[name] or ("it was named." if name in named else "another store depends on it.") for name in chosen
     }
@@ -132,8 +134,29 @@ async def _preview(
         steps,
         [OffsetRange(*it, starts[it], end) for it, end in handover.ends.items() if starts[it] < end],
         [OffsetRange(*it, 0, start) for it, start in starts.items() if start],
-        [*notes, *_notes(app, deployment, chosen, steps, {topic for topic, _ in starts})],
+        [*notes, *_notes(app, deployment, chosen, steps), *await _notes_on_input(app, deployment, chosen, handover)],
     )
+
+
+async def _notes_on_input(
+    app: AppDefinition, deployment: Deployment, stores: Collection[str], handover: Handover
+) -> list[str]:
+    lineage, notes = deployment.lineage, []
+    if handover.deleted_ms and any(map(lineage.withholds_results, stores)):
+        until = datetime.fromtimestamp(max(handover.deleted_ms.values()) / 1000, UTC)
+        notes.append(
+            f"Deleted records may be as new as {until:%Y-%m-%dT%H:%M:%SZ}, so results that may need them are withheld."
+        )
+    for topic in sorted({topic for name in stores for topic in lineage.inputs_of(name)}):
+        if "compact" in deployment.configs[topic].get("cleanup.policy", ""):
+            notes.append(f"{topic} is compacted, so earlier values of its keys may be missing.")
+    for name in await handover.tables_to_copy():
+        notes.append(
+            f"The input of the table {name} has lost records. Until its first retained one, a key has today's row."
+        )
+    if app.dead_letters in deployment.present:
+        notes.append("The records of dead letters are replayed too. One that was also written again may count twice.")
+    return notes
 
 
 def _reason(deployment: Deployment, name: str, logs: Mapping[tuple[str, int], range]) -> str:
@@ -146,7 +169,7 @@ def _reason(deployment: Deployment, name: str, logs: Mapping[tuple[str, int], ra
     return "its entries lack new fields." if deployment.new_fields(name) else ""
 
 
-def _chosen(
+async def _chosen(
     deployment: Deployment,
     named: Collection[str],
     reasons: Mapping[str, str],
@@ -156,7 +179,7 @@ def _chosen(
     """Return the stores to rebuild, and a note for each that has state from deleted records."""
     lineage, chosen, notes = deployment.lineage, set[str](), []
     for name in named or [name for name, reason in reasons.items() if reason]:
-        if lost := _irreplaceable(deployment, name, logs):
+        if lost := await _irreplaceable(deployment, name, logs):
             text = f"the store {name} has state from deleted records, which a rebuild loses: {describe_ranges(lost)}."
             hint = f"To rebuild it all the same, add --store {name}"
             if not named and name in refused:
@@ -168,7 +191,30 @@ def _chosen(
     return sorted(together.intersection(lineage.stores)), notes
 
 
-def _irreplaceable(deployment: Deployment, name: str, logs: Mapping[tuple[str, int], range]) -> list[OffsetRange]:
+async def _irreplaceable(deployment: Deployment, name: str, logs: Mapping[tuple[str, int], range]) -> list[OffsetRange]:
+    """Return the deleted records on which a store's future results depend."""
+    lineage = deployment.lineage
+    if not deployment.exists(name):
+        return []
+    aggregates = [each for each in lineage.looked_up([name]) if not lineage.is_table(each)]
+    others, own = (
+        [it for each in aggregates for it in _deleted(deployment, each, logs)],
+        _deleted(deployment, name, logs),
+    )
+    if own and lineage.withholds_results(name):
+        deleted_ms = await deployment.deleted_times({each[:2]: logs[each[:2]] for each in own})
+        tasks = [
+            await deployment.history.task_times([topic], n)
+            for topic, n in deployment.partitions_of(lineage.topics[name])
+        ]
+        reached_ms = max(times.get(store, NEVER) for times in tasks for store in lineage.companions(name))
+        forgotten_ms = lineage.forgotten_ms(name, max(deleted_ms.values(), default=NEVER))
+        if forgotten_ms is not None and forgotten_ms <= reached_ms:
+            return others
+    return own + others
+
+
+def _deleted(deployment: Deployment, name: str, logs: Mapping[tuple[str, int], range]) -> list[OffsetRange]:
     """Return the deleted records that a store reflects."""
     found = []
     for partition, _, position in deployment.of(name):
@@ -183,15 +229,12 @@ def _irreplaceable(deployment: Deployment, name: str, logs: Mapping[tuple[str, i
 
 
 def _notes(
-    app: AppDefinition, deployment: Deployment, stores: Collection[str], steps: Collection[str], inputs: Collection[str]
+    app: AppDefinition, deployment: Deployment, stores: Collection[str], steps: Collection[str]
 ) -> Iterator[str]:
     lineage = deployment.lineage
     for step in (lineage.step(node) for node in lineage.nodes if node.name in steps):
         if isinstance(step, CallStep) and step.has_effects:
             yield f"The step {step.name} repeats its side effects."
-    for topic in sorted(inputs):
-        if "compact" in deployment.configs[topic].get("cleanup.policy", ""):
-            yield f"{topic} is compacted, so earlier values of its keys may be missing."
     for topic in app.graph.global_tables:
         yield f"The global table {topic} has today's values."
     for name in stores:
@@ -282,7 +325,8 @@ class Rebuild:
             checkpoint = await self._open(file, deployment, handover, partitions, is_final=is_final)
             replay = Replay(app, deployment, graph, partitions, file, checkpoint)
             replay.on_progress = self._report_progress
-            await replay.open(await self._limits(), opened)
+            tables = [] if checkpoint.starts else await handover.tables_to_copy()
+            await replay.open(await self._limits(), [graph.stores[name].changelog for name in tables], opened)
             if checkpoint.times is None:
                 history = History(client, await open_codecs(graph.codecs, (), client))
                 await replay.read_up_to(handover, history, opened, is_final=is_final)

@@ -162,6 +162,9 @@ class DeadlineWindows(_KnownEnds):
     def _end_of(self, time_ms: int) -> int:
         return time_ms
 
+    def forgotten_ms(self, time_ms: int) -> None:
+        """A record may have any deadline."""
+
     def _add(self, time_ms: int, key: Any, value: Any) -> int:
         if value is None:
             return NO_VALUE

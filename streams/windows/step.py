@@ -388,6 +388,9 @@ class WindowStep(PlainStep):
         """Return an upper bound for the ends of the closed windows."""
         return self.time_ms - self._grace_ms
 
+    def forgotten_ms(self, time_ms: int) -> int | None:
+        return self._windows_with(time_ms)[1] + self._grace_ms if self.time_key else None
+
     def miss(self, time_ms: int, topics: Collection[str] | None) -> None:
         if not self.time_key:
             super().miss(time_ms, topics)

@@ -14,8 +14,7 @@ from ottla.streams.tools.checks import REFUSALS
 from ottla.streams.tools.plan import plan
 from ottla.streams.tools.rebuild import rebuild
 from ottla.streams.tools.reset import reset
-from tests.simulation.signals import as_client
-from tests.simulation.world import simulate
+from tests.simulation.signals import as_client, check
 from tests.streams.runtime.stopping import stopped
 
 HOUR_MS = 3_600_000
@@ -74,7 +73,7 @@ class Site:
     async def refused(self, app):
         """Return the error of a worker's start, which the plan must foresee."""
         first = (await plan(self.client, app))[0]
-        assert first.change in REFUSALS
+        assert first.change in REFUSALS, await self.plan(app)
         with pytest.raises(OttlaError) as refusal:
             await self.run(app)
         assert first.advice == str(refusal.value)
@@ -108,8 +107,7 @@ def on_a_site(test):
             servers = cluster.members[cluster.hosts[0]].address
             await as_client(cluster, lambda client: test(Site(client, servers, tmp_path), **arguments))
 
-        if (error := simulate(1, story, brokers=1).error) is not None:
-            raise error
+        check(story, brokers=1)
 
     first, *others = inspect.signature(test).parameters.values()
     run.__signature__ = inspect.Signature([first.replace(name="tmp_path"), *others])

@@ -5,12 +5,12 @@ import pytest
 from ottla.common.streams_topics import POSITIONS_CHARS_MAX
 from ottla.streams.releases.positions import InputPositions, StoreIdentity, StorePosition, digest, positions_at
 
-COMMIT = (7, 'ottla.streams 1 7 50 99 {"a":{"topic_id":"1"},"b":{"topic_id":"2","offset":4,"missed":[[0,2]]}}')
+COMMIT = (7, 'ottla.streams 1 7 50 99 3 20 {"a":{"topic_id":"1"},"b":{"topic_id":"2","offset":4,"missed":[[0,2]]}}')
 
 
 def test_the_stored_form():
     found = positions_at(COMMIT, {})
-    assert found == (7, {"a": StorePosition("1", 7, (), 99), "b": StorePosition("2", 4, ((0, 2),))}, 50, False)
+    assert found == (7, {"a": StorePosition("1", 7, (), 99), "b": StorePosition("2", 4, ((0, 2),))}, 50, False, (3, 20))
     assert found.commit(99) == COMMIT
 
 

@@ -182,3 +182,20 @@ async def test_timers_that_have_fired_do_not_fire_again(site):
     await site.rebuild(release("b"))
     await site.run(release("b"), 12)
     assert await site.values("final") == [15]
+
+
+@on_a_site
+async def test_an_aged_application_needs_no_record_that_retention_has_deleted(site):
+    """Neither those of closed windows, nor those of rows that the table's store has."""
+    await site.topics("prices", "orders", "bills", "final", config={"retention.ms": -1})
+    await site.send("prices", ("tea", 2, -700_000))
+    for order in ("tea", 1, -690_000), ("tea", 10, 11):
+        await site.send("orders", order)
+        await site.run(revenue("sums"))
+    for topic in ("prices", "orders"):
+        await site.admin.delete_records(topic, {0: 1})
+    new = revenue("sums", n=Count())
+    assert "today's row" in (await site.rebuild(new)).notes[-1]
+    await site.send("orders", ("tea", 100, 12), ("tea", 0, 90))
+    await site.run(new)
+    assert await site.values("final") == [2, 220]

@@ -210,7 +210,7 @@ async def test_a_class_of_keys_that_gains_a_field_needs_a_rebuild(site):
     new = release(("unit", str, "kg"))
     assert "keys with the fields size" in await site.refused(new)
     await site.forget_lineage("a")
-    assert "its key lacks unit" in await site.refused(new)
+    assert "have keys without unit" in (await site.plan(new))["a"].advice
     await site.rebuild(new)
     await site.send("sales", ("tea", 1, 1))
     await site.run(new)
@@ -423,11 +423,14 @@ async def test_a_reset_to_a_time_keeps_the_rows_of_tables_and_emits_only_whole_w
 
 
 @on_a_site
-async def test_a_reset_of_one_side_of_a_join_is_refused(site):
+async def test_the_sides_of_a_join_are_neither_swapped_nor_reset_alone(site):
     app = App("shop")
     app.stream("a", key=str, value=int).join(app.stream("b", key=str, value=int), max, within="1m").to("pairs")
     await site.topics("a", "b", "pairs")
     await site.run(app)
+    swapped = App("shop")
+    swapped.stream("b", key=str, value=int).join(swapped.stream("a", key=str, value=int), max, within="1m", name="a-b")
+    assert "computed from a instead of b" in (await site.plan(swapped))["a-b-left"].advice
     with pytest.raises(ConfigError, match="Add --input b"):
         await site.reset(app, "earliest", "a")
     assert "shop-a-b-left-changelog" in (await site.reset(app, "earliest", "a", "b")).deleted
