@@ -85,13 +85,13 @@ class Deployment:
         group = await self._group()
         return {(each.topic, each.partition): each.committed or 0 for each in group.partitions} if group else {}
 
-    async def until_read(self, topics: list[str]) -> None:
+    async def until_read(self, topics: list[str], interval_s: float = 0.4) -> None:
         def has_no_lag(group: Any) -> bool:
             partitions = [each for each in group.partitions if each.topic in topics] if group else []
             is_read = all(each.member and each.lag == 0 for each in partitions)
             return is_read and {each.topic for each in partitions} == set(topics)
 
-        await until(self._group, "the group has no lag", accept=has_no_lag, interval_s=0.4, timeout_s=60)
+        await until(self._group, "the group has no lag", accept=has_no_lag, interval_s=interval_s, timeout_s=60)
 
     async def drain(self, app: App) -> None:
         await self.until_read(app.graph.topics)

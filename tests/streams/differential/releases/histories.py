@@ -68,7 +68,7 @@ class History:
             await self._finish()
 
     async def at_random(self) -> None:
-        await self.deploy(self._developer.first())
+        await self.deploy(self._next_release())
         procedures = (*[self._deploy_next] * 5, *[self._roll] * 3, self._reset, self._reset, self._seek)
         for _ in range(self._rng.randint(2, 5)):
             await self._rng.choice(procedures)()
@@ -140,8 +140,10 @@ class History:
         deployment, kills = self._deployment, self._kills()
         if drains:
             await deployment.drain(self._app(self._running[-1]))
-        elif self._chance(0.8):
+        elif self._chance(0.7):  # directly after the commit that writes to the repartition topics
             await self._feed.burst()
+            await deployment.until_read(self.model.releases[self._running[-1]].topics, interval_s=0.01)
+        else:
             await asyncio.sleep(self._rng.choice((0, 0.05, 0.15, 0.3)))
         self._note(f"{'kill' if kills else 'stop'} all, {'drained' if drains else 'in flight'}")
         stopped_ms = await deployment.stop(kills=kills)
@@ -177,13 +179,18 @@ class History:
         await self._start(rebuilds=rebuilds)
 
     def _next_release(self, *, drains: bool = False) -> Release:
-        """Choose one that removes no ``repartition`` with records in flight, of which the model knows too little."""
+        """Choose one whose results the model can predict.
+
+        It removes no ``repartition`` with records in flight. And no task reads a repartition topic that it feeds, since
+        it does not merge that by time.
+        """
         last = {pipeline.name: pipeline for release in self.model.releases for pipeline in release.pipelines}
         drained = self._release.pipelines if drains else ()
         kept = {name for name, pipeline in last.items() if pipeline.is_repartitioned and pipeline not in drained}
         while True:
-            release = self._developer.next(self.model.releases)
-            if all(pipeline.is_repartitioned for pipeline in release.pipelines if pipeline.name in kept):
+            release = self._developer.next(self.model.releases) if self.model.releases else self._developer.first()
+            keeps_topics = all(pipeline.is_repartitioned for pipeline in release.pipelines if pipeline.name in kept)
+            if keeps_topics and not Builder(release, 0, 0).app.graph.cyclic:
                 return release
 
     async def _deploy_next(self) -> None:
