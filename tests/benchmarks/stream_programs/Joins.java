@@ -15,6 +15,8 @@ import org.apache.kafka.streams.kstream.*;
 public class Joins {
     private static final ObjectMapper MAPPER = new ObjectMapper();
     private static final Duration WINDOW = Duration.ofSeconds(10);
+    /** Its stream time is that of the faster input, so without a grace it drops the other one in a backlog. */
+    private static final Duration GRACE = Duration.ofHours(1);
 
     public static void main(String[] arguments) throws IOException {
         JsonNode job = MAPPER.readTree(System.getenv("BENCHMARK_JOB"));
@@ -25,7 +27,7 @@ public class Joins {
         KStream<String, JsonNode> orders = builder.stream(source, Consumed.with(text, json));
         if (job.get("what").asText().equals("join")) {
             orders.join(builder.stream(other, Consumed.with(text, json)), Joins::paid,
-                    JoinWindows.ofTimeDifferenceWithNoGrace(WINDOW), StreamJoined.with(text, json, json))
+                    JoinWindows.ofTimeDifferenceAndGrace(WINDOW, GRACE), StreamJoined.with(text, json, json))
                 .to(target, Produced.with(text, json));
         } else {
             orders.join(builder.table(other, Consumed.with(text, json)),
