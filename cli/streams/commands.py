@@ -167,13 +167,16 @@ def _rebuild(
         ),
     ] = None,
     data: Annotated[str, typer.Option(metavar="DIR", help="Directory for the work in progress.")] = "ottla-streams",
+    skips_failed: Annotated[
+        bool, typer.Option("--skip-failed", help="Apply on_error even if a call of another service fails.")
+    ] = False,
     dry_run: DryRun = False,
     yes: Yes = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from .releases import rebuild
 
-    rebuild(program, servers, stores or [], data, dry_run=dry_run, yes=yes)
+    rebuild(program, servers, stores or [], data, skips_failed=skips_failed, dry_run=dry_run, yes=yes)
 
 
 def _plan(program: Program, servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> int:

@@ -36,7 +36,9 @@ def plan(program: str, servers: str, output: Output) -> int:
     return EXIT_FAILED if any(change.change in FAILURES for change in changes) else EXIT_DONE
 
 
-def rebuild(program: str, servers: str, stores: list[str], data: str, *, dry_run: bool, yes: bool) -> None:
+def rebuild(
+    program: str, servers: str, stores: list[str], data: str, *, skips_failed: bool, dry_run: bool, yes: bool
+) -> None:
     """Say what a rebuild does, and run it."""
     before = set(sys.modules)
     app = load_app(program)
@@ -53,7 +55,12 @@ def rebuild(program: str, servers: str, stores: list[str], data: str, *, dry_run
             eprint(text)
 
     confirm(f"Replace the contents of {names}?", yes)
-    with_client(servers, lambda client: Rebuild(client, app, preview.stores, Path(data), version, report).run())
+    with_client(
+        servers,
+        lambda client: Rebuild(
+            client, app, preview.stores, Path(data), version, report, skips_failed=skips_failed
+        ).run(),
+    )
     eprint(f"Rebuilt {names}. Start the workers of this release.")
 
 

@@ -191,6 +191,24 @@ class Deployment:
             ranges += [OffsetRange(*partition, *missed) for missed in position.skipped_to(begin).missed]
         return [each for each in ranges if each.topic not in self.graph.repartition_topics] or ranges
 
+    def is_trimmed(self, name: str, logs: Mapping[TopicPartitionKey, range]) -> bool:
+        return any(logs[it].start for topic in self.lineage.inputs_of(name) for it in self.partitions_of(topic))
+
+    async def compacted(self, name: str, logs: Mapping[TopicPartitionKey, range]) -> list[OffsetRange]:
+        """Return a partition of each input of a store from which compaction may have removed records."""
+        found = []
+        for topic in self.lineage.inputs_of(name):
+            for it in self.partitions_of(topic) if "compact" in self.configs[topic].get("cleanup.policy", "") else ():
+                if await self.history.has_holes(*it, logs[it]):
+                    found.append(OffsetRange(*it, 0, logs[it].stop))
+                    break
+        return found
+
+    def stand_in(self, name: str, logs: Mapping[TopicPartitionKey, range]) -> str | None:
+        """Return the table whose rows can replace a store's deleted input, if any."""
+        table = self.lineage.base_table(name)
+        return table if table and self.is_trimmed(name, logs) and not self.missing(table, logs) else None
+
     def new_fields(self, name: str) -> list[str]:
         """Return the fields that a store's class has gained, and that its entries have not kept of their records."""
         return [] if self.lineage.layout_of(name) else self.gained_fields(name)

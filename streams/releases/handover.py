@@ -122,17 +122,26 @@ class Handover:
             self.ends[partition] = deployment.positions[partition].offset if partition[0] in feeding else log.stop
         self.deleted_ms = await deployment.deleted_times({it: log for it, log in self.logs.items() if it[0] in feeding})
 
+    @property
+    def base_tables(self) -> list[str]:
+        """The tables whose rows stand for deleted input, since only their current rows decide the stores they feed."""
+        deployment, lineage, found = self._deployment, self._deployment.lineage, []
+        for table in sorted({*filter(None, map(lineage.base_table, self._stores))} - {*self._stores}):
+            inputs = lineage.inputs_of(table)
+            fed = {name for topic in inputs for name in lineage.fed[topic]}.intersection(self._stores)
+            if {deployment.stand_in(name, self.logs) for name in fed} == {table}:
+                found.append(table)
+        return found
+
     async def tables_to_copy(self) -> list[str]:
         """Return the tables that are only looked up, and whose inputs have lost records that their stores have had."""
-        deployment, lineage, found = self._deployment, self._deployment.lineage, []
-        for name in lineage.looked_up(self._stores):
-            logs = [(it, log) for it, log in self.logs.items() if it[0] in lineage.inputs_of(name)]
-            for partition, log in logs if lineage.is_table(name) and deployment.exists(name) else ():
-                is_compacted = "compact" in deployment.configs[partition[0]].get("cleanup.policy", "")
-                if log.start or (is_compacted and await deployment.history.has_holes(*partition, log)):
-                    found.append(name)
-                    break
-        return found
+        deployment, lineage = self._deployment, self._deployment.lineage
+        tables = [
+            name for name in lineage.looked_up(self._stores) if lineage.is_table(name) and deployment.exists(name)
+        ]
+        return [
+            it for it in tables if deployment.is_trimmed(it, self.logs) or await deployment.compacted(it, self.logs)
+        ]
 
     async def find_progress(self, partitions: dict[str, int]) -> None:
         """Read the watermarks and the records in flight. ``partitions`` has the partition count of each topic."""

@@ -7,6 +7,7 @@ import copy
 import dataclasses
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import cached_property
 from graphlib import TopologicalSorter
 
 from ottla.common.streams_topics import REPARTITION_SUFFIX
@@ -176,6 +177,24 @@ class Lineage:
         steps = (self.step(source) for source in self.graph.sources if source.topic == batch.topic)
         timed = (step for step in steps if isinstance(step, SourceStep) and step.given.time is not None)
         return next((step.event_times(batch) for step in timed), batch.times)
+
+    @cached_property
+    def calling_steps(self) -> set[str]:
+        """The names of the steps that probably call other systems."""
+        return {name for name, step in self._steps.items() if isinstance(step, CallStep) and step.has_effects}
+
+    def writer_of(self, table: str) -> str:
+        return self._writers[table][0].name
+
+    def base_table(self, store: str) -> str | None:
+        """Return the table whose current rows alone decide a store, if it is grouped or derived from just one."""
+        before = self.stores_before(store)
+        is_grouped = any(self.graph.stores[name].meaning == "groups" for name in self.companions(store))
+        if len(before) != 1 or not (is_grouped or self.is_table(store)):
+            return None
+        [table] = before
+        is_plain = type(self.step(self._writers[table][0])) is TableStep
+        return table if is_plain and self.inputs_of(table) == self.inputs_of(store) else None
 
     def looked_up(self, stores: Collection[str]) -> list[str]:
         """Return the other stores that a rebuild of these only reads."""

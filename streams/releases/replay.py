@@ -13,6 +13,7 @@ from collections import Counter, defaultdict
 from collections.abc import AsyncGenerator, Callable, Collection, Iterator, Mapping
 from contextlib import AsyncExitStack, aclosing
 from functools import partial
+from itertools import islice
 from operator import attrgetter
 from typing import Any
 
@@ -20,9 +21,11 @@ from ottla.client import ConfigError, partition_for_key
 from ottla.client.spi.records import TopicPartitionKey
 
 from ..dsl.topology import Topology
+from ..errors import OnError
 from ..joins.global_table import GlobalTable
+from ..joins.steps import TableChange
 from ..outputs import NoOutputs
-from ..rows import Headers, InputBatch, Rows
+from ..rows import Headers, InputBatch, InputRecordOrigin, Rows, synthetic_rows
 from ..runtime.app_definition import AppDefinition
 from ..runtime.input_merge import Inbox
 from ..runtime.repartition import NONE_PENDING, WatermarkRecord, channel_of
@@ -45,6 +48,9 @@ COMMIT_S = 2.0
 WRITE_S = 20.0
 """How often it writes them to its file, which is the work that a kill repeats. Short-lived entries never get there."""
 TURN_RECORDS = 5_000
+FAILURES_MIN = 10
+"""If a step fails for this many records and succeeds for none, the cause is hardly in the records."""
+SKIP_FAILED = "No store was replaced. Remove the cause and repeat the command, or add --skip-failed to apply on_error."
 HELD = " in flight"
 """The name suffix of the queue with the records that a repartition topic leaves to the workers."""
 
@@ -77,6 +83,25 @@ class _Queues:
             self._marks[channel], self.has_new_marks = headers, True
             for partition in self.of[topic]:
                 partition.records.append((0, None, None, headers))
+
+
+class _Failures(FailureHandler):
+    """Stops a replay at a failure that may be due to another system, since the workers may not have had it.
+
+    ``calling`` names the steps that call other systems. If it is None, ``on_error`` applies to all failures.
+    """
+
+    calling: Collection[str] | None = None
+
+    def handle(
+        self, step: str, record: InputRecordOrigin, error: Exception, on_error: OnError, attempts: int = 1
+    ) -> None:
+        stops = self.calling is not None and on_error != "stop" and (step in self.calling or isinstance(error, OSError))
+        try:
+            super().handle(step, record, error, "stop" if stops else on_error, attempts)
+        finally:
+            if stops and self.stopped is not None:
+                self.stopped.hint = SKIP_FAILED
 
 
 class Replay:
@@ -114,6 +139,7 @@ class Replay:
         self._blocked: set[TopicPartitionKey] = set()  # queues whose next batch has one of them
         self._complete: set[str] = set()  # repartition topics that get no more records
         self._committed_s = self._written_s = asyncio.get_running_loop().time()
+        self.skips_failed = False
         self.on_progress: Callable[[int, int], None] = lambda done, total: None  # gets numbers of offsets
 
     @property
@@ -136,7 +162,8 @@ class Replay:
         )
 
         def make_context(stores: dict[str, Store[Any, Any]], times: dict[str, int]) -> TaskContext:
-            failures = FailureHandler(NoOutputs(), self._app.dead_letters, self._counts, limits)
+            failures = _Failures(NoOutputs(), self._app.dead_letters, self._counts, limits)
+            failures.calling = None if self.skips_failed else self._deployment.lineage.calling_steps
             context = TaskContext(self._queues, failures, self._app.on_error, self._moved.set, self._counts, stores)
             context.limits, context.now_ms, context.times = limits, lambda: self._now_ms, times
             context.time = time if self._app.graph.has_watermarks else None
@@ -154,6 +181,21 @@ class Replay:
                 assert task.loading is not None
                 await task.loading
                 self._inboxes[task] = inputs.inbox
+
+    async def forward_rows(self, table: str) -> None:
+        """Give the stores that are derived from a copied table all its rows."""
+        lineage = self._deployment.lineage
+        for task in self.tasks:
+            if (step := task.steps.step(lineage.writer_of(table))) is None:
+                continue
+            entries = iter(task.stores[table].items())
+            while some := list(islice(entries, TURN_RECORDS)):
+                changes = [TableChange(None, value) for _, value in some]
+                step.pass_on(
+                    synthetic_rows(table, [key for key, _ in some], changes, [0] * len(some), [()] * len(some))
+                )
+                await self._until_calls_end(task)
+                self.commit(is_durable=False)
 
     def _senders(self, topic: str) -> dict[str, int]:
         return {name: self._partitions[name] for name in sorted(self._graph.subtopologies_before(topic))}
@@ -254,6 +296,9 @@ class Replay:
     def commit(self, *, is_durable: bool = True) -> None:
         """Commit the stores, the queues and the checkpoint. Unless ``is_durable``, they may stay in memory."""
         self._refuse_wall_timers()
+        for step, counts in () if self.skips_failed or self._failed_before else self._counts.items():
+            if counts.errors >= counts.records >= FAILURES_MIN:
+                raise ConfigError(f"the step {step} has failed for all {counts.records} records.", hint=SKIP_FAILED)
         unhandled: dict[TopicPartitionKey, int] = {}
         for task, inbox in self._inboxes.items():
             task.write_changes(NoOutputs())
@@ -274,7 +319,8 @@ class Replay:
         if self._file.failure is not None:
             raise self._file.failure
         self._committed_s, first = asyncio.get_running_loop().time(), sum(checkpoint.starts.values())
-        self.on_progress(sum(checkpoint.offsets.values()) - first, sum(self._ends.values()) - first)
+        if self._ends:
+            self.on_progress(sum(checkpoint.offsets.values()) - first, sum(self._ends.values()) - first)
 
     def _refuse_wall_timers(self) -> None:
         lineage = self._deployment.lineage

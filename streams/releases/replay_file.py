@@ -31,6 +31,7 @@ class Checkpoint(msgspec.Struct):
     program: str
     starts: dict[str, int] = {}
     offsets: dict[str, int] = {}
+    whole: list[str] = []  # the inputs for whose deleted records the rows of a table have stood
     handover: str = ""
     released: list[str] = []  # the repartition topics from which the records in flight are removed
     times: dict[str, dict[str, int]] | None = None  # of the tasks, once the replay is complete

@@ -75,6 +75,9 @@ def _with_positions(row: PlannedChange, deployment: Deployment, logs: Mapping[tu
     lacks = f"It lacks {describe_ranges(row.missing)}."
     if deployment.catches_up(name):
         advice = "It reads its input before other records are handled, and emits nothing meanwhile."
+        if row.missing and (table := deployment.stand_in(name, logs)):
+            advice = f"{lacks} These records are deleted, but {table} has their rows. {REBUILD}"
+            return row._replace(change=INCOMPLETE, outcome=HAS_A_GAP, advice=advice)
         if row.missing:
             return row._replace(outcome=HAS_A_GAP, advice=f"{advice} {lacks} These records are deleted.")
         if (fields := deployment.gained_fields(name)) and any(log.start for log in logs.values()):

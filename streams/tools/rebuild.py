@@ -43,7 +43,6 @@ from ..runtime.worker import SESSION_S
 from ..state.directory import DEFAULT_DIRECTORY, store_files, worker_identity
 from ..state.store import Store
 from ..state.task_file import StoreCache, TaskFile
-from ..steps.calls import CallStep
 from ..steps.topic_limits import RecordLimits, TopicLimits, read_limits
 from .checks import StartChecks, registry_updates, update_registry
 
@@ -152,8 +151,10 @@ async def _notes_on_input(
             notes.append(f"{topic} is compacted, so earlier values of its keys may be missing.")
     for name in await handover.tables_to_copy():
         notes.append(
-            f"The input of the table {name} has lost records. Until its first retained one, a key has today's row."
+            f"The input of the table {name} has lost records. Until its first retained one, a key has today's row. "
+            "So records from before that may be joined differently than they were."
         )
+    notes += [f"The rows of the table {name} stand for its deleted input." for name in handover.base_tables]
     if app.dead_letters in deployment.present:
         notes.append("The records of dead letters are replayed too. One that was also written again may count twice.")
     return notes
@@ -162,7 +163,8 @@ async def _notes_on_input(
 def _reason(deployment: Deployment, name: str, logs: Mapping[tuple[str, int], range]) -> str:
     if deployment.is_behind(name):
         return "it has a gap." if deployment.exists(name) else "it is new."
-    if any(each.end > logs.get(each[:2], range(0)).start for each in deployment.missing(name, logs)):
+    missing = deployment.missing(name, logs)
+    if any(each.end > logs.get(each[:2], range(0)).start or deployment.stand_in(name, logs) for each in missing):
         return "it lacks earlier records."
     if text := deployment.redefinition(name):
         return f"its entries {text}."
@@ -180,7 +182,10 @@ async def _chosen(
     lineage, chosen, notes = deployment.lineage, set[str](), []
     for name in named or [name for name, reason in reasons.items() if reason]:
         if lost := await _irreplaceable(deployment, name, logs):
-            text = f"the store {name} has state from deleted records, which a rebuild loses: {describe_ranges(lost)}."
+            text = (
+                f"the store {name} may have state from deleted or compacted records, which a rebuild loses: "
+                f"{describe_ranges(lost)}."
+            )
             hint = f"To rebuild it all the same, add --store {name}"
             if not named and name in refused:
                 raise ConfigError(text, hint=hint)
@@ -196,11 +201,12 @@ async def _irreplaceable(deployment: Deployment, name: str, logs: Mapping[tuple[
     lineage = deployment.lineage
     if not deployment.exists(name):
         return []
-    aggregates = [each for each in lineage.looked_up([name]) if not lineage.is_table(each)]
-    others, own = (
-        [it for each in aggregates for it in _deleted(deployment, each, logs)],
-        _deleted(deployment, name, logs),
-    )
+    own, others = [] if deployment.stand_in(name, logs) else _deleted(deployment, name, logs), []
+    if not lineage.is_table(name) and lineage.base_table(name) is None:
+        others += await deployment.compacted(name, logs)
+    for each in filter(deployment.exists, lineage.looked_up([name])):
+        if not lineage.is_table(each) or lineage.forgotten_ms(name, 0) is None:  # recent records find recent rows
+            others += _deleted(deployment, each, logs) or await deployment.compacted(each, logs)
     if own and lineage.withholds_results(name):
         deleted_ms = await deployment.deleted_times({each[:2]: logs[each[:2]] for each in own})
         tasks = [
@@ -232,9 +238,11 @@ def _notes(
     app: AppDefinition, deployment: Deployment, stores: Collection[str], steps: Collection[str]
 ) -> Iterator[str]:
     lineage = deployment.lineage
-    for step in (lineage.step(node) for node in lineage.nodes if node.name in steps):
-        if isinstance(step, CallStep) and step.has_effects:
-            yield f"The step {step.name} repeats its side effects."
+    for name in sorted(lineage.calling_steps.intersection(steps)):
+        yield f"The step {name} repeats its side effects."
+    for name in lineage.stores:
+        if name not in stores and lineage.stores_before(name).intersection(stores):
+            yield f"The later store {name} keeps the results that it has got so far, unless you add --store {name}"
     for topic in app.graph.global_tables:
         yield f"The global table {topic} has today's values."
     for name in stores:
@@ -278,7 +286,10 @@ class Rebuild:
         data: Path,
         version: str = "",
         report: Callable[[str], None] = lambda text: None,
+        *,
+        skips_failed: bool = False,
     ) -> None:
+        self._skips_failed = skips_failed
         self._client, self._app, self._stores = client, app, sorted(stores)
         self._directory = data / quote(app.name, safe="")
         self._version = version
@@ -325,8 +336,8 @@ class Rebuild:
             checkpoint = await self._open(file, deployment, handover, partitions, is_final=is_final)
             replay = Replay(app, deployment, graph, partitions, file, checkpoint)
             replay.on_progress = self._report_progress
-            tables = [] if checkpoint.starts else await handover.tables_to_copy()
-            await replay.open(await self._limits(), [graph.stores[name].changelog for name in tables], opened)
+            replay.skips_failed = self._skips_failed
+            await self._start(replay, deployment, handover, opened)
             if checkpoint.times is None:
                 history = History(client, await open_codecs(graph.codecs, (), client))
                 await replay.read_up_to(handover, history, opened, is_final=is_final)
@@ -336,6 +347,15 @@ class Rebuild:
                 checkpoint.times = dict(_task_times(deployment, replay, handover, replaced))
                 replay.commit()
             await self._install(deployment, replay, {topic: partitions[topic] for topic in replaced})
+
+    async def _start(self, replay: Replay, deployment: Deployment, handover: Handover, opened: AsyncExitStack) -> None:
+        """Open a replay. A new one gets the rows that tables have of deleted records."""
+        is_new = not replay.checkpoint.starts
+        tables = [*handover.base_tables, *await handover.tables_to_copy()] if is_new else []
+        await replay.open(await self._limits(), list(map(deployment.changelog_of, tables)), opened)
+        for table in handover.base_tables if is_new else ():
+            replay.checkpoint.whole += deployment.lineage.inputs_of(table)
+            await replay.forward_rows(table)
 
     def _report_progress(self, done: int, total: int) -> None:
         self._report(f"Replayed {done:,} of {total:,} offsets ({100 * done // total if total else 100} %).")
@@ -400,7 +420,8 @@ class Rebuild:
         for name in self._stores:  # nothing is left of their entries
             deployment.registry.lineage[name] = StoreEntry(depth=-1)
         await update_registry(client, graph.app, registry_updates(deployment, replaced))
-        await self._set_positions(deployment, replaced, checkpoint.starts)
+        starts = {name: start for name, start in checkpoint.starts.items() if name.split()[0] not in checkpoint.whole}
+        await self._set_positions(deployment, replaced, starts)
         if checkpoint.failed:
             self._report(f"Records that failed in a step, and were left out as on_error says: {checkpoint.failed}.")
 

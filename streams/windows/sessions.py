@@ -67,6 +67,9 @@ class SessionWindows(WindowStep):
     def _windows_with(self, time_ms: int) -> tuple[int, int]:
         return time_ms + self._gap_ms, time_ms + self._gap_ms  # the ends of longer sessions are reported as they close
 
+    def forgotten_ms(self, time_ms: int) -> None:
+        """A session may last for any time."""
+
     def _retract(self, gone: WindowResult, time_ms: int) -> None:
         """Delete a session that was merged into another, and emit its tombstone to the change and periodic outputs."""
         window = gone.start_ms, gone.key

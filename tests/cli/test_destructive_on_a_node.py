@@ -221,7 +221,7 @@ async def test_streams_rebuild_fills_only_the_chosen_stores(ottla, client, tmp_p
     await fill(client, "terms")
     await client.admin.set_offsets("rebuilt", {("terms", 0): 4})
     assert "They read terms-0 from offset 0 to 3." in (await ottla(f"streams rebuild {program} --dry-run")).err
-    one = await ottla.destroy(f"streams rebuild {program} --data {tmp_path} --store b", state)
+    one = await ottla.destroy(f"streams rebuild {program} --data {tmp_path} --store b --skip-failed", state)
     assert one == [("begins empty", 1), ("continues", 0)]
     assert await ottla.destroy(f"streams rebuild {program} --data {tmp_path}", state) == [("continues", 0)] * 2
 

@@ -199,3 +199,61 @@ async def test_an_aged_application_needs_no_record_that_retention_has_deleted(si
     await site.send("orders", ("tea", 100, 12), ("tea", 0, 90))
     await site.run(new)
     assert await site.values("final") == [2, 220]
+
+
+@on_a_site
+async def test_a_new_grouping_gets_the_rows_whose_records_are_deleted(site):
+    old, new = App("shop"), App("shop")
+    _, table = (app.table("prices", key=str, value=int) for app in (old, new))
+    table.group_by(lambda _: "all", key=str).reduce("total", operator.add, operator.sub).to("final")
+    await site.topics("prices", "final")
+    await site.send("prices", ("tea", 1, 0), ("jam", 5, 1), ("ham", 7, 2), ("jam", 10, 3), ("ham", None, 4))
+    await site.run(old)
+    await site.admin.delete_records("prices", {0: 3})
+    await site.rebuild(new)
+    assert not (await site.plan(new))["total"].missing
+    await site.send("prices", ("gin", 100, 5))
+    await site.run(new)
+    assert await site.values("final") == [111]
+
+
+@pytest.mark.parametrize("skips", [False, True])
+@on_a_site
+async def test_the_outage_of_a_service_replaces_no_store_unless_that_is_wanted(site, skips):
+    async def call(value):
+        return value if value not in refused else 1 // 0
+
+    app, refused = App("shop", on_error="dead_letter"), set()
+    app.stream("orders", key=str, value=int).map(call).reduce("total", operator.add, value=int).to("final")
+    await site.topics("orders", "final")
+    await site.send("orders", ("tea", 1, 0), ("tea", 10, 1))
+    await site.run(app)
+    refused.add(10)
+    with pytest.raises(OttlaError, match=r"offset 1: ZeroDivisionError.*--skip-failed"):
+        await site.rebuild(app, "total")
+    if not skips:
+        refused.clear()
+    await Rebuild(site.client, app, ["total"], site.data, skips_failed=skips).run()
+    await site.send("orders", ("tea", 100, 2))
+    await site.run(app)
+    assert await site.values("final") == [1, 11, 101 if skips else 111]
+
+
+@pytest.mark.parametrize("compacted", [None, "prices", "orders"])
+@on_a_site
+async def test_a_total_of_records_or_rows_that_are_gone_is_replaced_only_on_request(site, compacted):
+    def release(**figures):
+        app = App("shop")
+        bills = app.stream("orders", key=str, value=int).join(app.table("prices", key=str, value=int), operator.mul)
+        bills.agg("total", total=Sum(), **figures)
+        return app
+
+    for topic in ("prices", "orders"):
+        await site.topics(topic, config={"cleanup.policy": "compact" if topic == compacted else "delete"})
+        async with site.client.transaction("shop-input", key=str, value=int) as transaction:
+            await transaction.send(topic, 2, "tea")  # its marker leaves an offset without a record, as compaction does
+    await site.run(release())
+    if compacted is None:
+        await site.admin.delete_records("prices", {0: 1})
+    with pytest.raises(ConfigError, match=f"{compacted or 'prices'}-0 from offset 0 .*--store total"):
+        await site.rebuild(release(n=Count()))

@@ -101,6 +101,19 @@ async def test_a_seek_still_gets_a_table_past_a_bad_record(site):
 
 
 @on_a_site
+async def test_a_derived_table_gets_the_rows_of_deleted_records_from_a_rebuild(site):
+    await site.topics("prices", "orders", "bills", "seen")
+    await site.send("prices", ("tea", 3, 0))
+    await site.run(billing("other"))
+    await site.admin.delete_records("prices", {0: 1})
+    assert (await site.plan(billing("derived")))["known"].change == "incomplete"
+    await site.rebuild(billing("derived"))
+    await site.send("orders", ("tea", 2, 5))
+    await site.run(billing("derived"))
+    assert await site.values("bills") == [6]
+
+
+@on_a_site
 async def test_a_dropped_table_that_was_deleted_as_advised_returns_with_all_rows(site):
     await site.topics("prices", "orders", "bills", "seen")
     await site.send("prices", ("tea", 3, 0))
