@@ -8,7 +8,8 @@ from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import eprint
 from ottla.streams.releases.deployment import describe_ranges
 from ottla.streams.tools.plan import FAILURES, plan as plan_release
-from ottla.streams.tools.rebuild import Rebuild, RebuildPreview, preview_rebuild
+from ottla.streams.tools.rebuild import Rebuild
+from ottla.streams.tools.rebuild_preview import RebuildPreview, preview_rebuild
 from ottla.streams.tools.reset import reset as reset_application
 
 from ..options import confirm

@@ -394,8 +394,13 @@ def aggregates_fold(aggregates: Mapping[str, Aggregate]) -> Fold:
 
     names = (f"{name}={type(aggregate).__name__}" for name, aggregate in aggregates.items())
     fold = Fold(add, merge, _codec(functions), result, name=f"agg {', '.join(names)}", result_codec=ExactCodec(dict))
-    fields = (getattr(function, "_field", None) for function in functions)  # a subclass may have none
-    return fold._replace(arguments=tuple(field if isinstance(field, str) else "" for field in fields))
+    return fold._replace(arguments=tuple(map(_argument, functions)))
+
+
+def _argument(aggregate: Aggregate) -> str:
+    field = getattr(aggregate, "_field", None)  # a subclass may have none
+    name = field if isinstance(field, str) else ""
+    return f"the top {aggregate._n} {name}".strip() if isinstance(aggregate, Top) else name
 
 
 def _codec(functions: tuple[Aggregate, ...]) -> Bounded:

@@ -85,6 +85,14 @@ class _Queues:
                 partition.records.append((0, None, None, headers))
 
 
+class _Counts(Counts):
+    """Does not report withheld results, since a replay emits none."""
+
+    def drop(self, step: str, reason: str, count: int, record: InputRecordOrigin | None, detail: str = "") -> None:
+        if reason != "incomplete":
+            super().drop(step, reason, count, record, detail)
+
+
 class _Failures(FailureHandler):
     """Stops a replay at a failure that may be due to another system, since the workers may not have had it.
 
@@ -127,7 +135,9 @@ class Replay:
         self._queues = _Queues(file, {topic: partitions[topic] for topic in graph.repartition_topics})
         self._broadcast = dict.fromkeys(graph.repartition_topics, 1)  # ``send_mark`` writes to all partitions
         self._global_tables = {topic: GlobalTable(spec) for topic, spec in graph.global_tables.items()}
-        self._counts: dict[str, Counts] = {}
+        self._counts: dict[str, Counts] = {
+            it.name: _Counts(has_warned_of_misses=True) for it in deployment.lineage.nodes
+        }
         self._failed_before = checkpoint.failed
         self._moved = asyncio.Event()
         self._inboxes: dict[StatefulTask, Inbox] = {}
