@@ -136,9 +136,8 @@ class Handover:
     async def tables_to_copy(self) -> list[str]:
         """Return the tables that are only looked up, and whose inputs have lost records that their stores have had."""
         deployment, lineage = self._deployment, self._deployment.lineage
-        tables = [
-            name for name in lineage.looked_up(self._stores) if lineage.is_table(name) and deployment.exists(name)
-        ]
+        read = {table for name in self._stores for table in lineage.looked_up(name)} - {*self._stores}
+        tables = [name for name in sorted(read) if lineage.is_table(name) and deployment.exists(name)]
         return [
             it for it in tables if deployment.is_trimmed(it, self.logs) or await deployment.compacted(it, self.logs)
         ]

@@ -196,10 +196,10 @@ class Lineage:
         is_plain = type(self.step(self._writers[table][0])) is TableStep
         return table if is_plain and self.inputs_of(table) == self.inputs_of(store) else None
 
-    def looked_up(self, stores: Collection[str]) -> list[str]:
-        """Return the other stores that a rebuild of these only reads."""
-        own = {each for name in stores for each in (*self.companions(name), *self.stores_before(name))}
-        return [name for name in self.for_rebuild(stores).stores if name in self.stores and name not in own]
+    def looked_up(self, store: str) -> list[str]:
+        """Return the other stores that a rebuild of a store only reads."""
+        own = self.companions(store) | self.stores_before(store)
+        return [name for name in self.for_rebuild([store]).stores if name in self.stores and name not in own]
 
     def undoing_steps(self, store: str) -> list[Step]:
         """Return the later steps whose failure, unless it stops the worker, undoes a change of the store."""

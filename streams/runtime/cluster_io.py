@@ -58,7 +58,7 @@ class GroupInputs:
         return {} if self._read is None else {self._read.topic_partition: self._read.offsets[0]}
 
     def is_at_end(self, topic_partition: TopicPartitionKey) -> bool:
-        return is_at_end(self._consumer, *topic_partition)
+        return is_at_end(self._consumer, *topic_partition) and topic_partition not in self._held()
 
     def uncommitted(self) -> Mapping[TopicPartitionKey, int]:
         return uncommitted_offsets(self._consumer)

@@ -10,6 +10,7 @@ from ottla.client import ConfigError
 from ottla.client.spi.cluster import commits_of, set_commits
 from ottla.streams import App, Sum, hopping, session, sliding, tumbling, until
 from ottla.streams.releases import history, task_positions
+from ottla.streams.runtime import cluster_io
 from ottla.streams.runtime.transactional_engine import TransactionalEngine
 from ottla.streams.windows.step import INCOMPLETE_WINDOW
 
@@ -110,6 +111,19 @@ async def test_a_derived_table_gets_the_rows_of_deleted_records_from_a_rebuild(s
     await site.rebuild(billing("derived"))
     await site.send("orders", ("tea", 2, 5))
     await site.run(billing("derived"))
+    assert await site.values("bills") == [6]
+
+
+@on_a_site
+async def test_a_record_waits_for_rows_whose_schema_is_being_fetched(site, monkeypatch):
+    async def learn(codecs, batches):
+        await asyncio.sleep(1)
+
+    monkeypatch.setattr(cluster_io, "learn", learn)
+    await site.topics("prices", "orders", "bills", "seen")
+    await site.send("prices", ("tea", 3, 0))
+    await site.send("orders", ("tea", 2, 5))
+    await site.run(billing(), 8)
     assert await site.values("bills") == [6]
 
 
