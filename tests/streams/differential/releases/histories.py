@@ -206,6 +206,7 @@ class History:
         self._running.append(len(self.model.releases) - 1)
         for host in self._deployment.workers:
             await self._restart(host, kills=self._kills())
+            self.model.rolled_ms[self._running[-2]] = self._feed.time_ms
             for _ in range(2):
                 await asyncio.sleep(self._rng.uniform(0.1, 2))
                 await self._feed.burst()

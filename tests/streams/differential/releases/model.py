@@ -46,6 +46,7 @@ class Operator:
     emitted: set[Any] = field(default_factory=set)  # results that must not come again
     excused: set[Any] = field(default_factory=set)  # results that need not come
     offsets: Offsets = field(default_factory=dict)  # up to which it has certainly run
+    bypassed_ms: int = NEVER  # of totals: until then, a release without them may have run the upstream operator
     is_drained: bool = True
 
     @property
@@ -82,6 +83,7 @@ class Model:
         self.releases: list[Release] = []
         self.offsets: Offsets = {}
         self.operators: dict[str, Operator] = {}
+        self.rolled_ms: dict[int, int] = {}  # by release: the time of the input when a rolling deploy had replaced it
         self._writers: dict[str, Operator] = {}  # the last one of each output
         self._table_offsets: Counter[tuple[str, int]] = Counter()  # as far as any table may have been read
         self._clock_watermark_ms = NEVER  # as far as the clock may have advanced any watermark
@@ -102,7 +104,10 @@ class Model:
         return [record for record in self.consumed(topics) if any(record.id not in each.rows for each in chain)]
 
     def _missed_ms(self, operator: Operator) -> int:
-        return max((record.time_ms for record in self._missed(operator, operator.pipeline.inputs)), default=NEVER)
+        """Return the newest event time up to the end of the last gap in any partition."""
+        topics = operator.pipeline.inputs
+        ends = {(record.topic, record.partition): record.offset + 1 for record in self._missed(operator, topics)}
+        return max([operator.bypassed_ms, *(each.time_ms for each in self.records(topics) if _is_before(each, ends))])
 
     def _keeps_in_flight(self, old: Operator, new: Operator) -> bool:
         """Whether records in flight get results after a rebuild: no gap follows them, and a topic takes them."""
@@ -197,6 +202,8 @@ class Model:
             self._clock_watermark_ms = clock_ms - IDLE_MS - self._disorder_ms
         for number in numbers:
             self._start(self.releases[number], offsets if number == numbers[-1] else earlier_offsets)
+        for number in numbers[:-1]:
+            self._bypass_totals(number)
         self._consume(numbers, earlier_offsets, [output for output in outputs if output.topic == "consumed"])
         for output in outputs:
             if output.topic != "consumed":
@@ -209,6 +216,13 @@ class Model:
             operator.pipeline, operator.offsets, operator.is_drained = pipeline, offsets, False
             operator.upstream = None if name == pipeline.name else self.operators[pipeline.name]
             self._writers[pipeline.output + name.removeprefix(pipeline.name)] = operator
+
+    def _bypass_totals(self, number: int) -> None:
+        """Behind a repartition topic, an old worker may handle records that a new one has consumed."""
+        for pipeline in self.releases[number].pipelines:
+            totals = self.operators.get(f"{pipeline.name}-totals")
+            if totals and pipeline.has_repartition_topic and not pipeline.has_totals:
+                totals.bypassed_ms = self.rolled_ms[number]
 
     def _consume(self, numbers: list[int], earlier_offsets: Offsets, copies: list[Output]) -> None:
         def passed(topics: set[str]) -> Counter[int]:
