@@ -42,7 +42,7 @@ from ..state.store import Store
 from ..state.task_file import StoreCache, TaskFile
 from ..steps.topic_limits import RecordLimits, TopicLimits, read_limits
 from .checks import registry_updates, update_registry
-from .rebuild_preview import RebuildPreview, checked_deployment, preview_rebuild, replaced_topics
+from .rebuild_preview import RebuildPreview, bypassed_topics, checked_deployment, preview_rebuild, replaced_topics
 
 LEAVE_S = SESSION_S + 5
 """How long a rebuild waits for members of the group, since a worker that has ended may remain one for a session."""
@@ -196,7 +196,7 @@ class Rebuild:
         self._report("Writing the stores.")
         async with client.transaction(f"{graph.app}-rebuild"):  # fences another rebuild
             await self._set_positions(deployment, replaced, None)
-        for topic in _bypassed(deployment, self._stores):
+        for topic in bypassed_topics(deployment, self._stores):
             await client.admin.delete_topic(topic)
         for topic, count in replaced.items():
             replication = None

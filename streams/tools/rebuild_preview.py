@@ -68,7 +68,7 @@ async def _preview(
     graph, replaced = deployment.lineage.for_rebuild(chosen), replaced_topics(deployment, chosen)
     needs = [Need(each, "topic", topic) for topic in (*replaced, app.name + SUFFIX) for each in ("create", "write")]
     needs += [Need("delete", "topic", topic) for topic in replaced if topic in deployment.present]
-    needs += [Need("delete", "topic", topic) for topic in _bypassed(deployment, chosen)]
+    needs += [Need("delete", "topic", topic) for topic in bypassed_topics(deployment, chosen)]
     await require_all(deployment.client.cluster, f"a rebuild of {app.name}", needs)
     handover = Handover(deployment, graph, replaced)
     await handover.find_ends()
@@ -209,7 +209,7 @@ def replaced_topics(deployment: Deployment, stores: Collection[str]) -> list[str
     return sorted(topics)
 
 
-def _bypassed(deployment: Deployment, stores: Collection[str]) -> list[str]:
+def bypassed_topics(deployment: Deployment, stores: Collection[str]) -> list[str]:
     """Return the unused topics whose records a rollback would add to the rebuilt stores a second time."""
     topics = filter(None, map(deployment.bypassed_topic, stores))
     return [each for topic in topics for each in (pending_changelog(topic), topic) if each in deployment.present]
