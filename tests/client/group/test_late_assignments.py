@@ -27,6 +27,7 @@ class Stopped:
     def __init__(self, clock: HandClock, late_s: float) -> None:
         self.clock, self.late_s = clock, late_s
         self.stored: dict[TopicPartition, int] = {}
+        self.transacted: dict[TopicPartition, tuple[int, str]] = {}
 
     async def fetch(self, keys: frozenset[TopicPartition], *, are_new: bool) -> dict[TopicPartition, Any]:
         self.clock.now_s, self.late_s = self.clock.now_s + self.late_s, 0.0

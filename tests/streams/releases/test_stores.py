@@ -11,6 +11,7 @@ from ottla.client.spi.cluster import commits_of, set_commits
 from ottla.streams import App, Sum, hopping, session, sliding, tumbling, until
 from ottla.streams.releases import history, task_positions
 from ottla.streams.runtime import cluster_io
+from ottla.streams.runtime.input_merge import InputMerger
 from ottla.streams.runtime.transactional_engine import TransactionalEngine
 from ottla.streams.windows.step import INCOMPLETE_WINDOW
 
@@ -269,6 +270,23 @@ async def test_the_plan_names_a_visible_change_of_how_a_store_is_computed(site):
     await site.send("sales", sale)
     await site.run(app)
     assert await site.values("a") == [1, 200]
+
+
+@on_a_site
+async def test_waiting_records_survive_a_release_that_needs_no_order(site, monkeypatch):
+    def release(**options):
+        app = App("shop")
+        app.stream("sales", key=str, value=int).repartition().count("a", **options).to("a")
+        return app
+
+    await site.topics("sales", "a")
+    await site.send("sales", ("tea", 1, 0))
+    with monkeypatch.context() as patch:
+        patch.setattr(InputMerger, "_limit", lambda *_: ((0, 0, 0), "shop-a-repartition"))
+        await site.run(release(ttl="1d"))
+    assert await site.values("a") == []
+    await site.run(release())
+    assert await site.values("a") == [1]
 
 
 @pytest.mark.parametrize("remedy", ["seek", "rebuild"])
