@@ -49,7 +49,8 @@ def test_the_folders_of_the_tests_follow_the_packages():
     others = {
         str(folder) for folder in folders if set(folder.parts[:1]) & set(PACKAGES) and not (ROOT / folder).is_dir()
     }
-    assert others <= {"connect/debezium", "streams/differential", "wire/both_loops"}  # each has a harness of its own
+    # Each of these has a harness of its own.
+    assert others <= {"connect/debezium", "streams/differential", "streams/differential/releases", "wire/both_loops"}
 
 
 def test_nodes_start_no_module_of_the_command_line():

@@ -27,6 +27,7 @@ class Host:
     """Runs one process at a time, with a data directory that outlives it."""
 
     def __init__(self, cluster: SimulatedCluster, directory: Path, name: str) -> None:
+        self.name = name
         self._loop = cluster.loop
         self._processes = (f"{name}#{number}" for number in itertools.count())
         self._process = ""
@@ -57,6 +58,7 @@ class Host:
 
 class Deployment:
     def __init__(self, cluster: SimulatedCluster, client: Client, directory: Path, workers: int) -> None:
+        self._cluster = cluster
         self._servers = cluster.servers[0]
         self._client = client
         self._read: dict[str, int] = {}  # the next offset of each output
@@ -92,6 +94,10 @@ class Deployment:
             return is_read and {each.topic for each in partitions} == set(topics)
 
         await until(self._group, "the group has no lag", accept=has_no_lag, interval_s=interval_s, timeout_s=60)
+
+    def delay_workers(self, round_trip_s: float) -> None:
+        for host in self.workers:
+            self._cluster.delay(host.name, round_trip_s)
 
     async def drain(self, app: App) -> None:
         await self.until_read(app.graph.topics)

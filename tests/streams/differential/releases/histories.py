@@ -132,7 +132,7 @@ class History:
             await asyncio.sleep(IDLE_MS / 1000 + self._rng.uniform(0, 6))
 
     async def _restart(self, host: Any, *, kills: bool) -> None:
-        self._note(f"{'kill' if kills else 'stop'} and start {host.data.name}")
+        self._note(f"{'kill' if kills else 'stop'} and start {host.name}")
         await host.stop(kills=kills)
         self._deployment.start(host, self._app())
 
@@ -141,12 +141,14 @@ class History:
         if drains:
             await deployment.drain(self._app(self._running[-1]))
         elif self._chance(0.7):  # directly after the commit that writes to the repartition topics
+            deployment.delay_workers(0.1)  # or their next commit may come before the stop
             await self._feed.burst()
-            await deployment.until_read(self.model.releases[self._running[-1]].topics, interval_s=0.01)
+            await deployment.until_read(self.model.releases[self._running[-1]].topics, interval_s=0.03)
         else:
             await asyncio.sleep(self._rng.choice((0, 0.05, 0.15, 0.3)))
         self._note(f"{'kill' if kills else 'stop'} all, {'drained' if drains else 'in flight'}")
         stopped_ms = await deployment.stop(kills=kills)
+        deployment.delay_workers(0)
         offsets, outputs = await deployment.offsets(), await deployment.new_outputs()
         for output in outputs:
             self._loop.trace.note("output", *output)

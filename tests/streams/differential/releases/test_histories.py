@@ -53,7 +53,7 @@ async def rebuilt_stores(history: History) -> None:
     )
 
 
-SEEDS = {new_field: (11,), new_stores: (11,), rebuilt_stores: (7, 5, 12, 4)}
+SEEDS = {new_field: (11,), new_stores: (11,), rebuilt_stores: (7, 13, 6, 0)}
 """The timing of commits decides whether records are in flight, so a bug may need a further seed."""
 
 
