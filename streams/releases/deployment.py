@@ -233,11 +233,23 @@ class Deployment:
         changed = [f"{old} instead of {new}" for old, new in pairs if old and new and old != new]
         return f"were computed from {' and '.join(changed)}" if changed else ""
 
+    def changed_before(self, name: str) -> list[str]:
+        """Return the stores upstream of an existing one whose windows or arguments the release changes."""
+
+        def has_changed(store: str) -> bool:
+            own = self.graph.stores[store].meaning
+            earlier = [store] if self.exists(store) else {*self.predecessors(store)} & {*self.release.earlier}
+            windows = {self.registry.stores.get(each, own).partition(" in ")[2] for each in earlier}
+            return bool(windows - {own.partition(" in ")[2]} or self.redefinition(store))
+
+        return sorted(filter(has_changed, self.lineage.stores_before(name))) if self.exists(name) else []
+
     def outdated(self, name: str) -> str:
         """Return a sentence about "its entries" with advice, if the release would have computed others."""
         inputs = self.registry.lineage.get(name, StoreEntry()).inputs if self.exists(name) else ()
         removed, fields = sorted({*inputs} - {*self.lineage.inputs_of(name)}), self.new_fields(name)
         texts = [self.redefinition(name)]
+        texts += [f"have results of {store} as it was" for store in self.changed_before(name)]
         texts += [f"lack {', '.join(fields)}, even if their records had a value"] * bool(fields)
         texts += [f"include records of {', '.join(removed)}, which no longer feeds it"] * bool(removed)
         text = ", and ".join(filter(None, texts))

@@ -114,6 +114,8 @@ def _reason(deployment: Deployment, name: str, logs: Mapping[tuple[str, int], ra
         return "it lacks earlier records."
     if text := deployment.redefinition(name):
         return f"its entries {text}."
+    if stores := deployment.changed_before(name):
+        return f"it has results of {stores[0]} as it was."
     return "its entries lack new fields." if deployment.new_fields(name) else ""
 
 

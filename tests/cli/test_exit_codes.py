@@ -175,7 +175,8 @@ queue work orders -g workers -- true | quota ls | quota set --user a produce=1MB
 schema add orders-value long.avsc | schema check orders-value long.avsc | schema copy http://127.0.0.1/90
 schema rm orders-value -y | schema set compatibility=FULL | schema show orders-value
 secure --generate | secure forget | secure off | secure on | secure status | secure trial
-streams dead counter.py | streams plan counter.py | streams reset counter.py -y | streams top counter
+streams dead counter.py | streams plan counter.py | streams rebuild counter.py -y
+streams reset counter.py -y | streams top counter
 token add admin | token ls | token rm abcdefgh | sql 'from orders'
 topic create new | topic grow orders -p 2 | topic rm orders -y | topic set orders retention.ms=1d | topic show orders
 topic scrub orders | topic trim orders --to end -y | txn abort finished -y | txn show finished

@@ -257,3 +257,20 @@ async def test_a_total_of_records_or_rows_that_are_gone_is_replaced_only_on_requ
         await site.admin.delete_records("prices", {0: 1})
     with pytest.raises(ConfigError, match=f"{compacted or 'prices'}-0 from offset 0 .*--store total"):
         await site.rebuild(release(n=Count()))
+
+
+@on_a_site
+async def test_a_store_after_changed_windows_is_rebuilt_with_them(site):
+    def release(size):
+        app = App("shop")
+        app.stream("orders", key=str).window(tumbling(size)).count("short").final().count("windows").to("final")
+        return app
+
+    await site.topics("orders", "final")
+    await site.send("orders", ("tea", 1, 1), ("tea", 1, 6), ("tea", 1, 11))
+    await site.run(release("10s"))
+    assert "results of short as it was" in (await site.plan(release("5s")))["windows"].advice
+    await site.rebuild(release("5s"))
+    await site.send("orders", ("tea", 1, 21))
+    await site.run(release("5s"))
+    assert await site.values("final") == [1, 3]
