@@ -12,6 +12,7 @@ If the command is killed, the next run continues with the file. Without the file
 """
 
 import asyncio
+import gc
 import hashlib
 import shutil
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -47,6 +48,8 @@ from .rebuild_preview import RebuildPreview, bypassed_topics, checked_deployment
 LEAVE_S = SESSION_S + 5
 """How long a rebuild waits for members of the group, since a worker that has ended may remain one for a session."""
 POLL_S = 0.5
+GC_OBJECTS = 200_000
+"""The garbage collector waits for this many new objects. Those of a batch are then freed before it visits them."""
 PAGE_ENTRIES, PAGE_BYTES = 5_000, 4 << 20
 TRANSACTION_S = 2.0
 """How long one transaction writes entries."""
@@ -94,6 +97,8 @@ class Rebuild:
     async def run(self) -> None:
         """Replay and install. Raises WorkersRunning, StepFailed and other OttlaErrors."""
         async with AsyncExitStack() as opened:
+            opened.callback(gc.set_threshold, *gc.get_threshold())
+            gc.set_threshold(GC_OBJECTS)
             await open_resources(self._app.resources, opened)
             directory = opened.enter_context(worker_identity(self._directory, "rebuild")).stores
             with store_files(directory, StoreCache(self._app.memory_bytes), lambda: 0) as files:
