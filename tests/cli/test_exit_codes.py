@@ -278,6 +278,7 @@ DRY_RUNS = [
     ("schema copy http://127.0.0.1/90", None),
     ("connect apply lines.toml -y", None),
     ("streams reset counter.py -y", None),
+    ("streams rebuild counter.py --store missing -y", "NOT-FOUND"),
     ("partition move orders --cancel", "NO-REASSIGNMENT-IN-PROGRESS"),
     ("partition move orders --node 1 --dir /nowhere", "LOG-DIR-NOT-FOUND"),
     ("partition elect orders -p 0 --unclean -y", "ELECTION-NOT-NEEDED"),
