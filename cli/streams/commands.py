@@ -49,7 +49,6 @@ def streams_app() -> typer.Typer:
         "dead",
         help="Show the records that steps could not handle, and retry or dismiss them.",
         epilog=examples(
-            "ottla streams dead words.py",
             "ottla streams dead words.py --retry",
             "ottla streams dead words.py --dismiss --step parse",
         ),
