@@ -253,7 +253,8 @@ class Deployment:
         texts += [f"lack {', '.join(fields)}, even if their records had a value"] * bool(fields)
         texts += [f"include records of {', '.join(removed)}, which no longer feeds it"] * bool(removed)
         text = ", and ".join(filter(None, texts))
-        return text and f"Its entries {text}. To compute them again, run ottla streams rebuild --store {name}"
+        remedy = f"To replace them, which loses any state from deleted input, run ottla streams rebuild --store {name}"
+        return text and f"Its entries {text}. {remedy}"
 
     def refusal(self, name: str) -> ConfigError | None:
         """Return the error if workers must not start before a store is rebuilt."""

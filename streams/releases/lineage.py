@@ -21,7 +21,7 @@ from ..rows import InputBatch, Rows
 from ..state.steps import ExpiryStep
 from ..steps.calls import CallStep
 from ..steps.failures import FailureHandler
-from ..steps.source import SourceStep
+from ..steps.source import event_times_of
 from ..steps.step import Step, TaskContext
 from ..windows.fixed import DeadlineWindows
 from ..windows.step import WindowStep
@@ -175,8 +175,7 @@ class Lineage:
 
     def event_times(self, batch: InputBatch) -> Sequence[int]:
         steps = (self.step(source) for source in self.graph.sources if source.topic == batch.topic)
-        timed = (step for step in steps if isinstance(step, SourceStep) and step.given.time is not None)
-        return next((step.event_times(batch) for step in timed), batch.times)
+        return event_times_of(steps, batch)
 
     @cached_property
     def calling_steps(self) -> set[str]:

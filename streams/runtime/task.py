@@ -9,7 +9,7 @@ from ..joins.streams import StreamJoinStep, StreamSide
 from ..rows import InputBatch, MergedRun, rows_of
 from ..steps.calls import CallStep
 from ..steps.send import SendStep
-from ..steps.source import SourceStep
+from ..steps.source import SourceStep, event_times_of
 from ..steps.step import Step, TaskContext
 from .interleaving import Interleaver, Segment, plan_runs
 
@@ -109,8 +109,7 @@ class Task:
 
     def event_times(self, batch: InputBatch) -> Sequence[int]:
         """Return the event times of a batch's records, without processing the batch."""
-        timed = (step for step in self._entries[batch.topic] if step.given.time is not None)
-        return next((step.event_times(batch) for step in timed), batch.times)
+        return event_times_of(self._entries[batch.topic], batch)
 
     def advance(self, topic: str, time_ms: int) -> None:
         """Advance the source steps of a repartition topic to the watermark ``time_ms``."""

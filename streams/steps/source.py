@@ -2,7 +2,7 @@
 
 import logging
 from bisect import bisect_left
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any, NamedTuple
@@ -145,6 +145,12 @@ class SourceStep(PlainStep):
 def next_split_ms(timed: Sequence[Step], time_ms: int) -> int:
     """Return the first watermark after ``time_ms`` at which something may be due in one of these steps."""
     return min([step.next_due_ms(time_ms) if step.is_direct else time_ms + 1 for step in timed])
+
+
+def event_times_of(sources: Iterable[Step], batch: InputBatch) -> Sequence[int]:
+    """Return the event times of a batch, as the first source step of its topic with a ``time`` function has them."""
+    timed = (step for step in sources if isinstance(step, SourceStep) and step.given.time is not None)
+    return next((step.event_times(batch) for step in timed), batch.times)
 
 
 def _decoder(codec: Codec[Any]) -> UserFunction:

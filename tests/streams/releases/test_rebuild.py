@@ -17,13 +17,13 @@ from .sites import on_a_site
 pytestmark = pytest.mark.slow
 
 
-def revenue(store, *, moved=False, seen=abs, **figures):
+def revenue(store, *, moved=False, seen=abs, **aggregates):
     app = App("shop")
     prices = app.table("prices", key=str, value=int)
     bills = app.stream("orders", key=str, value=int).join(prices, operator.mul).map(seen, name="seen")
     bills.to("bills")
     keyed = bills.key_by(lambda _: "all", key=str, value=int) if moved else bills
-    results = keyed.window(tumbling("10s")).agg(store, total=Sum(), **figures).final()
+    results = keyed.window(tumbling("10s")).agg(store, total=Sum(), **aggregates).final()
     results.map(operator.itemgetter("total"), name="later").to("final")
     return app
 
@@ -242,10 +242,10 @@ async def test_the_outage_of_a_service_replaces_no_store_unless_that_is_wanted(s
 @pytest.mark.parametrize("compacted", [None, "prices", "orders"])
 @on_a_site
 async def test_a_total_of_records_or_rows_that_are_gone_is_replaced_only_on_request(site, compacted):
-    def release(**figures):
+    def release(**aggregates):
         app = App("shop")
         bills = app.stream("orders", key=str, value=int).join(app.table("prices", key=str, value=int), operator.mul)
-        bills.agg("total", total=Sum(), **figures)
+        bills.agg("total", total=Sum(), **aggregates)
         return app
 
     for topic in ("prices", "orders"):
