@@ -10,8 +10,8 @@ from ottla.client import Client
 
 from .secrets import shown_settings
 from .tasks.dead_letters import dead_letter_topic as dead_letter_topic
-from .tasks.offset_store import position_text, positions_if_any
 from .tasks.offsets_topic import shared_positions as shared_positions
+from .tasks.source.offset_store import position_text, positions_if_any
 from .workers.configs import ConfigRecords, Configs, TargetState, removed, restarted, targeted
 from .workers.groups import group_of
 from .workers.overview import (

@@ -14,9 +14,9 @@ from .configuration import Configured
 from .connector import Sink, Source
 from .secrets import REFERENCE
 from .tasks.dead_letters import dead_letter_topic
-from .tasks.offset_store import ClusterOffsetStore
 from .tasks.offsets_topic import topic_to_write
-from .tasks.sink_task import stops_at_recreated_topic
+from .tasks.sink.task import stops_at_recreated_topic
+from .tasks.source.offset_store import ClusterOffsetStore
 from .topic_selection import is_pattern
 from .workers.groups import WorkerGroup
 

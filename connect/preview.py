@@ -16,7 +16,7 @@ from .model import Bad, Batch, CaughtUp, Item, Position, Record, Records, Waitin
 from .secrets import hide
 from .tasks.calls import call, iterate
 from .tasks.encoding import Form, SchemaForm, encoded
-from .tasks.group_inputs import as_json
+from .tasks.sink.group_inputs import as_json
 from .tasks.transforms import Transform, chain
 from .topic_selection import TopicSelection
 from .typed_sink import TypedSink

@@ -17,12 +17,12 @@ from .connector import Sink, Source
 from .needs import check_connectors, output_patterns
 from .tasks.dead_letters import dead_letter_topic, write_dead_letter_in_transaction, write_dead_letters
 from .tasks.encoding import SchemaForm
-from .tasks.group_inputs import group_inputs
-from .tasks.offset_store import ClusterOffsetStore
 from .tasks.progress import TaskProgress, TaskSample
-from .tasks.sink_task import SinkTask
-from .tasks.source_task import SourceTask
-from .tasks.subscription import SinkSubscription
+from .tasks.sink.group_inputs import group_inputs
+from .tasks.sink.subscription import SinkSubscription
+from .tasks.sink.task import SinkTask
+from .tasks.source.offset_store import ClusterOffsetStore
+from .tasks.source.task import SourceTask
 from .tasks.supervisor import ConnectorStatus, Supervisor, code_of, has_recovered
 from .tasks.transforms import chain
 from .topic_selection import TopicSelection

@@ -18,9 +18,9 @@ from .connector import Sink, Source
 from .model import Bad, Batch, Record, Records
 from .tasks.calls import call
 from .tasks.encoding import encoded, position_of, position_value, unit_key
-from .tasks.offset_store import SourceOutputs
-from .tasks.sink_task import SinkTask, stops_at_recreated_topic
-from .tasks.source_task import SILENT, SourceTask
+from .tasks.sink.task import SinkTask, stops_at_recreated_topic
+from .tasks.source.offset_store import SourceOutputs
+from .tasks.source.task import SILENT, SourceTask
 from .tasks.transforms import UNCHANGED, Transform
 
 IDLE_TURNS = 20

@@ -12,7 +12,7 @@ from ottla.common.connect_topics import OWN_OFFSETS_PREFIX
 from ottla.common.streams_topics import REGISTRY_SUFFIX, application_of
 
 from .tasks.dead_letters import dead_letter_topic
-from .tasks.offset_store import OFFSETS
+from .tasks.source.offset_store import OFFSETS
 
 log = logging.getLogger("ottla.connect")
 

@@ -16,8 +16,8 @@ from ottla.connect.configuration import find_connector, installed_connectors, re
 from ottla.connect.connector import Source
 from ottla.connect.secrets import shown_settings, shown_value
 from ottla.connect.tasks.calls import call
-from ottla.connect.tasks.leftovers import TIMEOUT_S, reason_to_keep, what_stays
-from ottla.connect.tasks.offset_store import OFFSETS, stored_positions
+from ottla.connect.tasks.source.leftovers import TIMEOUT_S, reason_to_keep, what_stays
+from ottla.connect.tasks.source.offset_store import OFFSETS, stored_positions
 from ottla.connect.workers.configs import ConfigRecords, Configs, TargetState, created, removed, restarted, targeted
 from ottla.connect.workers.groups import (
     WorkerGroup,

@@ -14,7 +14,7 @@ from ottla.connect.preview import preview
 from ottla.connect.run import run as run_connectors
 from ottla.connect.secrets import errors_without_secrets, hide, log_to_stderr
 from ottla.connect.settings import SettingDescription, describe_settings
-from ottla.connect.tasks.offset_store import (
+from ottla.connect.tasks.source.offset_store import (
     begin_anew,
     forget_positions,
     move_to_group,
@@ -22,7 +22,7 @@ from ottla.connect.tasks.offset_store import (
     positions_if_any,
     records_in_group,
 )
-from ottla.connect.tasks.other_groups import group_with_positions, has_left, positions_elsewhere
+from ottla.connect.tasks.source.other_groups import group_with_positions, has_left, positions_elsewhere
 from ottla.connect.workers.configs import ConfigRecords, Configs, restarted
 from ottla.connect.workers.groups import DEFAULT_GROUP, WorkerGroup, completing_hints, group_of
 from ottla.connect.workers.overview import change

@@ -11,8 +11,8 @@ from ottla.common.dead_letters import CONNECT_HEADER, connector_topic
 from ..model import Bad, Headers, Record
 from ..secrets import hide
 from .encoding import encoded, headers_error
-from .offset_store import SourceOutputs
 from .progress import origin_of
+from .source.offset_store import SourceOutputs
 
 dead_letter_topic = connector_topic
 PREFIX = CONNECT_HEADER

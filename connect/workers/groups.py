@@ -15,7 +15,7 @@ from ottla.client import Client, ConfigError, NotAuthorized, OttlaError
 from ottla.client.spi.cluster import Need, require_all
 from ottla.client.spi.connect_topics import connect_access
 
-from ..tasks.offset_store import OFFSETS, OFFSETS_PARTITIONS, create_compacted
+from ..tasks.source.offset_store import OFFSETS, OFFSETS_PARTITIONS, create_compacted
 
 DEFAULT_GROUP = "connect"
 SLOTS = 60

@@ -28,11 +28,11 @@ from ..run import make_task
 from ..secrets import hide, log_to_stderr
 from ..tasks.calls import call
 from ..tasks.dead_letters import dead_letter_topic
-from ..tasks.leftovers import reason_to_keep, what_stays
-from ..tasks.offset_store import ClusterOffsetStore, forget_positions, stored_positions
 from ..tasks.pauses import PAUSES, SavedPauses, saved_pauses
-from ..tasks.sink_task import SinkTask
-from ..tasks.source_task import SourceTask
+from ..tasks.sink.task import SinkTask
+from ..tasks.source.leftovers import reason_to_keep, what_stays
+from ..tasks.source.offset_store import ClusterOffsetStore, forget_positions, stored_positions
+from ..tasks.source.task import SourceTask
 from ..tasks.supervisor import code_of, is_invalid_topic, notes_of
 from ..topic_selection import is_pattern
 from .groups import WorkerGroup, completing_hints

@@ -4,7 +4,7 @@ import pytest
 
 import ottla.client as ottla
 from ottla.client.testing import cluster
-from ottla.connect.tasks.offset_store import OFFSETS, ClusterOffsetStore
+from ottla.connect.tasks.source.offset_store import OFFSETS, ClusterOffsetStore
 from ottla.connect.workers import configs, statuses
 
 

@@ -18,8 +18,8 @@ import ottla.client as sdk
 from ottla.connect.connectors.files import FileSource
 from ottla.connect.settings import configured
 from ottla.connect.tasks.dead_letters import write_dead_letter_in_transaction
-from ottla.connect.tasks.offset_store import ClusterOffsetStore
-from ottla.connect.tasks.source_task import SourceTask
+from ottla.connect.tasks.source.offset_store import ClusterOffsetStore
+from ottla.connect.tasks.source.task import SourceTask
 from tests.processes.harness import Cluster
 
 

@@ -34,7 +34,7 @@ import ottla.client as sdk
 from ottla.connect.configuration import check_connector
 from ottla.connect.connectors.objects import ObjectSink
 from ottla.connect.run import make_task
-from ottla.connect.tasks.offset_store import ClusterOffsetStore
+from ottla.connect.tasks.source.offset_store import ClusterOffsetStore
 from tests.connect.postgres_server import postgres
 from tests.processes.harness import Cluster
 

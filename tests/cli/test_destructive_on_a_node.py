@@ -13,7 +13,7 @@ from ottla.cli.cluster.dev_state import new_state, write_state
 from ottla.client import Fenced, TransactionAborted, connect, sync
 from ottla.client.administration.schemas import ask_registry
 from ottla.client.testing import cluster
-from ottla.connect.tasks.offset_store import ClusterOffsetStore
+from ottla.connect.tasks.source.offset_store import ClusterOffsetStore
 from ottla.connect.workers.groups import create_topics, group_of
 from tests.broker.transaction_markers import wait_for_markers
 from tests.helpers.polling import until

@@ -11,7 +11,7 @@ from ottla.connect.connectors.objects.folder import ObjectFolder
 from ottla.connect.connectors.parquet import sink  # noqa: F401 (the fork server imports it once)
 from ottla.connect.connectors.parquet.folder import DirectoryFolder
 from ottla.connect.run import run
-from ottla.connect.tasks import group_inputs, sink_task
+from ottla.connect.tasks.sink import group_inputs, task as sink_task
 
 SESSION_S = 1.0
 

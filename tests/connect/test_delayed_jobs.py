@@ -5,7 +5,7 @@ import pytest
 import ottla.client as ottla
 from ottla.client.testing import cluster
 from ottla.connect.model import Record
-from ottla.connect.tasks.offset_store import ClusterOffsetStore
+from ottla.connect.tasks.source.offset_store import ClusterOffsetStore
 from ottla.protocol.jobs import DELIVER_AT
 
 pytestmark = pytest.mark.slow

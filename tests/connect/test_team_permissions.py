@@ -25,7 +25,7 @@ from ottla.connect.configuration import Configured, check_connector
 from ottla.connect.needs import check_connectors
 from ottla.connect.run import run
 from ottla.connect.tasks.encoding import unit_key
-from ottla.connect.tasks.offset_store import (
+from ottla.connect.tasks.source.offset_store import (
     ClusterOffsetStore,
     begin_anew,
     change_positions,

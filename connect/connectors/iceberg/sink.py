@@ -43,7 +43,7 @@ from ... import clock
 from ...capture.registry import TableRegistry
 from ...model import Bad, Batch, Columns, DestinationError, Record, blaming
 from ...tasks.calls import call
-from ...tasks.copy_ends import CopyEnds, awaited_copies
+from ...tasks.sink.copy_ends import CopyEnds, awaited_copies
 from ...typed_sink import BadRecords, TypedSink
 from ..parquet.evolution import warnings_about
 from . import expiry, locations, maintenance

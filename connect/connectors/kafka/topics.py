@@ -10,7 +10,7 @@ from confluent_kafka import IsolationLevel, KafkaError, KafkaException, TopicCol
 
 from ottla.client import Client, OttlaError, TopicExists, TopicNotFound
 
-from ...tasks.offset_store import config_if_allowed
+from ...tasks.source.offset_store import config_if_allowed
 
 exports: Any = admin  # it does not declare all that it exports
 log = logging.getLogger("ottla.connect")

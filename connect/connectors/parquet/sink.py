@@ -26,7 +26,7 @@ from ottla.client.spi.tables import ConvertedBatch, schema_ids
 
 from ...model import Bad, Batch, Columns
 from ...tasks.calls import call
-from ...tasks.inherited_positions import files_beyond_fork, refusal
+from ...tasks.sink.inherited_positions import files_beyond_fork, refusal
 from ...typed_sink import BadRecords, TypedSink
 from ..days import TIMES_MS, end_of_day
 from .evolution import warnings_about

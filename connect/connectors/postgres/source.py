@@ -18,8 +18,8 @@ from ...connector import Source
 from ...model import Item, Items, Position, Waiting, up_to
 from ...secrets import Secret
 from ...tasks.encoding import unit_key
-from ...tasks.offset_store import OFFSETS, records_in_group
-from ...tasks.other_groups import positions_elsewhere
+from ...tasks.source.offset_store import OFFSETS, records_in_group
+from ...tasks.source.other_groups import positions_elsewhere
 from . import publication as server
 from .catalog import NamePattern, TypeCache, any_of, read_tables
 from .changes import ChangeDecoder, OutputSettings, TableWriter

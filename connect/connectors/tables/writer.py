@@ -31,7 +31,7 @@ from ottla.client.table_headers import KEY
 from ...connector import Sink
 from ...model import Bad, Batch, Columns, Record, blaming
 from ...tasks.calls import call
-from ...tasks.copy_ends import CopyEnds, awaited_copies
+from ...tasks.sink.copy_ends import CopyEnds, awaited_copies
 from ...typed_sink import BadRecords
 from ..rows import described
 from .applying import Applier, ChangeError

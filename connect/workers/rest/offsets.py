@@ -13,8 +13,8 @@ from ottla.client.spi.cluster import group_if_any
 from ...configuration import find_connector
 from ...connector import Sink
 from ...tasks.encoding import position_value, unit_key
-from ...tasks.offset_store import change_positions, positions_if_any
 from ...tasks.offsets_topic import topic_to_write
+from ...tasks.source.offset_store import change_positions, positions_if_any
 from ..configs import TargetState
 from ..properties import OF_KAFKA, full_class, is_sink, use_of
 from ..subprocess_runner import separately

@@ -17,7 +17,7 @@ from ottla.client.testing import cluster
 from ottla.connect.capture.retention import UNLIMITED, keeping_config, retention_problem
 from ottla.connect.configuration import check_connector, read_tables
 from ottla.connect.preview import preview
-from ottla.connect.tasks.sink_positions import SinkPositions, TopicIds
+from ottla.connect.tasks.sink.positions import SinkPositions, TopicIds
 from ottla.connect.topic_selection import TopicSelection
 from ottla.connect.workers.properties import checked, is_sink, properties_of
 from ottla.protocol.error_codes import ErrorCode

@@ -6,9 +6,9 @@ from ottla.client.captured_tables import CapturedTable
 from ottla.client.table_headers import TableHeader
 from ottla.connect import Record
 from ottla.connect.capture.topics import CaptureTopics
-from ottla.connect.tasks import copy_ends
-from ottla.connect.tasks.copy_ends import CopyEnds
-from ottla.connect.tasks.sink_positions import finished_offset
+from ottla.connect.tasks.sink import copy_ends
+from ottla.connect.tasks.sink.copy_ends import CopyEnds
+from ottla.connect.tasks.sink.positions import finished_offset
 from ottla.protocol.mirrors import TopicOrigin
 from tests.connect.tasks.harness import Appending, client, drain, name, of, recreate, send, servers  # noqa: F401
 from tests.helpers import polling

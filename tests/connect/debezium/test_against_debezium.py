@@ -23,7 +23,7 @@ from ottla.connect.model import Batch, Record
 from ottla.connect.settings import configured
 from ottla.connect.tasks.calls import call
 from ottla.connect.tasks.encoding import encoded
-from ottla.connect.tasks.source_task import SourceTask
+from ottla.connect.tasks.source.task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore
 from tests.client.time_limit import SECONDS_MAX, limited
 from tests.connect.debezium.history import COLUMNS, ROWS, SETUP, STEPS, TABLES, TYPES, insert_all_types

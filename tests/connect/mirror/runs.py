@@ -17,7 +17,7 @@ from ottla.client import ConfigError
 from ottla.connect.configuration import check_connector
 from ottla.connect.connectors.postgres import snapshot, stream
 from ottla.connect.run import make_task
-from ottla.connect.tasks.offset_store import ClusterOffsetStore
+from ottla.connect.tasks.source.offset_store import ClusterOffsetStore
 
 from .histories import PRELUDE, History, literal, quoted
 

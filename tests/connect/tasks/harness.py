@@ -14,9 +14,9 @@ from ottla.client.testing import cluster
 from ottla.connect import Bad, Record, Sink, Source, dead_letters
 from ottla.connect.configuration import Configured
 from ottla.connect.run import make_task
-from ottla.connect.tasks import group_inputs
 from ottla.connect.tasks.dead_letters import write_dead_letters
-from ottla.connect.tasks.offset_store import ClusterOffsetStore
+from ottla.connect.tasks.sink import group_inputs
+from ottla.connect.tasks.source.offset_store import ClusterOffsetStore
 from tests.helpers import polling
 
 NUMBERS = itertools.count()

@@ -16,11 +16,11 @@ from ottla.client.table_headers import TABLE, TableHeader
 from ottla.connect import Bad, Record, Source, dead_letters
 from ottla.connect.configuration import check_connector
 from ottla.connect.run import make_task, run
-from ottla.connect.tasks import group_inputs
 from ottla.connect.tasks.dead_letters import write_dead_letters
-from ottla.connect.tasks.offset_store import ClusterOffsetStore, forget_positions
-from ottla.connect.tasks.sink_task import SinkTask
-from ottla.connect.tasks.subscription import SinkSubscription
+from ottla.connect.tasks.sink import group_inputs
+from ottla.connect.tasks.sink.subscription import SinkSubscription
+from ottla.connect.tasks.sink.task import SinkTask
+from ottla.connect.tasks.source.offset_store import ClusterOffsetStore, forget_positions
 from ottla.connect.topic_selection import TopicSelection
 from tests.client.time_limit import limited
 from tests.connect.tasks.harness import (

@@ -3,8 +3,8 @@
 import pytest
 
 from ottla.connect import Bad, Batch, Record
-from ottla.connect.tasks import bisect_batch
-from ottla.connect.tasks.bisect_batch import write_bisecting
+from ottla.connect.tasks.sink import bisect_batch
+from ottla.connect.tasks.sink.bisect_batch import write_bisecting
 
 
 def batch(count: int) -> Batch:

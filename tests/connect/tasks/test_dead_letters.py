@@ -10,7 +10,7 @@ from ottla.client import ConfigError
 from ottla.connect import Bad, Record, Source, testing
 from ottla.connect.tasks.dead_letters import write_dead_letter_in_transaction
 from ottla.connect.tasks.encoding import encoded
-from ottla.connect.tasks.source_task import SourceTask
+from ottla.connect.tasks.source.task import SourceTask
 from tests.client.time_limit import limited
 
 LIMIT = 100

@@ -9,8 +9,8 @@ import pytest
 
 from ottla.connect import Bad, Batch, Record
 from ottla.connect.settings import configured
-from ottla.connect.tasks import bisect_batch
-from ottla.connect.tasks.sink_task import SinkTask
+from ottla.connect.tasks.sink import bisect_batch
+from ottla.connect.tasks.sink.task import SinkTask
 from tests.client.time_limit import limited
 
 KILLER = """

@@ -6,7 +6,7 @@ import pytest
 
 from ottla.client import ConfigError, partition_for_key
 from ottla.connect import dead_letters
-from ottla.connect.tasks import group_inputs
+from ottla.connect.tasks.sink import group_inputs
 from tests.client.time_limit import limited
 from tests.connect.tasks.harness import (  # noqa: F401
     Appending,

@@ -6,7 +6,7 @@ from ottla.client import ConfigError
 from ottla.client.spi.cluster import fetch_group_commits
 from ottla.connect import Bad, DestinationError, Sink
 from ottla.connect.model import blaming
-from ottla.connect.tasks import held_topics, sink_task
+from ottla.connect.tasks.sink import held_topics, task as sink_task
 from ottla.connect.typed_sink import BadRecords, TypedSink
 from tests.connect.tasks.harness import client, dead, name, of, running, send, servers  # noqa: F401
 

@@ -9,7 +9,7 @@ import pytest
 
 from ottla.connect import Sink, Source
 from ottla.connect.tasks import progress
-from ottla.connect.tasks.sink_task import SinkTask
+from ottla.connect.tasks.sink.task import SinkTask
 from ottla.connect.testing import read_source
 
 

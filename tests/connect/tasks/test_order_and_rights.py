@@ -12,7 +12,12 @@ from ottla.connect import Bad, Record, Source, dead_letters
 from ottla.connect.run import _Run, make_task
 from ottla.connect.tasks.dead_letters import OWN_TIME, PREFIX, write_dead_letters
 from ottla.connect.tasks.encoding import position_value, unit_key
-from ottla.connect.tasks.offset_store import ClusterOffsetStore, create_compacted, forget_positions, read_positions
+from ottla.connect.tasks.source.offset_store import (
+    ClusterOffsetStore,
+    create_compacted,
+    forget_positions,
+    read_positions,
+)
 from ottla.connect.workers.task_process import TaskFailed, TaskProcess
 from ottla.connect.workers.task_program import Failure, TaskSpec
 from tests.client.time_limit import limited

@@ -8,7 +8,7 @@ import pytest
 
 from ottla.connect import Batch, Record, Sink
 from ottla.connect.model import Bad
-from ottla.connect.tasks.sink_task import SinkTask
+from ottla.connect.tasks.sink.task import SinkTask
 from ottla.connect.tasks.supervisor import Supervisor
 from tests.simulation.loop import SimulatedLoop
 

@@ -15,10 +15,11 @@ from ottla.connect.configuration import check_connector, read_file
 from ottla.connect.connectors.search.sink import _check
 from ottla.connect.connectors.singer.protocol import run_target
 from ottla.connect.model import Records
-from ottla.connect.tasks import calls, progress, source_task
-from ottla.connect.tasks.bisect_batch import FailurePolicy, write_bisecting
-from ottla.connect.tasks.sink_task import SinkTask
-from ottla.connect.tasks.source_task import SourceTask
+from ottla.connect.tasks import calls, progress
+from ottla.connect.tasks.sink.bisect_batch import FailurePolicy, write_bisecting
+from ottla.connect.tasks.sink.task import SinkTask
+from ottla.connect.tasks.source import task as source_task
+from ottla.connect.tasks.source.task import SourceTask
 from ottla.connect.tasks.supervisor import Supervisor
 from ottla.connect.tasks.transforms import UNCHANGED, chain
 from ottla.connect.testing import MemoryOffsetStore, check_sink, check_source

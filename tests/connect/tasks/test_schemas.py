@@ -11,8 +11,8 @@ import pytest
 import ottla.client as ottla
 from ottla.client.testing import cluster
 from ottla.connect import Sink
-from ottla.connect.tasks.group_inputs import group_inputs
-from ottla.connect.tasks.subscription import SinkSubscription
+from ottla.connect.tasks.sink.group_inputs import group_inputs
+from ottla.connect.tasks.sink.subscription import SinkSubscription
 from ottla.connect.topic_selection import TopicSelection
 from tests.client.time_limit import limited
 

@@ -10,9 +10,9 @@ import pytest
 
 from ottla.client import RecordColumns
 from ottla.connect import Bad, Batch, Sink
-from ottla.connect.tasks import sink_positions
-from ottla.connect.tasks.group_inputs import BatchReader
-from ottla.connect.tasks.sink_task import SinkTask
+from ottla.connect.tasks.sink import positions as sink_positions
+from ottla.connect.tasks.sink.group_inputs import BatchReader
+from ottla.connect.tasks.sink.task import SinkTask
 from tests.client.time_limit import limited
 
 Place = tuple[str, int]

@@ -4,7 +4,7 @@ import pytest
 
 from ottla.client import ConfigError
 from ottla.client.origins import continues
-from ottla.connect.tasks.sink_positions import CommitMetadata, PartitionOffsets, first_offset
+from ottla.connect.tasks.sink.positions import CommitMetadata, PartitionOffsets, first_offset
 from ottla.protocol.mirrors import TopicOrigin
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from ottla.connect import Bad, Record, Source
 from ottla.connect.tasks.encoding import unit_key
-from ottla.connect.tasks.source_task import SourceTask
+from ottla.connect.tasks.source.task import SourceTask
 from ottla.connect.tasks.transforms import AwaitableTransform, chain
 from ottla.connect.testing import MemoryOffsetStore
 from tests.client.time_limit import limited

@@ -14,7 +14,7 @@ from ottla.connect.configuration import check_connector
 from ottla.connect.preview import preview
 from ottla.connect.run import make_task
 from ottla.connect.tasks.encoding import NoSchema, SchemaForm
-from ottla.connect.tasks.offset_store import ClusterOffsetStore
+from ottla.connect.tasks.source.offset_store import ClusterOffsetStore
 from tests.client.time_limit import limited
 from tests.connect.tasks.harness import register
 

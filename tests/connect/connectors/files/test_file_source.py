@@ -24,8 +24,8 @@ import pytest
 from ottla.client import ConfigError
 from ottla.connect import Waiting
 from ottla.connect.connectors.files import source as source_module, text as text_module
-from ottla.connect.tasks import source_task
 from ottla.connect.tasks.encoding import position_value, unit_key
+from ottla.connect.tasks.source import task as source_task
 from ottla.connect.testing import MemoryOffsetStore, check_source, read_source
 
 from .sources import source

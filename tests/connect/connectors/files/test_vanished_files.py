@@ -13,8 +13,8 @@ from ottla.connect import Record, Source
 from ottla.connect.connectors.files import finder, source as source_module
 from ottla.connect.connectors.files.finder import FORMER_MAX
 from ottla.connect.connectors.files.positions import KEEP_S, KEEP_S_MIN, SETTLE_S
-from ottla.connect.tasks import source_task
 from ottla.connect.tasks.encoding import position_of
+from ottla.connect.tasks.source import task as source_task
 from ottla.connect.testing import MemoryOffsetStore, _source_task, read_source
 from tests.helpers.polling import until, while_running
 

@@ -16,8 +16,8 @@ from ottla.connect.connectors.http import HttpPollSource, HttpSink, HttpSource
 from ottla.connect.connectors.http.fields import find
 from ottla.connect.model import Batch
 from ottla.connect.settings import configured
-from ottla.connect.tasks.bisect_batch import write_bisecting
-from ottla.connect.tasks.source_task import SourceTask
+from ottla.connect.tasks.sink.bisect_batch import write_bisecting
+from ottla.connect.tasks.source.task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore, check_sink, check_source
 from tests.client.time_limit import limited
 from tests.helpers.ports import free_ports

@@ -24,7 +24,7 @@ from ottla.connect.connectors.search.sink import SearchSink
 from ottla.connect.model import Batch
 from ottla.connect.settings import configured
 from ottla.connect.tasks.pauses import PAUSES
-from ottla.connect.tasks.source_task import SourceTask
+from ottla.connect.tasks.source.task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore, check_sink, check_source, read_source
 from tests.client.time_limit import limited
 from tests.connect.connectors.http.recording_server import Server, server

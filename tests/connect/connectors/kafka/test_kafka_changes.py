@@ -13,8 +13,8 @@ from ottla.connect.configuration import read_file
 from ottla.connect.model import CaughtUp, Position, Waiting
 from ottla.connect.run import make_task
 from ottla.connect.settings import configured
-from ottla.connect.tasks.offset_store import ClusterOffsetStore
-from ottla.connect.tasks.source_task import NO_RESPONSE, SourceTask
+from ottla.connect.tasks.source.offset_store import ClusterOffsetStore
+from ottla.connect.tasks.source.task import NO_RESPONSE, SourceTask
 from ottla.connect.testing import MemoryOffsetStore
 from tests.client.time_limit import limited
 from tests.compatibility.oracle import ApacheKafka

@@ -14,7 +14,7 @@ from ottla.connect.configuration import read_file
 from ottla.connect.model import CaughtUp
 from ottla.connect.run import make_task
 from ottla.connect.tasks.encoding import unit_key
-from ottla.connect.tasks.offset_store import ClusterOffsetStore, change_positions, read_positions
+from ottla.connect.tasks.source.offset_store import ClusterOffsetStore, change_positions, read_positions
 from tests.connect.connectors.kafka.foreign_cluster import confluent
 from tests.helpers.polling import until, while_running
 

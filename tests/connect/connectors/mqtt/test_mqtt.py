@@ -11,7 +11,7 @@ from ottla.client import ConfigError
 from ottla.connect import Bad, Record
 from ottla.connect.configuration import check_connector
 from ottla.connect.settings import configured
-from ottla.connect.tasks.source_task import SourceTask
+from ottla.connect.tasks.source.task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore, MemorySourceOutputs
 from tests.client.time_limit import limited
 from tests.connect.servers import mosquitto

@@ -20,8 +20,9 @@ from ottla.connect.connectors.outbox.batches import BatchClaim, OutboxTable
 from ottla.connect.connectors.outbox.urls import database_of
 from ottla.connect.preview import preview
 from ottla.connect.run import _Run
-from ottla.connect.tasks import offset_store, supervisor
+from ottla.connect.tasks import supervisor
 from ottla.connect.tasks.dead_letters import PREFIX
+from ottla.connect.tasks.source import offset_store
 from ottla.connect.testing import MemoryOffsetStore, read_source
 from tests.client.time_limit import limited
 from tests.connect.postgres_server import server

@@ -21,7 +21,7 @@ from ottla.connect.configuration import check_connector
 from ottla.connect.connectors.parquet.folder import ABANDONED_S, DirectoryFolder
 from ottla.connect.preview import preview
 from ottla.connect.run import _Run
-from ottla.connect.tasks.offset_store import forget_positions
+from ottla.connect.tasks.source.offset_store import forget_positions
 from tests.client.time_limit import limited
 from tests.connect.connectors.parquet.archives import (
     NEWEST_ROWS,

@@ -6,7 +6,7 @@ from typing import Any
 
 from ottla.connect import Record
 from ottla.connect.settings import configured
-from ottla.connect.tasks.source_task import SourceTask
+from ottla.connect.tasks.source.task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore
 from tests.helpers import polling
 

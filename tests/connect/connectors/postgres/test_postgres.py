@@ -14,7 +14,7 @@ from ottla.connect.model import Batch
 from ottla.connect.preview import preview
 from ottla.connect.secrets import Secret
 from ottla.connect.settings import configured
-from ottla.connect.tasks.bisect_batch import write_bisecting
+from ottla.connect.tasks.sink.bisect_batch import write_bisecting
 from ottla.connect.testing import MemoryOffsetStore, check_sink
 from tests.client.time_limit import limited
 from tests.connect.connectors.postgres.capturing import begin, end, source, until

@@ -8,8 +8,8 @@ from ottla.client import ConfigError, OttlaError
 from ottla.connect import Record
 from ottla.connect.model import Batch
 from ottla.connect.settings import configured
-from ottla.connect.tasks.bisect_batch import write_bisecting
 from ottla.connect.tasks.encoding import encoded
+from ottla.connect.tasks.sink.bisect_batch import write_bisecting
 from ottla.connect.testing import MemoryOffsetStore
 from tests.client.time_limit import limited
 from tests.connect.connectors.postgres.capturing import begin, end, source, until

@@ -11,9 +11,9 @@ from ottla.client import RecordColumns
 from ottla.connect import Batch, Record
 from ottla.connect.model import Records
 from ottla.connect.settings import configured
-from ottla.connect.tasks.bisect_batch import write_bisecting
 from ottla.connect.tasks.encoding import encoded
-from ottla.connect.tasks.group_inputs import _cut
+from ottla.connect.tasks.sink.bisect_batch import write_bisecting
+from ottla.connect.tasks.sink.group_inputs import _cut
 from ottla.connect.testing import MemoryOffsetStore
 from tests.client.time_limit import limited
 from tests.connect.connectors.postgres.capturing import begin, caught_up, end, source, until

@@ -11,7 +11,7 @@ from ottla.client import ConfigError
 from ottla.client.table_headers import KEY, NULLS, OBSOLETE, TABLE, TRUNCATE, header, parse_table
 from ottla.connect.configuration import check_connector
 from ottla.connect.tasks.encoding import position_value, unit_key
-from ottla.connect.tasks.source_task import SourceTask
+from ottla.connect.tasks.source.task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore
 from tests.client.time_limit import limited
 from tests.connect.connectors.postgres.sessions import THINGS, session

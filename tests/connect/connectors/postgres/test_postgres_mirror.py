@@ -9,7 +9,7 @@ import pytest
 import ottla.client as sdk
 from ottla.client.testing import cluster
 from ottla.connect.capture.topics import CaptureTopics
-from ottla.connect.tasks.offset_store import forget_positions
+from ottla.connect.tasks.source.offset_store import forget_positions
 from tests.connect.postgres_server import server
 from tests.helpers import polling
 

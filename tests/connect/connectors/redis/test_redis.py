@@ -9,7 +9,7 @@ import pytest
 from ottla.client import ConfigError
 from ottla.connect import Batch, DestinationError, Record, testing
 from ottla.connect.settings import configured
-from ottla.connect.tasks.sink_task import SinkTask
+from ottla.connect.tasks.sink.task import SinkTask
 from ottla.connect.testing import check_sink, check_source, read_source
 from tests.client.time_limit import limited
 from tests.connect.servers import redis

@@ -12,7 +12,7 @@ from ottla.connect.connectors.search import SearchSink
 from ottla.connect.connectors.search.sink import _check
 from ottla.connect.model import Batch, DestinationError
 from ottla.connect.settings import configured
-from ottla.connect.tasks.bisect_batch import write_bisecting
+from ottla.connect.tasks.sink.bisect_batch import write_bisecting
 from ottla.connect.testing import check_sink
 from tests.client.time_limit import limited
 from tests.connect.servers import opensearch

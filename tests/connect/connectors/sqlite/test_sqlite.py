@@ -14,7 +14,7 @@ from ottla.connect import Record
 from ottla.connect.connectors.sqlite import SqliteSink, SqliteSource
 from ottla.connect.model import Batch
 from ottla.connect.settings import configured
-from ottla.connect.tasks.bisect_batch import write_bisecting
+from ottla.connect.tasks.sink.bisect_batch import write_bisecting
 from ottla.connect.testing import MemoryOffsetStore, check_sink, check_source, read_source
 from tests.client.time_limit import limited
 

@@ -3,7 +3,7 @@
 import pytest
 
 from ottla.connect.model import DestinationError
-from ottla.connect.tasks.sink_positions import CommitMetadata, PartitionOffsets, first_offset
+from ottla.connect.tasks.sink.positions import CommitMetadata, PartitionOffsets, first_offset
 from tests.client.time_limit import limited
 from tests.connect.connectors.tables.copies import copy, lite, person, pg, record  # noqa: F401
 

@@ -15,7 +15,7 @@ from ottla.client.table_headers import PLACEHOLDER
 from ottla.connect import Record
 from ottla.connect.connectors.sqlite import SqliteSink
 from ottla.connect.model import Bad, Batch, DestinationError
-from ottla.connect.tasks.group_inputs import as_json
+from ottla.connect.tasks.sink.group_inputs import as_json
 from tests.client.time_limit import limited
 from tests.connect.connectors.tables.copies import copy, lite, person, pg, record  # noqa: F401
 

@@ -2,7 +2,7 @@
 
 from ottla.connect.kafka_transforms.chain import chosen_transforms
 from ottla.connect.tasks.calls import call
-from ottla.connect.tasks.sink_task import SinkTask
+from ottla.connect.tasks.sink.task import SinkTask
 from ottla.connect.tasks.transforms import chain
 
 FOLLOWS = {"create": True, "add_columns": True}

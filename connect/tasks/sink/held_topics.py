@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 
 from ottla.common.backoff import exponential_s
 
-from ..model import Batch, DestinationError
-from ..secrets import hide
-from .progress import REASON_MAX, TaskProgress
-from .supervisor import HELD_PAUSE_MAX_S, PAUSE_MAX_S, PAUSE_MIN_S, code_of
+from ...model import Batch, DestinationError
+from ...secrets import hide
+from ..progress import REASON_MAX, TaskProgress
+from ..supervisor import HELD_PAUSE_MAX_S, PAUSE_MAX_S, PAUSE_MIN_S, code_of
 
 log = logging.getLogger("ottla.connect")
 

@@ -16,16 +16,16 @@ from ottla.client.spi.records import TopicPartitionKey
 from ottla.client.spi.schemas import JsonRow, Readable, ReadableCodec
 from ottla.client.table_headers import BLOBS, QUOTED, UNSET
 
-from ..connector import Sink
-from ..model import Bad, Batch, Columns, Headers, Record
-from ..typed_sink import TypedSink
-from .dead_letters import write_dead_letters
+from ...connector import Sink
+from ...model import Bad, Batch, Columns, Headers, Record
+from ...typed_sink import TypedSink
+from ..dead_letters import write_dead_letters
+from ..progress import TaskProgress
+from ..source.offset_store import OFFSETS
 from .held_topics import HeldTopics
-from .offset_store import OFFSETS
-from .progress import TaskProgress
-from .sink_positions import SinkPositions, TopicIds
-from .sink_task import SinkInputs, TopicsChanged
+from .positions import SinkPositions, TopicIds
 from .subscription import SinkSubscription
+from .task import SinkInputs, TopicsChanged
 
 log = logging.getLogger("ottla.connect")
 

@@ -28,9 +28,9 @@ from typing import NamedTuple, Protocol, runtime_checkable
 from ottla.client import Client, ConfigError
 from ottla.client.spi.origins import TopicOrigin, continues
 
-from ..connector import Sink
-from .calls import call
-from .sink_task import stores_offsets
+from ...connector import Sink
+from ..calls import call
+from .task import stores_offsets
 
 log = logging.getLogger("ottla.connect")
 

@@ -17,8 +17,8 @@ import msgspec
 
 from ottla.client import ConfigError
 
-from ..model import Bad, Batch, DestinationError, Record
-from .progress import name_of, not_tolerated
+from ...model import Bad, Batch, DestinationError, Record
+from ..progress import name_of, not_tolerated
 
 SINGLES_MAX = 100
 """If this many single records in a row cannot be written, the destination is at fault, not the records."""

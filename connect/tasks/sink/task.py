@@ -38,15 +38,15 @@ from ottla.client.spi.records import TopicPartitionKey
 from ottla.client.table_headers import TRUNCATE, header
 from ottla.common.tasks import cancel_and_wait
 
-from ..connector import Sink
-from ..model import Bad, Batch, DestinationError, Origin, Record
-from ..typed_sink import BadRecords, TypedSink
+from ...connector import Sink
+from ...model import Bad, Batch, DestinationError, Origin, Record
+from ...typed_sink import BadRecords, TypedSink
+from ..calls import call
+from ..encoding import encoded, field_values, json_fields
+from ..progress import BaseTask, TaskProgress, not_tolerated
+from ..transforms import UNCHANGED, Transform
 from .bisect_batch import FailurePolicy, WriteResult, index_of, is_dropped, write_bisecting
-from .calls import call
-from .encoding import encoded, field_values, json_fields
 from .held_topics import HeldTopics
-from .progress import BaseTask, TaskProgress, not_tolerated
-from .transforms import UNCHANGED, Transform
 
 log = logging.getLogger("ottla.connect")
 

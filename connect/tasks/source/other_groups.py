@@ -14,8 +14,8 @@ from typing import Any
 from ottla.client import Client, ConfigError, NotAuthorized, TopicNotFound
 from ottla.common.connect_topics import OFFSETS_TOPIC, own_offsets_topic
 
-from .encoding import unit_key
-from .offsets_topic import Copies, has_positions, newest, positions_in, read_copies, read_positions
+from ..encoding import unit_key
+from ..offsets_topic import Copies, has_positions, newest, positions_in, read_copies, read_positions
 
 SUFFIX = "-offsets"
 ANEW = {"begins": "anew"}

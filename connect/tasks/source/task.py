@@ -37,13 +37,13 @@ from typing import Any
 
 from ottla.common.tasks import cancel_and_wait
 
-from ..connector import Source, TransientSource
-from ..model import Bad, CaughtUp, Item, Position, Record, Records, SplitPosition, Waiting
-from .calls import call, iterate
-from .encoding import Form, NoSchema, size_of, unit_key
+from ...connector import Source, TransientSource
+from ...model import Bad, CaughtUp, Item, Position, Record, Records, SplitPosition, Waiting
+from ..calls import call, iterate
+from ..encoding import Form, NoSchema, size_of, unit_key
+from ..progress import SLOW_S, BaseTask, TaskProgress, not_tolerated
+from ..transforms import UNCHANGED, AwaitableTransform, Transform
 from .offset_store import OffsetStore, SourceOutputs
-from .progress import SLOW_S, BaseTask, TaskProgress, not_tolerated
-from .transforms import UNCHANGED, AwaitableTransform, Transform
 
 COMMIT_S, QUIET_COMMIT_S = 1.0, 0.1
 """A transaction is committed after COMMIT_S, or already after QUIET_COMMIT_S if no items are buffered."""

@@ -5,8 +5,8 @@ from contextlib import suppress
 
 from ottla.client import Client
 
-from ..connector import Source
-from .calls import call
+from ...connector import Source
+from ..calls import call
 from .offset_store import records_in_group
 from .other_groups import has_left, positions_elsewhere
 

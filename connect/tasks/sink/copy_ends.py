@@ -19,8 +19,8 @@ from ottla.client.captured_tables import current_topic_id
 from ottla.client.spi.cluster import fetch_group_commits
 from ottla.client.spi.origins import origin_of
 
-from ..capture.registry import TableRegistry, partition_ends
-from .sink_positions import finished_offset
+from ...capture.registry import TableRegistry, partition_ends
+from .positions import finished_offset
 
 log = logging.getLogger("ottla.connect")
 

@@ -5,12 +5,12 @@ import asyncio
 from ottla.client import Client, TopicNotFound
 from ottla.client.captured_tables import CapturedTable
 
-from ..capture.registry import TableRegistry
-from ..connector import Sink
-from ..topic_selection import TopicSelection
-from .calls import call
+from ...capture.registry import TableRegistry
+from ...connector import Sink
+from ...topic_selection import TopicSelection
+from ..calls import call
+from ..progress import TaskProgress
 from .destination_names import NamesDestinations, check_distinct
-from .progress import TaskProgress
 
 
 class SinkSubscription:

@@ -14,8 +14,8 @@ import msgspec
 
 from ottla.client.spi.records import partition_for_key
 
-from .encoding import position_of, unit_key
-from .offsets_topic import MOVED, Copies, newest
+from ..encoding import position_of, unit_key
+from ..offsets_topic import MOVED, Copies, newest
 
 _SCHEMA = """
 PRAGMA journal_mode = OFF;

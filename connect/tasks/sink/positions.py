@@ -26,12 +26,14 @@ from ottla.client.spi.cluster import (
 from ottla.client.spi.origins import TopicOrigin, final_origin, origin_of
 from ottla.client.spi.records import TopicPartitionKey
 
-from ..connector import Sink
-from ..model import Bad, Record
-from ..typed_sink import TypedSink
-from .calls import call
+from ...connector import Sink
+from ...model import Bad, Record
+from ...typed_sink import TypedSink
+from ..calls import call
+from ..encoding import position_value, unit_key
+from ..offsets_topic import move_positions, read_positions, topic_to_write
+from ..source.offset_store import OFFSETS, prepare_offsets
 from .destination_names import omits_topic
-from .encoding import position_value, unit_key
 from .inherited_positions import (
     AdoptsPositions,
     ForkConflict,
@@ -43,9 +45,7 @@ from .inherited_positions import (
     refusal,
     replaced_conflict,
 )
-from .offset_store import OFFSETS, prepare_offsets
-from .offsets_topic import move_positions, read_positions, topic_to_write
-from .sink_task import stops_at_recreated_topic, stores_offsets
+from .task import stops_at_recreated_topic, stores_offsets
 
 OTHER_DESTINATION = (
     "Give the sink another destination. Or remove the sink's offsets from the destination: it then writes the topic "

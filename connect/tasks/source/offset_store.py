@@ -48,11 +48,10 @@ from ottla.client.spi.records import header_list, header_size, partition_for_key
 from ottla.common.connect_topics import OFFSETS_TOPIC
 from ottla.common.dead_letters import connector_topic
 
-from .. import clock
-from ..model import Bad, Headers, Record, Records
-from .encoding import encoded, headers_error, position_value, unit_key
-from .loaded_positions import LoadedPositions
-from .offsets_topic import (
+from ... import clock
+from ...model import Bad, Headers, Record, Records
+from ..encoding import encoded, headers_error, position_value, unit_key
+from ..offsets_topic import (
     MOVED,
     Copies,
     move_positions,
@@ -61,6 +60,7 @@ from .offsets_topic import (
     scan_copies,
     topic_to_write,
 )
+from .loaded_positions import LoadedPositions
 from .other_groups import ANEW, LEFT, check_first_start, group_with_positions, has_left, moved_away
 
 log = logging.getLogger("ottla.connect")

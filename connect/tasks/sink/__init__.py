@@ -1,0 +1,1 @@
+"""Runs sinks: their consumer groups, checkpoints and failed batches."""

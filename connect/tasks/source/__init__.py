@@ -1,0 +1,1 @@
+"""Runs sources: their transactions and positions."""
