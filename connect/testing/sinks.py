@@ -1,216 +1,25 @@
-"""A test kit that interrupts a connector at every await, and checks the records that it delivers.
-
-await check_source(lambda: Lines(files="*.log", topic="lines"))
-await check_sink(People, [Record("people", b'{"id": 1}', b"1")], read_table)
-"""
+"""The test kit for sinks."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
-from itertools import count
 from typing import Any
 
 from ottla.client import ConfigError
 from ottla.client.spi.records import TopicPartitionKey
 
-from .connector import Sink, Source
-from .model import Bad, Batch, Record, Records
-from .tasks.calls import call
-from .tasks.encoding import encoded, position_of, position_value, unit_key
-from .tasks.sink.task import SinkTask, stops_at_recreated_topic
-from .tasks.source.offset_store import SourceOutputs
-from .tasks.source.task import SILENT, SourceTask
-from .tasks.transforms import UNCHANGED, Transform
+from ..connector import Sink
+from ..model import Bad, Batch, Record
+from ..tasks.calls import call
+from ..tasks.encoding import encoded
+from ..tasks.sink.task import SinkTask, stops_at_recreated_topic
+from .sources import INTERRUPTIONS_MAX, STEP_S
 
-IDLE_TURNS = 20
-STEP_S = 0.001
-INTERRUPTIONS_MAX = 2_000
-REREADS_MAX = 300
-"""A source ignores its position if this many calls of ``read`` yield records, but no new position."""
 ATTEMPTS = 2
 """How often a sink is started while its destination refuses."""
 OLD_ID, NEW_ID = "AAAAAAAAAAAAAAAAAAAAAg", "AAAAAAAAAAAAAAAAAAAAAw"
 """The ids of the topics of a sink, before and after they are created again."""
-
-Seen = tuple[str, bytes | None, bytes | None]
-"""The topic, key and value of a record."""
-
-
-class MemoryOffsetStore:
-    """An ``OffsetStore`` that keeps the records and positions of a source in memory."""
-
-    def __init__(self) -> None:
-        self.records: list[Record] = []
-        self.stored: dict[bytes, bytes] = {}
-        self.is_cut = False  # set once the process that uses it is considered killed
-
-    async def positions(self) -> Mapping[bytes, Any]:
-        return {key: position_of(value) for key, value in self.stored.items()}
-
-    @asynccontextmanager
-    async def begin(self) -> "AsyncIterator[MemorySourceOutputs]":
-        outputs = MemorySourceOutputs()
-        yield outputs
-        await asyncio.sleep(0)
-        if not self.is_cut:
-            self.records += outputs.records
-            for key in outputs.deleted:
-                self.stored.pop(key, None)
-            self.stored |= outputs.positions
-
-    @property
-    def seen(self) -> list[Seen]:
-        """The topic, key and value of each stored record, with keys and values as the bytes that a consumer gets."""
-        return [(record.topic, encoded(record.key), encoded(record.value)) for record in self.records]
-
-
-class MemorySourceOutputs:
-    """The ``SourceOutputs`` of one transaction of a ``MemoryOffsetStore``."""
-
-    def __init__(self) -> None:
-        self.records: list[Record] = []
-        self.positions: dict[bytes, bytes] = {}
-        self.deleted: set[bytes] = set()
-
-    def send(self, record: Record) -> None:
-        encoded(record.key), encoded(record.value)
-        self.records.append(record)
-
-    def send_all(self, records: Records) -> bool:
-        self.records += records
-        return True
-
-    def store(self, unit: Any, position: Any) -> None:
-        self.positions[unit_key("", unit)] = position_value(position)
-
-    def delete(self, unit: Any) -> None:
-        self.deleted.add(unit_key("", unit))
-
-    def savepoint(self) -> Callable[[], None]:
-        length = len(self.records)
-
-        def roll_back() -> None:
-            del self.records[length:]
-
-        return roll_back
-
-    async def drain(self) -> None: ...
-
-
-MemoryLedger, MemoryOutputs = MemoryOffsetStore, MemorySourceOutputs
-"""The names that these classes had in earlier releases."""
-
-
-async def read_source(
-    source: Source, ledger: MemoryOffsetStore | None = None, *, offset_store: MemoryOffsetStore | None = None
-) -> list[Seen]:
-    """Run a source until it is idle, and return all records in its offset store. Raises what the source raises.
-
-    The source resumes from the positions in ``offset_store``. ``ledger`` is an earlier name of that argument.
-    """
-    offset_store = offset_store or ledger or MemoryOffsetStore()
-    await _until_idle(_source_task(source, offset_store))
-    return offset_store.seen
-
-
-def _source_task(source: Source, offset_store: MemoryOffsetStore, transform: Transform = UNCHANGED) -> SourceTask:
-    def write_dead_letter(outputs: SourceOutputs, bad: Bad) -> None:
-        outputs.send(Record("dead", str(bad)))
-
-    return SourceTask(source, offset_store, write_dead_letter, transform, poll_interval_s=STEP_S, quiet_commit_s=0)
-
-
-async def _until_idle(task: SourceTask, interrupt_at: int | None = None) -> bool:
-    """Run a task until it is idle, or for ``interrupt_at`` loop iterations. Returns True if it was not idle yet."""
-    running = asyncio.create_task(task.run())
-    turns = quiet = 0
-    while quiet < IDLE_TURNS:
-        await asyncio.sleep(0 if turns % 5 else STEP_S)
-        turns += 1
-        quiet = quiet + 1 if task.is_idle else 0
-        is_silent = SILENT in task.progress.waiting
-        if running.done() or turns == interrupt_at or is_silent or task.rereads >= REREADS_MAX:
-            break
-    running.cancel()
-    await asyncio.wait([running])
-    if not running.cancelled() and (error := running.exception()) is not None:
-        raise error
-    assert not is_silent, "read neither ends nor yields CaughtUp, so the lag of this source would only grow"
-    assert task.rereads < REREADS_MAX, "read yields records again and again: it must resume after its position"
-    return quiet < IDLE_TURNS
-
-
-async def check_source(
-    make: Callable[[], Source], *, every: int = 1, recreate: Callable[[], Awaitable[object]] | None = None
-) -> list[Seen]:
-    """Check that a source loses and repeats nothing if it is killed at any await, or at every tenth with ``every=10``.
-
-    The same must hold if one record is refused, with both values of ``errors.tolerance``. ``make`` creates a new
-    instance of the source. The data must not change meanwhile, except by ``recreate``, which is called last and
-    replaces the origin, such as a table, by another of the same name. The source must then read all of it, or raise an
-    error.
-
-    Returns the records; dead letters have the topic ``dead``. Raises AssertionError, which names the first difference.
-    """
-    expected = await read_source(make())
-    for turn in range(1, INTERRUPTIONS_MAX, every):
-        offset_store = MemoryOffsetStore()
-        interrupted = await _until_idle(_source_task(make(), offset_store), turn)
-        actual = await read_source(make(), offset_store=offset_store)
-        is_same = sorted(actual, key=repr) == sorted(expected, key=repr)
-        assert is_same, f"killed at loop iteration {turn}: {_difference(actual, expected)}"
-        if not interrupted:
-            break
-    for tolerance in ("all", "none"):
-        await _check_refusal(make, expected, tolerance)
-    if recreate is not None:
-        await _check_recreated_origin(make, recreate)
-    return expected
-
-
-async def _check_refusal(make: Callable[[], Source], expected: list[Seen], tolerance: str) -> None:
-    """Refuse the middle record once. It must become a dead letter, or be written when the source restarts."""
-    numbers, refused = count(), list[Seen]()
-
-    def refuse(record: Record) -> list[Record]:
-        if next(numbers) == len(expected) // 2:
-            refused.append((record.topic, encoded(record.key), encoded(record.value)))
-            raise Bad(record, "refused")
-        return [record]
-
-    offset_store, source = MemoryOffsetStore(), make()
-    before, source.errors_tolerance = source.errors_tolerance, tolerance
-    task = _source_task(source, offset_store, refuse)
-    source.errors_tolerance = before
-    with suppress(ConfigError):  # any other cause recurs below
-        await _until_idle(task)
-    actual = await read_source(make(), offset_store=offset_store)
-    if tolerance == "all" and refused:
-        expected = [*expected, ("dead", None, b"refused")]
-        actual += refused
-    is_same = sorted(actual, key=repr) == sorted(expected, key=repr)
-    assert is_same, f"after a bad record with errors.tolerance={tolerance}: {_difference(actual, expected)}"
-
-
-async def _check_recreated_origin(make: Callable[[], Source], recreate: Callable[[], Awaitable[object]]) -> None:
-    offset_store = MemoryOffsetStore()
-    before = len(await read_source(make(), offset_store=offset_store))
-    await recreate()
-    try:
-        found = (await read_source(make(), offset_store=offset_store))[before:]
-    except AssertionError:
-        raise
-    except Exception:  # stopping with an error is allowed
-        return
-    missing = [each for each in await read_source(make()) if each not in found]
-    assert not missing, f"the origin was created again, and the source resumed from its position: missing {missing[:3]}"
-
-
-def _difference(found: Sequence[Any], expected: Sequence[Any]) -> str:
-    missing = [each for each in expected if each not in found]
-    more = [each for each in found if found.count(each) > expected.count(each)]
-    return f"missing {missing[:3]}, repeated or new {more[:3]}"
 
 
 @dataclass
