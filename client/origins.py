@@ -8,6 +8,7 @@ With the fork offset 100, a sink at offset 90 continues at 90. One at 120 has wr
 """
 
 import asyncio
+from collections.abc import Mapping
 
 from ottla.log.model import TopicId
 from ottla.protocol.error_codes import ErrorCode
@@ -25,6 +26,11 @@ PAUSE_S, LAG_S = 0.1, 5.0
 def continues(origin: TopicOrigin | None, topic_id: str, partition: int, offset: int) -> bool:
     """Whether an offset stored for the topic ``topic_id`` is valid in a restored or mirrored topic with ``origin``."""
     return origin is not None and origin.topic_id == topic_id and offset <= origin.fork(partition)
+
+
+def is_being_copied(configs: Mapping[str, str]) -> bool:
+    """Whether a topic with these configs is being mirrored or restored, so that producers cannot write to it."""
+    return bool(configs.get(MIRROR_WRITER) or configs.get(RESTORE_BACKUP))
 
 
 def lacks_origins(response: ErrorResponse) -> bool:
@@ -46,7 +52,7 @@ async def final_origin(cluster: Cluster, topic: str, topic_id: str) -> TopicOrig
     configs = (await cluster.current_topic(topic)).configs  # first, because a copy ends after its origin is stored
     if (described := await _described(cluster, topic_id)) is None:
         return None
-    if configs.get(MIRROR_WRITER) or configs.get(RESTORE_BACKUP):
+    if is_being_copied(configs):
         state, end = ("mirrored", "its promotion") if configs.get(MIRROR_WRITER) else ("being restored", "the restore")
         raise ConfigError(
             f"the destination has offsets of another topic than {topic}, which is {state}.",

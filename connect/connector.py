@@ -3,15 +3,21 @@
 A *unit* is Kafka Connect's source partition, and a *position* is its source offset.
 """
 
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+import asyncio
+import os
+import zlib
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from types import MappingProxyType
-from typing import Any, cast
+from typing import Any, Literal, cast
 
 from ottla.client import Client
 from ottla.client.captured_tables import CapturedTable
 
 from .capture.topics import CaptureTopics
 from .model import Batch, Items, Record
+
+Recovery = Literal["reread", "snapshot", "none"]
+FINGERPRINT_BYTES = 1024
 
 
 class Connector:
@@ -64,6 +70,24 @@ class Source(Connector):
     sample_notes = cast("Sequence[str]", ())
     """Lines that `ottla connect try` shows above the records, such as what ``sample`` has guessed."""
 
+    # What a position belongs to. These decide whether the task resumes, reads again, warns or stops.
+    gap_recovery = cast("Recovery | None", None)
+    """How records that a topic has lost are written again: ``reread`` from the position None, or ``none`` if the origin
+    discards them, which is the default with ``confirm``. ``snapshot`` is for built-in sources with generations.
+    """
+    origin_settings = cast("Sequence[str] | None", None)
+    """The settings that name the origin. By default these are all texts and lists, except ``topic``."""
+    compares_first_records = False
+    """Whether the task calls ``sample`` at each start, to recognize the origin by its first records."""
+    tracks_topic_ids = False
+    """Whether positions have the ids of the topics, so that the source itself handles a topic that is replaced."""
+    inherited_topic_ids = cast("Collection[str]", ())
+    """The ids of topics whose restored or promoted copies have all of the source's records. Set before ``read``."""
+    captures_tables = False
+    """Whether the source declares tables to ``capture_topics``."""
+    has_transforms = False
+    """Whether transforms may change its records and their topics. It is set before ``open``."""
+
     async def units(self) -> Iterable[Any]:
         """Return the source partitions, such as files or tables, which are read concurrently. Called periodically.
 
@@ -84,6 +108,17 @@ class Source(Connector):
 
     async def confirm(self, unit: Any, position: Any) -> None:
         """Called once everything up to a position is committed, so that the other system may discard it."""
+
+    async def origin_fingerprint(self, unit: Any, position: Any) -> str | None:
+        """Return a text that identifies what the origin has up to ``position``, such as the id of a database.
+
+        It is stored with the position. If it differs before a later ``read``, the unit is read from its beginning.
+        Return "" if the origin lacks the position, and None if that is unknown. The default recognizes a unit that is
+        the path of a text file, with a position that is the offset after a line.
+        """
+        if isinstance(unit, str) and unit and type(position) is int and position > 0:
+            return await asyncio.to_thread(_lines_fingerprint, unit, position)
+        return None
 
     async def remove(self) -> bool:
         """Remove what the other system keeps for this source, such as a replication slot.
@@ -107,6 +142,40 @@ class Source(Connector):
     async def held_back(self) -> int | None:
         """Return the bytes, such as WAL, that the other system keeps for this source, or None. ``open`` has not run."""
         return None
+
+
+def _lines_fingerprint(path: str, end: int) -> str | None:
+    size = min(end, FINGERPRINT_BYTES)
+    if not os.path.isfile(path):
+        return None
+    try:
+        with open(path, "rb") as file:
+            data = file.read(size) + os.pread(file.fileno(), size, end - size)
+    except (OSError, OverflowError):
+        return None
+    return str(zlib.crc32(data)) if len(data) == 2 * size and data.endswith(b"\n") and b"\0" not in data else ""
+
+
+def recovery_of(source: Source) -> Recovery:
+    """Return ``gap_recovery``, or its default for a source that does not declare it."""
+    return source.gap_recovery or ("reread" if type(source).confirm is Source.confirm else "none")
+
+
+def topic_setting(source: Source) -> str:
+    """Return the setting ``topic``, or "" if the source has none."""
+    return topic if isinstance(topic := getattr(source, "topic", ""), str) else ""
+
+
+class RelaySource(Source):
+    """An internal base class for sources that wait for the outcome of each item, and can send records in other groups."""
+
+    commits_at_once = True
+    worker_group = ("connect", "connect-offsets")
+    """The name and the offsets topic of the worker group."""
+
+    def aborted(self, error: Exception) -> None:
+        """Called instead of ``confirm`` if the cluster has refused the records of the last item. The task continues."""
+        raise NotImplementedError
 
 
 class TransientSource(Source):

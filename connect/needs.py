@@ -108,7 +108,7 @@ def _topics_of_source(each: Configured, source: Source) -> Iterator[Need]:
         is_exact = name == template or (name == topic and _lists_plain_names(source))
         yield Need("write", "topic", name, granted_as, is_optional=not is_certain or not is_exact)
         yield Need("create", "topic", name, granted_as, is_optional=True)
-        if hasattr(source, "share_topics") or hasattr(source, "patterns"):  # it checks the topic's settings
+        if source.captures_tables or hasattr(source, "patterns"):  # it checks the topic's settings
             yield Need("describe-configs", "topic", name, granted_as, is_optional=True)
         if hasattr(source, "patterns"):  # a copy gets more partitions with its original
             yield Need("alter", "topic", name, granted_as, is_optional=True)

@@ -13,7 +13,7 @@ from ottla.common.connect_topics import own_offsets_topic
 from .capture.topics import CaptureTopics
 from .clock import cluster_time
 from .configuration import Configured
-from .connector import Sink, Source
+from .connector import RelaySource, Sink, Source
 from .needs import check_connectors, output_patterns
 from .tasks.dead_letters import dead_letter_topic, write_dead_letter_in_transaction, write_dead_letters
 from .tasks.encoding import SchemaForm
@@ -23,6 +23,7 @@ from .tasks.sink.subscription import SinkSubscription
 from .tasks.sink.task import SinkTask
 from .tasks.source.offset_store import ClusterOffsetStore
 from .tasks.source.task import SourceTask
+from .tasks.source.unit_origins import settings_checksum
 from .tasks.supervisor import ConnectorStatus, Supervisor, code_of, has_recovered
 from .tasks.transforms import chain
 from .topic_selection import TopicSelection
@@ -162,9 +163,15 @@ def make_task(
             client, each.name, lambda: offset_store.offsets, has_transforms=bool(each.transforms)
         )
         connector.transactional_id = offset_store.transactional_id
+        connector.has_transforms = bool(each.transforms)
+        if isinstance(connector, RelaySource):
+            connector.worker_group = offset_store.group, offset_store.group_offsets
+        origin = settings_checksum(each.unresolved) if isinstance(each.unresolved, Source) else 0
         form = SchemaForm(client).written if each.use_schema else None
         write_dead_letter = partial(write_dead_letter_in_transaction, each.name)
-        return SourceTask(connector, offset_store, write_dead_letter, transform, form=form, progress=progress)
+        return SourceTask(
+            connector, offset_store, write_dead_letter, transform, form=form, progress=progress, origin_settings=origin
+        )
     assert isinstance(connector, Sink)
     selection = TopicSelection(each.name, each.topics, each.topics_regex, internal)
     copies_empty_tables = connector.copies_empty_tables() and not each.transforms

@@ -112,7 +112,7 @@ class HidingFormatter(logging.Formatter):
 def log_to_stderr(title: str = "") -> None:
     """Configure logging to standard error, with secrets masked and ``title`` before each message."""
     handler = logging.StreamHandler()
-    handler.setFormatter(HidingFormatter(f"%(asctime)s {title.replace('%', '%%')}%(message)s"))
+    handler.setFormatter(HidingFormatter(f"%(asctime)s %(levelname)s {title.replace('%', '%%')}%(message)s"))
     logging.basicConfig(handlers=[handler], level=logging.INFO)
     logging.getLogger("ottla.client").setLevel(logging.WARNING)
 

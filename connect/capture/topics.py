@@ -57,6 +57,23 @@ class CaptureTopics:
         self._prepared: dict[str, dict[str, CapturedTable]] = {}  # by the topic after transforms, and by name
         self._configs: dict[str, TopicConfig] = {}
         self._reported: dict[tuple[str, str], int] = {}  # the generation of each table's last complete copy
+        self._inputs: dict[str, set[str]] = {}  # the inverse of ``_routes``
+        # By the topic before transforms. The task raises a count to make the source begin a generation of its tables.
+        self.recopies: dict[str, int] = {}
+
+    def routed_to(self, topic: str) -> Collection[str]:
+        """Return the topics, before transforms, of the tables whose rows go to ``topic``."""
+        return self._inputs.get(topic, ())
+
+    async def copied_partitions(self) -> dict[str, int]:
+        """Return the topic of each table, with its partition count at the last complete snapshot, or 0 without one."""
+        if self._has_transforms:
+            return {}
+        await self._registry.refresh()
+        written_ms = self._registry.written_ms
+        own = (tables.values() for (name, *_), tables in self._registry.described.items() if name == self._name)
+        latest = (max(tables, key=lambda table: written_ms[table.topic, *table.origin]) for tables in own)
+        return {it.topic: len(it.copies[-1].ends) if it.copies else 0 for it in latest if it.topic_id}
 
     async def declare(self, tables: Sequence[CapturedTable], resumed: Collection[str], *, may_share: bool) -> None:
         """Prepare the topics of new and changed tables. Raises ConfigError.
@@ -75,7 +92,7 @@ class CaptureTopics:
                 self._resumed.add(table.origin)
             declared[table.name] = table
             if not self._has_transforms:
-                self._routes[table.topic] = {table.topic}
+                self._routes[table.topic] = self._inputs[table.topic] = {table.topic}
                 await self._prepare(table)
 
     async def _check_permissions(self, tables: Sequence[CapturedTable]) -> None:
@@ -109,6 +126,7 @@ class CaptureTopics:
             header = replace(table.header, columns={})
             await self._prepare(replace(table, topic=transformed.topic, header=header, compaction_risk=risk))
         self._routes.setdefault(record.topic, set()).add(transformed.topic)
+        self._inputs.setdefault(transformed.topic, set()).add(record.topic)
 
     async def report_copy(self, schema: str, table: str, generation: int, written_id: str) -> None:
         """Tell sinks that a table's snapshot is committed, by storing the end offsets of each topic that has the table.

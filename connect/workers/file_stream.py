@@ -25,6 +25,9 @@ class FileStreamSource(Source):
     def units(self) -> list[Any]:  # type: ignore[override]
         return [{"filename": self.file}]
 
+    async def origin_fingerprint(self, unit: Any, position: Any) -> str | None:
+        return await super().origin_fingerprint(self.file, position)
+
     def read(self, unit: Any, position: int | None) -> Iterator[Any]:  # type: ignore[override]
         path = Path(self.file)
         if not path.exists():

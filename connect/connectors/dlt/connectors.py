@@ -41,6 +41,9 @@ class DltSource(Source):
     silence_s: float = 600.0
     """A run that writes nothing for this many seconds has failed."""
 
+    captures_tables = compares_first_records = True
+    origin_settings = ("resource",)
+
     async def open(self) -> None:
         self._command = _program("tap")
         self._due_s = 0.0  # the time of the next run
@@ -50,11 +53,17 @@ class DltSource(Source):
         if self._due_s:  # the last run has read everything
             yield CaughtUp(max(0.0, self._due_s - loop.time()) + SLOW_S)
         await asyncio.sleep(self._due_s - loop.time())
-        files = {"config": {"resource": self.resource, "path": sys.path}}  # it may be beside the configuration
-        declare = stream_declarer(self, [self.resource], self.topic, may_share=self.share_topics)
-        async for item in read_tap(self._command, files, position, self.topic, self.silence_s, declare):
+        async for item in self._run(position):
             yield item
         self._due_s = loop.time() + self.every_s
+
+    def sample(self, unit: Any) -> AsyncIterator[Any]:
+        return self._run(None)
+
+    def _run(self, state: Any) -> AsyncIterator[Any]:
+        files = {"config": {"resource": self.resource, "path": sys.path}}  # it may be beside the configuration
+        declare = stream_declarer(self, [self.resource], self.topic, may_share=self.share_topics)
+        return read_tap(self._command, files, state, self.topic, self.silence_s, declare)
 
 
 class DltSink(Sink):

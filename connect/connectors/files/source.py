@@ -95,6 +95,7 @@ class FileSource(TransientSource):
     last_line_s: float | None = None
     """How long a file must be unchanged until a line without an end is read. By default 5, or 300 if it has grown."""
 
+    origin_settings = ()  # a position has digests of its file
     _clock: Clock = SystemClock()
 
     def open(self) -> None:  # type: ignore[override]

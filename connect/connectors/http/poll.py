@@ -89,7 +89,10 @@ class HttpPollSource(Source):
     headers: list[str] = []  # noqa: RUF012
     """Further headers of each request, such as ``["X-Api-Key: ${env:KEY}"]``."""
 
+    origin_settings = ("url",)
+
     async def open(self) -> None:
+        self.compares_first_records = bool(self.cursor or self.next_url or self.link_header)
         check_url(self.url)
         if (CURSOR in self.url) != bool(self.cursor):
             raise ConfigError("cursor and {cursor} in url need each other.")
@@ -120,6 +123,11 @@ class HttpPollSource(Source):
         elif (page := await self._fetch(self._origin)).items and page.digest != position:
             yield self._records(page, page.items, page.digest)
         self._due_s = asyncio.get_running_loop().time() + self.every_s
+
+    async def sample(self, unit: Any) -> AsyncIterator[Items]:
+        async for item in self.read(unit, None):
+            yield item
+        self._due_s = 0.0  # a sample does not count as a poll
 
     async def _pages(self, position: Any) -> AsyncIterator[Items]:
         """Request page after page, and yield the new items, up to the last page.

@@ -79,6 +79,7 @@ class HttpSource(Source):
     query: list[str] = []  # noqa: RUF012
     """The parameters of a request's URL that its record gets, as headers with the names ``query.NAME``."""
 
+    gap_recovery, origin_settings = "none", ()
     _client: Client | None = None
 
     def attach(self, client: Client) -> None:

@@ -20,6 +20,7 @@ from ...capture.retention import is_compacted
 from ...connector import Source
 from ...model import CaughtUp, Items, Position, Record, Waiting
 from ...secrets import Secret
+from ...tasks.source.resolution import PositionStop
 from .positions import (
     COPY_ID,
     ID,
@@ -95,6 +96,7 @@ class KafkaSource(Source):
     _left_out: frozenset[str] = frozenset()
 
     errors_tolerance = "none"
+    tracks_topic_ids, origin_settings = True, ()  # a position has the ids of the topics on both sides
 
     def attach(self, client: Client) -> None:
         self._client = client
@@ -353,7 +355,7 @@ class _Reading:
             log.warning("%s", NOT_COPIED)
         names = dict.fromkeys(name for name, _ in logs)
         positions = {name: await self._valid_position(name, topics[name]) for name in names}
-        offsets = {at: self._first_offset(*at, positions[at[0]], logs[at]) for at in logs}
+        offsets = self._first_offsets(positions, logs)
         await self._check_history(positions, logs, offsets)
         for name, position in positions.items():
             here, position[ID] = self._source.target_topic(name), topics[name].id
@@ -377,7 +379,8 @@ class _Reading:
         source, now_ms = self._source, clock.now_s() * 1000
         compacted = {name for name in positions if is_compacted(self._configs[name])}
         if divergent := await asyncio.to_thread(diverged, source.reader, positions, logs, compacted):
-            raise source.divergence(divergent[0])
+            error = source.divergence(divergent[0])
+            raise self._copy_again({name for name, _ in divergent}, error.args[0], error.hint)
         late = {name for name in compacted if now_ms - positions[name].get(READ_MS, now_ms) > self._tombstones_ms(name)}
         unread = {
             (name, number): range(offset, logs[name, number].stop)
@@ -391,8 +394,17 @@ class _Reading:
             )
             if not source.skip_deleted:
                 again = f"Delete {source.target_topic(name)} here, so that it is copied again."
-                raise ConfigError(f"{gap}.", hint=f"{again} Or set skip_deleted = true to continue.")
+                accepted = {key: value for key, value in positions[name].items() if key != READ_MS}
+                effect = "Otherwise the copy skips these tombstones, as it always does with skip_deleted = true."
+                raise PositionStop(f"{gap}.", effect, [("", self._positions | {name: accepted})], again)
             log.warning("%s", gap)
+
+    def _copy_again(self, names: set[str], cause: str, advice: str) -> PositionStop:
+        """Return a stop whose resolution appends these topics, from their start, to what their copies have."""
+        effect = f"Otherwise all that Kafka has of {', '.join(sorted(names))} is appended, which may repeat records."
+        return PositionStop(
+            cause, effect, [("", self._positions | {name: {RECREATED: True} for name in names})], advice
+        )
 
     async def _valid_position(self, name: str, topic: KafkaTopic) -> dict[str, Any]:
         """Return a topic's position, without its offsets if the topic was recreated or its copy was deleted."""
@@ -415,33 +427,41 @@ class _Reading:
         current_id = await copy_id(client, here)
         if current_id is None:
             return True
-        if position.get(COPY_ID, current_id) == current_id:
+        if position.get(COPY_ID, current_id) in (current_id, *self._source.inherited_topic_ids):
             return False
         async with client.consumer(here) as consumer:
             async for _ in consumer.read_to_end():
-                raise ConfigError(
+                raise self._copy_again(
+                    {name},
                     f"{here} was deleted and created again, or `topic` has changed, "
                     f"so it lacks the earlier records of {name}.",
-                    hint=f"Set `topic` to a name that is not in use. Or delete {here} with its records while the "
+                    f"Set `topic` to a name that is not in use. Or delete {here} with its records while the "
                     "source is stopped. Only what Kafka still has is then copied again.",
                 )
         return True
 
-    def _first_offset(self, name: str, number: int, position: dict[str, Any], offsets: range) -> int:
-        """Return the offset at which to start reading a partition. Raises ConfigError if it is out of range in Kafka.
+    def _first_offsets(
+        self, positions: PartitionPositions, logs: dict[KafkaPartition, range]
+    ) -> dict[KafkaPartition, int]:
+        """Return the offsets at which to start reading. Raises PositionStop if one is out of range in Kafka.
 
         With ``skip_deleted``, an offset before the log's start is only a warning.
         """
-        offset: int = position.get(str(number), 0 if ID in position else offsets.start)
-        again = f"copy all topics again: ottla connect offsets {self._source.connector_name or 'NAME'} --reset"
-        if offset > offsets.stop:
-            raise ConfigError(
-                f"{name}-{number} ends at offset {offsets.stop} in Kafka, but was copied up to {offset}.",
-                hint=self._source.truncation_hint(name),
-            )
-        if offset < offsets.start:
-            gap = f"Kafka has deleted the offsets {offset} to {offsets.start - 1} of {name}-{number} before the copy"
+        first, gaps, skipped = {}, [], dict[str, dict[str, Any]]()
+        for (name, number), offsets in logs.items():
+            position = positions[name]
+            offset: int = position.get(str(number), 0 if ID in position else offsets.start)
+            if offset > offsets.stop:
+                cause = f"{name}-{number} ends at offset {offsets.stop} in Kafka, but was copied up to {offset}."
+                raise self._copy_again({name}, cause, self._source.truncation_hint(name))
+            if offset < offsets.start:
+                gaps.append(f"{offset} to {offsets.start - 1} of {name}-{number}")
+                skipped.setdefault(name, dict(position))[str(number)] = offsets.start
+            first[name, number] = max(offset, offsets.start)
+        if gaps:
+            gap = f"Kafka has deleted the offsets {', '.join(gaps)} before the copy"
             if not self._source.skip_deleted:
-                raise ConfigError(f"{gap}.", hint=f"Set skip_deleted = true to continue without them, or {again}")
+                effect = "The copy can only skip them, as it always does with skip_deleted = true."
+                raise PositionStop(f"{gap}.", effect, [("", self._positions | skipped)])
             log.warning("%s; they are skipped", gap)
-        return max(offset, offsets.start)
+        return first

@@ -50,6 +50,8 @@ class MqttSource(Source):
     client: str = "ottla"
     """The client id, for which the broker keeps messages. If it is not set, a new source adds its own name."""
 
+    gap_recovery, origin_settings = "none", ()
+
     async def open(self) -> None:
         address = urlsplit(self.url.reveal())
         if address.scheme not in PORTS or not address.hostname:

@@ -15,15 +15,14 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from ottla.client import ConfigError
-
 from ...model import SplitPosition
+from ...tasks.source.resolution import PositionStop
 from .messages import as_lsn, position_of
 from .selection import Publication, SourceTable
 
-RESET = (
-    "A new copy skips the unread changes, and sinks then delete the rows that the tables no longer have. "
-    "Copy the tables again: ottla connect offsets NAME --reset"
+NEW_COPY = (
+    "A new copy of all tables repeats their rows and skips the unread changes, and sinks then delete the rows that the "
+    "tables no longer have."
 )
 
 WHOLE = 0
@@ -64,6 +63,7 @@ class TableState(msgspec.Struct, frozen=True, omit_defaults=True):
     partitions: dict[int, RelationStorage] = {}
     output: int = 0  # the digest of its topic's name and of the format, or 0 if it is unknown
     topic_id: str = ""  # empty until the topic is known to exist
+    recopies: int = 0  # as in ``CaptureTopics``, when the generation began
     options: int = 0  # the version of the publication, or 0 if it is unknown
     snapshot: str = ""  # its item of the setting ``snapshots``
     copies: tuple[int, ...] = ()  # what the snapshot has yet to read: WHOLE, or OIDs of partitions
@@ -168,7 +168,7 @@ def joined(position: Mapping[str, Any], stored: Iterable[Mapping[str, Any]]) -> 
         return position
     parts = [part for part in stored if "lsn" not in part]
     if len(parts) != position["parts"]:
-        raise ConfigError("parts of the position are missing.", hint=RESET)
+        raise PositionStop("parts of the position are missing.", NEW_COPY)
     return {**position, **{key: dict(ChainMap(*(part[key] for part in parts))) for key in ("copied", "tables")}}
 
 
@@ -254,6 +254,7 @@ class TableTopic(NamedTuple):
     name: str
     format: str
     id: str | None
+    recopies: int = 0
 
 
 def reconcile(
@@ -270,6 +271,7 @@ def reconcile(
     """
     snapshot = policy.label_of(table)
     new = replace(state_of(table, old), snapshot=snapshot, options=publication.version, output=_crc(topic[:2]))
+    new = replace(new, recopies=topic.recopies)
     if topic.id is not None or (old is not None and old.output != new.output):
         new = replace(new, topic_id=topic.id or "")
     if old is None:
@@ -293,6 +295,8 @@ def _discontinuity_reason(old: TableState, new: TableState, topic: TableTopic) -
         return "it has another topic or format"
     if old.topic_id not in ("", new.topic_id):
         return f"its topic {topic.name} was deleted"
+    if old.recopies < new.recopies:
+        return "its topic has lost records, or has more partitions"
     return "it has another primary key" if old.key != new.key else ""
 
 

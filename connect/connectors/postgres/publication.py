@@ -15,9 +15,10 @@ from psycopg import sql
 
 from ottla.client import ConfigError, OttlaError
 
+from ...tasks.source.resolution import PositionStop
 from .connection import SourceConnection
 from .messages import as_lsn, position_of
-from .position import RESET, SlotIdentity
+from .position import NEW_COPY, SlotIdentity
 from .replication import Replication, Server
 from .selection import Publication, SourceTable
 
@@ -163,24 +164,24 @@ async def check_position(
 ) -> None:
     """Raise ConfigError unless the slot still has all changes after ``lsn``, and the server's history reaches it."""
     if origin.system not in ("", server.system):
-        raise ConfigError(f"the position in the slot {origin.slot} belongs to another server.", hint=RESET)
+        raise PositionStop(f"the position in the slot {origin.slot} belongs to another server.", NEW_COPY)
     if slot is None or slot.is_lost:
         reason = "has no slot" if slot is None else "has deleted the changes for the slot"
-        raise ConfigError(f"the server {reason} {origin.slot}, so changes are missing.", hint=RESET)
+        raise PositionStop(f"the server {reason} {origin.slot}, so changes are missing.", NEW_COPY)
     if slot.confirmed > lsn:
-        raise ConfigError(
+        raise PositionStop(
             f"the slot {origin.slot} is at {as_lsn(slot.confirmed)}, and the source at {as_lsn(lsn)}, so changes are "
             "missing. The slot was recreated, or another client has read it.",
-            hint=RESET,
+            NEW_COPY,
         )
     end: int | None = server.flushed
     if origin.timeline not in (0, server.timeline):
         is_later = server.timeline > origin.timeline
         end = await replication.end_of_timeline(origin.timeline, server.timeline) if is_later else None
     if end is None or end < lsn:
-        raise ConfigError(
+        raise PositionStop(
             f"the server lacks changes that the source has read up to {as_lsn(lsn)}, as after a restore or a failover.",
-            hint=RESET,
+            NEW_COPY,
         )
 
 

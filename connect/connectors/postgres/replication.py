@@ -8,12 +8,11 @@ from typing import Any, NamedTuple
 
 import psycopg
 
-from ottla.client import ConfigError
-
 from ...secrets import Secret
+from ...tasks.source.resolution import PositionStop
 from .connection import OPTIONS, SourceConnection, abort, connected
 from .messages import EPOCH_US, as_lsn, position_of
-from .position import RESET
+from .position import NEW_COPY
 
 _KEEPALIVE, _STATUS = struct.Struct(">cqqb"), struct.Struct(">cqqqqb")
 DATA_AT = 25
@@ -173,8 +172,8 @@ def _error_of(result: Any) -> Exception:
     message = "" if result is None else result.error_message.decode(errors="replace").strip()
     state = None if result is None else result.error_field(psycopg.pq.DiagnosticField.SQLSTATE)
     if state == b"42704" and "publication" in message:
-        return ConfigError(
+        return PositionStop(
             f"the server's WAL has changes from a time without the publication: {message.splitlines()[0]}",
-            hint=RESET,
+            NEW_COPY,
         )
     return psycopg.OperationalError(message or "PostgreSQL has ended the replication")

@@ -94,6 +94,9 @@ class PostgresSource(Source):
     timeout_s: float = 60.0
     """The source connects again if the server is silent for this many seconds."""
 
+    captures_tables = tracks_topic_ids = True
+    gap_recovery, origin_settings = "snapshot", ()  # a position names its server and slot
+
     _client: Client | None = None
     _session: SourceConnection | None = None
     _replication: Replication | None = None
@@ -340,6 +343,7 @@ class PostgresSource(Source):
             SnapshotPolicy(partial(_label, labels), self.snapshots_replace, self.migrations == "copy"),
             partial(_topic_ids, self._client),
             partial(self._declare, database, omits=self.unchanged_columns == "omit" and not reads),
+            {} if self.capture_topics is None else self.capture_topics.recopies,
         )
 
     # --- topics ------------------------------------------------------------------------------------------------------

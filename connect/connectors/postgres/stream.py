@@ -26,12 +26,13 @@ from ottla.client import ConfigError
 from ottla.common.tasks import cancel_and_wait
 
 from ...model import CaughtUp, Item, Items, Waiting, up_to
+from ...tasks.source.resolution import PositionStop
 from .catalog import TypeCache, ancestors_of, any_of, read_tables
 from .changes import ChangeDecoder, Incomplete, OutputSettings, TableWriter
 from .connection import Blocked, SourceConnection
 from .messages import Relation
 from .position import (
-    RESET,
+    NEW_COPY,
     Checkpoint,
     PositionCodec,
     SnapshotPolicy,
@@ -72,6 +73,7 @@ class CatalogSnapshot(NamedTuple):
     problems: dict[str, TableProblem]  # also for names that no table has
     missing: frozenset[str]
     topic_ids: Mapping[str, str]  # empty for a topic that does not exist
+    recopies: Mapping[str, int]
 
     @property
     def usable(self) -> dict[str, SourceTable]:
@@ -90,6 +92,7 @@ class SourceContext(NamedTuple):
     policy: SnapshotPolicy
     topic_ids: Callable[[Collection[str]], Awaitable[Mapping[str, str]]]
     declare: Callable[[list[TableWriter]], Awaitable[None]]
+    recopies: Mapping[str, int]  # a live view of ``CaptureTopics.recopies``
 
     async def prepare_topics(self, catalog_snapshot: CatalogSnapshot) -> None:
         """Create and claim the topics of the usable tables. Raises ConfigError."""
@@ -115,7 +118,9 @@ class SourceContext(NamedTuple):
                 problems[name] = TableProblem(
                     f"{name} would have the topic of {other}.", "Read it with another source."
                 )
-        return CatalogSnapshot(publication, tables, problems, missing, await self.topic_ids(topics.keys()))
+        return CatalogSnapshot(
+            publication, tables, problems, missing, await self.topic_ids(topics.keys()), dict(self.recopies)
+        )
 
     def reader(self) -> SnapshotReader:
         as_texts = self.output.envelope is not None
@@ -127,7 +132,9 @@ class SourceContext(NamedTuple):
 
     def _topic(self, table: SourceTable, catalog_snapshot: CatalogSnapshot) -> TableTopic:
         name = self.output.topic_of(table.entry.schema, table.entry.name)
-        return TableTopic(name, self.output.format, catalog_snapshot.topic_ids.get(name))
+        return TableTopic(
+            name, self.output.format, catalog_snapshot.topic_ids.get(name), catalog_snapshot.recopies.get(name, 0)
+        )
 
     def reconciled(
         self, catalog_snapshot: CatalogSnapshot, states: Mapping[str, TableState], now_us: int
@@ -334,6 +341,7 @@ class ChangeStream:
             self._context.output.topic_of(table.entry.schema, table.entry.name) for table in changes.tables.values()
         }
         is_new = status.snapshot != self._snapshot or changes.has_diverged
+        is_new |= self._catalog_snapshot is not None and self._catalog_snapshot.recopies != self._context.recopies
         if is_new or await self._context.topic_ids(names) != topic_ids:
             self._snapshot, changes.has_diverged = status.snapshot, False
             catalog_snapshot = await self._context.read_catalog()
@@ -361,7 +369,7 @@ class ChangeStream:
     async def _published(self, catalog_snapshot: CatalogSnapshot) -> CatalogSnapshot:
         """Add and drop tables in the source's own publication as needed, and return the updated catalog snapshot."""
         if not catalog_snapshot.publication.exists:
-            raise ConfigError(f"the publication {catalog_snapshot.publication.name} was dropped.", hint=RESET)
+            raise PositionStop(f"the publication {catalog_snapshot.publication.name} was dropped.", NEW_COPY)
         if not catalog_snapshot.publication.is_ours:
             return catalog_snapshot
         problems, states = catalog_snapshot.problems, self._changes.states

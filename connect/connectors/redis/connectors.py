@@ -57,6 +57,8 @@ class RedisSource(Source):
     value: str = ""
     """The field that becomes the value. An entry without it is a dead letter. By default the value has all fields."""
 
+    origin_settings = ("url",)
+
     async def open(self) -> None:
         self._redis = connected(self.url)
         self._redis.set_response_callback("XREAD", _entries)

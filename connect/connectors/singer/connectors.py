@@ -32,6 +32,9 @@ class SingerTap(Source):
     silence_s: float = 600.0
     """A tap that writes nothing for this many seconds has failed."""
 
+    captures_tables = compares_first_records = True
+    origin_settings = ("command", "config")
+
     async def open(self) -> None:
         self._files = {"config": settings_of(self.config)}
         if path := file_of(self.config):  # a tap may store new tokens in it
@@ -45,12 +48,16 @@ class SingerTap(Source):
         if self._due_s:  # the last run has read everything
             yield CaughtUp(max(0.0, self._due_s - loop.time()) + SLOW_S)
         await asyncio.sleep(self._due_s - loop.time())
-        declare = stream_declarer(self, [self.command, self.config], self.topic, may_share=self.share_topics)
-        async for item in read_tap(
-            shlex.split(self.command), self._files, position, self.topic, self.silence_s, declare
-        ):
+        async for item in self._run(position):
             yield item
         self._due_s = loop.time() + self.every_s
+
+    def sample(self, unit: Any) -> AsyncIterator[Any]:
+        return self._run(None)
+
+    def _run(self, state: Any) -> AsyncIterator[Any]:
+        declare = stream_declarer(self, [self.command, self.config], self.topic, may_share=self.share_topics)
+        return read_tap(shlex.split(self.command), self._files, state, self.topic, self.silence_s, declare)
 
 
 # --- sink -------------------------------------------------------------------------------------------------------------

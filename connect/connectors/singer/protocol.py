@@ -163,7 +163,7 @@ def stream_declarer(source: Source, settings: Sequence[str], topic: str, *, may_
 
 async def read_tap(
     command: Sequence[str], files: dict[str, Any], state: Any, topic: str, silence_s: float, declare: DeclareStream
-) -> AsyncIterator[Record | Bad | Position]:
+) -> AsyncGenerator[Record | Bad | Position, None]:
     """Run a Singer tap, resuming at ``state``, and yield its records and new states.
 
     ``{stream}`` in ``topic`` is replaced. Changes that the tap makes to its settings are kept in ``files``.

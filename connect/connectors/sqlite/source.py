@@ -303,6 +303,9 @@ class SqliteSource(Source):
     column: str = ""
     """A column that grows with each change, such as ``updated_at``. A view needs one."""
 
+    captures_tables = True
+    origin_settings = ()  # a position has digests of rows
+
     def open(self) -> None:  # type: ignore[override]
         self._count_at_s: dict[str, float] = {}
         self._warned_s: dict[str, float] = {}

@@ -16,6 +16,7 @@ from ottla.client.spi.records import partition_for_key
 
 from ..encoding import position_of, unit_key
 from ..offsets_topic import MOVED, Copies, newest
+from .annotations import Annotations, annotations_in
 
 _SCHEMA = """
 PRAGMA journal_mode = OFF;
@@ -32,6 +33,7 @@ class LoadedPositions(Mapping[bytes, Any]):
         weakref.finalize(self, self._database.close)
         self._database.executescript(_SCHEMA)
         self.has_records = self.is_moved = False
+        self.annotations: Annotations = {}
 
     def add(self, copies: Copies) -> None:
         """Add records, which replace the earlier ones of their keys and partitions."""
@@ -57,6 +59,8 @@ class LoadedPositions(Mapping[bytes, Any]):
             if (value := newest({key: found}).get(key)) is not None and position_of(value) is not None:
                 unit = unit_key("", msgspec.json.decode(key)[1])
                 self._database.execute("REPLACE INTO positions VALUES (?, ?)", (unit, value))
+            elif value is not None:
+                self.annotations |= annotations_in({key: value})
         return misplaced
 
     def __getitem__(self, key: bytes) -> Any:

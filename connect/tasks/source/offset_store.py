@@ -24,7 +24,7 @@ the task's next attempt makes a dead letter of the record. ``testing.MemoryOffse
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from itertools import repeat
 from typing import Any, NamedTuple, Protocol
@@ -45,6 +45,7 @@ from ottla.client import (
 from ottla.client.spi.dead_letters import raise_dead_letter_limit
 from ottla.client.spi.outbox import due_ms_of, warn_of_delay
 from ottla.client.spi.records import header_list, header_size, partition_for_key, smallest_batch_bytes, timestamp_error
+from ottla.client.spi.transactions import acknowledged_ends
 from ottla.common.connect_topics import OFFSETS_TOPIC
 from ottla.common.dead_letters import connector_topic
 
@@ -55,11 +56,24 @@ from ..offsets_topic import (
     MOVED,
     Copies,
     move_positions,
+    newest,
     read_copies,
     read_positions as read_positions,
     scan_copies,
     topic_to_write,
 )
+from .annotations import (
+    STOP,
+    Annotation,
+    AnnotationChanges,
+    Annotations,
+    Stop,
+    annotation_unit,
+    annotation_value,
+    annotations_in,
+    checksum,
+)
+from .cluster_topics import ClusterTopics, TopicLookup
 from .loaded_positions import LoadedPositions
 from .other_groups import ANEW, LEFT, check_first_start, group_with_positions, has_left, moved_away
 
@@ -71,6 +85,13 @@ RECORDS_AT_ONCE, BYTES_AT_ONCE = 2_000, 4 << 20
 TRANSACTION_S = 30.0
 OVERHEAD_BYTES = 100
 """The approximate size of a stored record beyond its key and value."""
+
+
+class Written(NamedTuple):
+    """Where a transaction's records in one topic end, by partition. A partition without any has 0."""
+
+    topic_id: str
+    ends: tuple[int, ...]
 
 
 class SourceOutputs(Protocol):
@@ -88,6 +109,12 @@ class SourceOutputs(Protocol):
     def delete(self, unit: Any) -> None:
         """Delete the position of ``unit``."""
 
+    def annotate(self, changes: AnnotationChanges) -> None:
+        """Store annotations, and delete those that are None."""
+
+    async def written(self) -> dict[str, Written]:
+        """Wait until the drained records are acknowledged, and return their topics, except that of dead letters."""
+
     def savepoint(self) -> Callable[[], None]:
         """Return a function that discards the records that are sent from now on. It is valid until ``drain``."""
 
@@ -96,7 +123,14 @@ class SourceOutputs(Protocol):
 
 
 class OffsetStore(Protocol):
-    """The positions and transactions of one source task."""
+    """The positions and transactions of one source task. ``positions`` sets the attributes."""
+
+    offsets: str
+    annotations: Annotations
+    lookup: TopicLookup
+
+    async def store_stop(self, text: str, changes: list[tuple[Any, Any]] | None) -> None:
+        """Store a ``PositionStop`` for `ottla connect resolve`."""
 
     async def positions(self) -> Mapping[bytes, Any]:
         """Return the stored positions by ``unit_key("", unit)``. Fences all earlier tasks of the connector."""
@@ -123,6 +157,7 @@ class _Outputs:
         self._offset_store = offset_store
         self._valid_headers: Headers = ()  # successive records often share them
         self._time_ms = 0
+        self._partitions: dict[str, int] = {}  # of each topic, before its first record was partitioned
         self._due_ages_ms: dict[str, int] = {}  # by topic, the greatest age at which a waiting job is due
         self._waiting: defaultdict[tuple[str, int | None], _Columns] = defaultdict(lambda: _Columns([], [], [], []))
 
@@ -159,6 +194,23 @@ class _Outputs:
 
     def delete(self, unit: Any) -> None:
         self._put_position(unit, None)
+
+    def annotate(self, changes: AnnotationChanges) -> None:
+        for key, annotation in changes.items():
+            self._put_position(annotation_unit(key), None if annotation is None else annotation_value(annotation))
+
+    async def written(self) -> dict[str, Written]:
+        cluster, written = self._offset_store._client.cluster, {}
+        for topic_id, ends in (await acknowledged_ends(self._transaction)).items():
+            topic = cluster.deleted_topic(topic_id) or cluster.topic_name(topic_id)
+            if topic in self._partitions and (topic not in written or cluster.deleted_topic(topic_id)):
+                count = max(self._partitions[topic] or self._partition_count(topic), max(ends) + 1)
+                written[topic] = Written(topic_id, tuple(ends.get(number, 0) for number in range(count)))
+        return written
+
+    def _partition_count(self, topic: str) -> int:
+        known = self._offset_store._client.cluster.known_topic(topic)
+        return 0 if known is None else len(known.partitions)
 
     def _put_position(self, unit: Any, value: bytes | None) -> None:
         key = unit_key(self._name, unit)
@@ -203,6 +255,8 @@ class _Outputs:
         while self._due_ages_ms:
             warn_of_delay(self._offset_store._client.cluster, *self._due_ages_ms.popitem())
         for (topic, partition), columns in waiting.items():
+            if topic not in self._partitions and topic != connector_topic(self._name):
+                self._partitions[topic] = self._partition_count(topic)
             for part in _slices(columns.values):
                 values, keys, headers, times = columns
                 await self._send(topic, partition, _Columns(values[part], keys[part], headers[part], times[part]))
@@ -257,6 +311,8 @@ class ClusterOffsetStore:
         self.limits: dict[str, int] = {}
         self.topics: set[str] = set()
         self.outputs: Collection[str] = ("*",)  # patterns of the topics to which it may write
+        self.annotations: Annotations = {}
+        self.lookup: TopicLookup = ClusterTopics(client)
 
     async def positions(self) -> Mapping[bytes, Any]:
         client, name, loaded = self._client, self._name, LoadedPositions()
@@ -279,7 +335,14 @@ class ClusterOffsetStore:
             await check_first_start(client, name, self.group, self.group_offsets, self.outputs)
         self._partition_count = len((await client.cluster.topic(self.offsets)).partitions)
         self._misplaced = await asyncio.to_thread(loaded.resolve, self._partition_count)
+        self.annotations, self.lookup = loaded.annotations, ClusterTopics(client)
         return loaded
+
+    async def store_stop(self, text: str, changes: list[tuple[Any, Any]] | None) -> None:
+        positions = await read_positions(self._client, self._name, self.group_offsets)
+        async with self.begin() as outputs:
+            outputs.annotate({STOP: Stop(text, positions_checksum(positions), changes)})
+            await outputs.drain()
 
     def partitions_of(self, key: bytes) -> Collection[int | None]:
         """Return the partitions of the offsets topic for a key. They stay the same if the topic grows meanwhile."""
@@ -300,6 +363,11 @@ class ClusterOffsetStore:
     async def begin(self) -> AsyncIterator[_Outputs]:
         async with self._client.transaction(self.transactional_id, timeout_s=TRANSACTION_S) as transaction:
             yield _Outputs(self._name, transaction, self)
+
+
+def positions_checksum(positions: Iterable[tuple[Any, Any]]) -> int:
+    """Return a checksum of units with their positions, in any order."""
+    return sum(map(checksum, positions))
 
 
 async def config_if_allowed(client: Client, topic: str, purpose: str) -> dict[str, str | None] | None:
@@ -380,10 +448,12 @@ async def move_to_group(client: Client, name: str, old: tuple[str, str], new: tu
         await prepare_offsets(client, name, new_topic)
     async with client.transaction(f"{old_group}-{name}") as transaction:
         found = {unit_key(name, unit): position for unit, position in await read_positions(client, name, old_topic)}
-        left = unit_key(name, LEFT)
-        await _write_positions(client, transaction, name, {**found, left: None}, new_topic)
-        await _write_positions(client, transaction, name, {**dict.fromkeys(found), left: {"position": None}}, old_topic)
-    return len(found)
+        count, left = len(found), unit_key(name, LEFT)
+        annotations = annotations_in(newest(await records_in_group(client, name, old_topic)))
+        found |= {unit_key(name, annotation_unit(key)): each for key, each in annotations.items()}
+        await write_positions(client, transaction, name, {**found, left: None}, new_topic)
+        await write_positions(client, transaction, name, {**dict.fromkeys(found), left: {"position": None}}, old_topic)
+    return count
 
 
 async def _check_move(client: Client, name: str, old: tuple[str, str], new: tuple[str, str]) -> None:
@@ -417,12 +487,13 @@ async def change_positions(
     ``positions`` maps ``unit_key(name, unit)`` to a position, or to None to delete it. ``positions=None`` deletes all.
     """
     async with client.transaction(f"{group}-{name}") as transaction:
-        await _write_positions(client, transaction, name, positions, topic)
+        await write_positions(client, transaction, name, positions, topic)
 
 
-async def _write_positions(
+async def write_positions(
     client: Client, transaction: Transaction[bytes, bytes], name: str, positions: Mapping[bytes, Any] | None, topic: str
 ) -> None:
+    """Write what ``change_positions`` takes, or annotations, in a transaction with the source's transactional id."""
     copies: Copies = {}
     if await topic_to_write(client, name, topic) != topic:
         topic = await prepare_offsets(client, name, topic)
@@ -435,7 +506,8 @@ async def _write_positions(
     if positions is None:
         positions = {key: None for key, each in copies.items() if any(value for _, value in each.values())}
     for key, position in positions.items():
-        value = None if position is None else position_value(position)
+        encode = annotation_value if isinstance(position, Annotation) else position_value
+        value = None if position is None else encode(position)
         for partition in copies.get(key) or (None,):
             await transaction.send(topic, value, key=key, partition=partition)
 

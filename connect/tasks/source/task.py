@@ -17,6 +17,7 @@ Invariants:
 
 * Records, their dead letters and their positions are committed in one transaction. After a crash the source resumes
   from the last committed position, so it loses no record, and repeats none up to that position.
+* That transaction also names their topics (``output_topics``) and their origin (``unit_origins``).
 * ``confirm`` gets only committed positions, so the origin never discards data that is not in a topic.
 * The items of a unit are written in the order in which they were yielded.
 * The error of a reader is raised only after the items that it has yielded before are committed.
@@ -28,22 +29,28 @@ The task does not restart itself: see ``supervisor``.
 
 import asyncio
 import math
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from itertools import islice
 from typing import Any
 
+from ottla.client import ConnectFailed, TransactionAborted
 from ottla.common.tasks import cancel_and_wait
 
-from ...connector import Source, TransientSource
+from ...connector import RelaySource, Source, TransientSource
 from ...model import Bad, CaughtUp, Item, Position, Record, Records, SplitPosition, Waiting
+from ...secrets import hide
 from ..calls import call, iterate
 from ..encoding import Form, NoSchema, size_of, unit_key
 from ..progress import SLOW_S, BaseTask, TaskProgress, not_tolerated
 from ..transforms import UNCHANGED, AwaitableTransform, Transform
+from .annotations import STOP
 from .offset_store import OffsetStore, SourceOutputs
+from .output_topics import OutputTopics
+from .resolution import PositionStop
+from .unit_origins import UnitOrigins
 
 COMMIT_S, QUIET_COMMIT_S = 1.0, 0.1
 """A transaction is committed after COMMIT_S, or already after QUIET_COMMIT_S if no items are buffered."""
@@ -51,6 +58,8 @@ POLL_INTERVAL_S = 1.0
 """The pause before ``read`` is called again after it has returned, and between calls of ``units``."""
 BUFFER_ITEMS, BUFFER_BYTES = 20_000, 16 << 20
 """Backpressure: readers pause while this many items, or bytes, are buffered."""
+CHECK_INTERVAL_S = 5.0
+"""The pause between two comparisons of the output topics with the cluster."""
 THREADS = 8
 STARTING_MAX = 1_000
 """At most this many units of a TransientSource are in their first ``read``. The others wait without a reader."""
@@ -68,7 +77,8 @@ class SourceTask(BaseTask):
     """A task that reads all units (source partitions) of a source, and writes records and positions in transactions.
 
     ``write_dead_letter`` adds the dead letter of a bad record to the open transaction. ``form`` serializes records
-    after ``transform``, and may fetch their schemas from the cluster.
+    after ``transform``, and may fetch their schemas from the cluster. ``origin_settings`` is a
+    ``settings_checksum``.
     """
 
     def __init__(
@@ -81,6 +91,7 @@ class SourceTask(BaseTask):
         quiet_commit_s: float = QUIET_COMMIT_S,
         form: Form | None = None,
         progress: TaskProgress | None = None,
+        origin_settings: int = 0,
     ) -> None:
         super().__init__(source, progress)
         self._source = source
@@ -116,12 +127,19 @@ class SourceTask(BaseTask):
         self._refused: Bad | None = None  # the bad record at which the task stops
         self._tolerates = source.errors_tolerance != "none"
         self.rereads = 0  # calls of ``read`` that have yielded records, but no new position
+        name = self.progress.name
+        self._outputs = OutputTopics(source, offset_store, name, has_transforms=transform is not UNCHANGED)
+        self._origins = UnitOrigins(source, name, origin_settings, self._threads)
+        self._writers: defaultdict[str, set[bytes]] = defaultdict(set)  # the units of each topic in the transaction
 
     @property
     def is_idle(self) -> bool:
         """Whether every unit has caught up, and all that was read has been committed."""
         is_reading = self.has_begun and not self._has_stopped and not self._has_backlog
-        return is_reading and not self._waiting and not self._is_open and self._quiet >= self._readers.keys()
+        return is_reading and not self._has_work() and not self._is_open and self._quiet >= self._readers.keys()
+
+    def _has_work(self) -> bool:
+        return bool(self._waiting or self._outputs.changes or self._origins.changes)
 
     async def run(self) -> None:
         """Read from the source and produce its records until cancelled. Raises what the source raises."""
@@ -129,6 +147,9 @@ class SourceTask(BaseTask):
         try:
             with self._watched(self._sample):
                 await self._work()
+        except PositionStop as stop:
+            await self._offset_store.store_stop(hide(stop.text), stop.changes)
+            raise
         finally:
             self._threads.shutdown(wait=False, cancel_futures=True)
             await call(self._source.close)
@@ -136,20 +157,45 @@ class SourceTask(BaseTask):
     async def _work(self) -> None:
         with self.progress.calling("the source to open"):
             await call(self._source.open)
-        self._stored = await self._restore(await self._offset_store.positions())
+        self._stored = await self._restore(await self._valid_positions())
         self._positions = dict(self._stored)
         self._source.stored_positions = list(self._stored.values())
         discovery = asyncio.create_task(self._discover_units())
         discovery.add_done_callback(lambda _: self._wakeup.set())
+        loop = asyncio.get_running_loop()
+        check_s = loop.time() + CHECK_INTERVAL_S
         try:
             while True:
-                if self._waiting:
+                if loop.time() >= check_s:
+                    with suppress(ConnectFailed):  # an idle source outlasts an outage of the cluster
+                        await self._outputs.check()
+                    check_s = loop.time() + CHECK_INTERVAL_S
+                if self._has_work():
                     with self.progress.calling("a transaction to be stored and confirmed"):
-                        await self._transact()
+                        await self._transact_or_return()
                 self._check(discovery)
-                await self._wait(None)
+                await self._wait(check_s - loop.time())
         finally:
             await self._stop(discovery)
+
+    async def _valid_positions(self) -> Mapping[bytes, Any]:
+        """Load the positions, and delete those whose records must be written again. Raises PositionStop."""
+        store = self._offset_store
+        positions = await store.positions()
+        outdated = await self._outputs.start(positions)
+        if STOP in store.annotations:
+            self._outputs.changes[STOP] = None
+        if outdated or self._outputs.changes:
+            async with store.begin() as outputs:
+                for unit in outdated:
+                    outputs.delete(unit)
+                outputs.annotate(self._outputs.changes)
+                await outputs.drain()
+            self._outputs.committed({})
+        if outdated:
+            positions = await store.positions()
+        self._origins.start(store.annotations)
+        return positions
 
     async def _restore(self, positions: Mapping[bytes, Any]) -> dict[bytes, Any]:
         """Return the stored positions that the source does not keep itself."""
@@ -243,8 +289,8 @@ class SourceTask(BaseTask):
         progress = self.progress
         while True:
             has_records = has_waited = False
-            position = self._positions.get(key)
             self._requested_s[key] = progress.now_s()
+            position = await self._resume_position(key, unit)
             async with aclosing(iterate(self._source.read, self._threads, unit, position, slots=self._slots)) as items:
                 async for item in items:
                     if isinstance(item, CaughtUp):
@@ -273,6 +319,18 @@ class SourceTask(BaseTask):
                 self._ended[key] = unit
                 return
 
+    async def _resume_position(self, key: bytes, unit: Any) -> Any:
+        """Return the position for the next ``read``, which is None if the unit has another origin now."""
+        position = self._positions.get(key)
+        if position is not None and position == self._stored.get(key):
+            if not await self._origins.continues(key, unit, position, is_first=key in self._starting):
+                position = self._positions[key] = self._stored[key] = None
+            if self._origins.changes:
+                self._wakeup.set()
+        if position is None:
+            self._origins.begin(key)
+        return position
+
     def _is_finished(self, key: bytes, has_records: bool) -> bool:
         """Return whether a reader can end. A TransientSource lists each unit that has more to read."""
         may_have_more = key in self._listed or (has_records and not isinstance(self._source, TransientSource))
@@ -283,6 +341,7 @@ class SourceTask(BaseTask):
         has_records = isinstance(item, (Record, Bad)) or (not isinstance(item, Position) and len(item) > 0)
         if has_records:
             self._quiet.discard(key)
+            self._origins.observe(key, item)
         self._waiting.append((unit, item))
         self._waiting_bytes += size_of(item)
         self._positions[key] = _position_after(item, self._positions.get(key))
@@ -329,12 +388,24 @@ class SourceTask(BaseTask):
 
     # --- writing -----------------------------------------------------------------------------------------------------
 
+    async def _transact_or_return(self) -> None:
+        """Run a transaction. If it fails because of a relay's records, leave these to the relay."""
+        try:
+            await self._transact()
+        except (TransactionAborted, NoSchema) as error:
+            has_records = self._sent or self._uncommitted_dead_letters or isinstance(error, NoSchema)
+            if not isinstance(self._source, RelaySource) or not has_records:
+                raise
+            self._positions, self._is_open = dict(self._stored), False
+            self._source.aborted(error)
+
     async def _transact(self) -> None:
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         reached: dict[bytes, tuple[Any, Any]] = {}
         self._is_open = True
         self._sent, self._uncommitted_dead_letters = 0, []
+        self._writers.clear()
         async with self._offset_store.begin() as outputs:
             while True:
                 # Taken before the write, so that all that was yielded by then is in this transaction.
@@ -346,18 +417,12 @@ class SourceTask(BaseTask):
                 if loop.time() >= until_s or self._refused is not None:
                     break
                 await self._wait(until_s - loop.time())
-            for key, (unit, position) in reached.items():
-                if position is DELETED:
-                    outputs.delete(unit)
-                    continue
-                outputs.store(unit, position)
-                # A source reuses the objects of unchanged parts, so only the others are stored again.
-                before = getattr(self._stored.get(key), "parts", ())
-                for number, part in enumerate(position.parts if isinstance(position, SplitPosition) else ()):
-                    if number >= len(before) or part is not before[number]:
-                        outputs.store({"unit": unit, "part": number}, part)
+            annotations = await self._outputs.annotate(await outputs.written(), self._writers)
+            outputs.annotate(annotations | await self._origins.annotate(reached))
+            self._store_positions(outputs, reached)
             await outputs.drain()
         # The transaction is committed. Only now may records be counted, and the origin discard them.
+        self._outputs.committed(annotations)
         self.records += self._sent
         for bad in self._uncommitted_dead_letters:
             self.progress.dead_letter(bad)
@@ -370,6 +435,18 @@ class SourceTask(BaseTask):
         self.progress.complete(as_of_s)
         self._is_open = False
 
+    def _store_positions(self, outputs: SourceOutputs, reached: Mapping[bytes, tuple[Any, Any]]) -> None:
+        for key, (unit, position) in reached.items():
+            if position is DELETED:
+                outputs.delete(unit)
+                continue
+            outputs.store(unit, position)
+            # A source reuses the objects of unchanged parts, so only the others are stored again.
+            before = getattr(self._stored.get(key), "parts", ())
+            for number, part in enumerate(position.parts if isinstance(position, SplitPosition) else ()):
+                if number >= len(before) or part is not before[number]:
+                    outputs.store({"unit": unit, "part": number}, part)
+
     async def _write(self, outputs: SourceOutputs, reached: dict[bytes, tuple[Any, Any]]) -> None:
         """Write the buffered items, and note in ``reached`` each unit with its last position.
 
@@ -380,6 +457,9 @@ class SourceTask(BaseTask):
         # Readers append during the awaits below. A fixed count keeps them from delaying the commit for ever.
         for _ in range(len(self._waiting)):
             unit, item = self._waiting.popleft()
+            key = unit_key("", unit)
+            for topic in _topics_of(item) if self._outputs.tracks_units else ():
+                self._writers[topic].add(key)
             for entry in (item,) if isinstance(item, SINGLE) else item:
                 if isinstance(entry, Records):
                     await self._write_many(outputs, unit, entry, reached)
@@ -391,7 +471,7 @@ class SourceTask(BaseTask):
                     return
                 position = _position_after(entry, None)
                 if position is not None or isinstance(entry, Position):
-                    reached[unit_key("", unit)] = unit, position
+                    reached[key] = unit, position
                     if not self._tolerates:
                         roll_back, sent = outputs.savepoint(), self._sent
 
@@ -459,6 +539,11 @@ class SourceTask(BaseTask):
 
 def _by_key(units: list[Any]) -> dict[bytes, Any]:
     return {unit_key("", unit): unit for unit in units}
+
+
+def _topics_of(item: Any) -> set[str]:
+    entries = (item,) if isinstance(item, SINGLE) else item
+    return {entry.topic for entry in entries if isinstance(entry, (Record, Records))}
 
 
 def _as_bad(record: Record, error: Exception) -> Bad:

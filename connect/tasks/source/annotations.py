@@ -1,0 +1,93 @@
+"""What the runtime stores beside the positions of a source: its output topics, its origins, and why it has stopped.
+
+An annotation is an entry of the connector in its offsets topic, and is written in the transaction of the positions:
+
+    ["logs", {"ottla": "output", "of": "errors"}]  ->  {"position": {"topic_id": ...}, "position": null}
+
+The repeated field is deliberate. JSON parsers keep the last one, and Connect skips null positions, so neither a source
+nor the REST API sees an annotation, also in a worker of 0.4.0. Yet that worker deletes it in a reset, and moves it to
+the connector's own offsets topic, which it would not do for a header or for the key of another connector.
+"""
+
+import zlib
+from collections.abc import Mapping
+from typing import Any, TypeVar
+
+import msgspec
+
+_BEFORE, _AFTER = b'{"position":', b',"position":null}'
+
+
+class Output(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A topic that has records before the stored positions. Its subject is the topic's name."""
+
+    topic_id: str
+    ends: tuple[int, ...]  # of the source's records, for each partition that the topic had
+    replaced: tuple[tuple[int, int], ...] = ()  # the topic's last failback, as in ``TopicOrigin``
+    offsets_id: str = ""  # the id of the offsets topic
+    setting: str = ""  # the source's setting ``topic``
+    units: frozenset[str] | None = None  # the keys of the units that have written it; None stands for all
+    tables: frozenset[str] = frozenset()  # the topics, before transforms, of the captured tables in it
+    former_ids: tuple[str, ...] = ()  # of topics from which it has inherited all of the source's records
+
+
+class UnitOrigin(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What identifies the origin of a unit. Its subject is the unit's key, and all numbers are checksums."""
+
+    settings: int = 0  # of ``Source.origin_settings``
+    position: int = 0  # to which ``fingerprint`` belongs
+    fingerprint: int | None = None
+    first_records: tuple[int, ...] = ()
+
+
+class Recopies(msgspec.Struct, frozen=True):
+    """How often the runtime has requested a new generation of tables. Its subject is their topic before transforms."""
+
+    count: int
+
+
+class Stop(msgspec.Struct, frozen=True):
+    """Why the source has stopped, and what `ottla connect resolve` changes. Its subject is empty."""
+
+    text: str
+    positions: int  # a checksum; the stop is obsolete once they have changed
+    changes: list[tuple[Any, Any]] | None  # as in ``PositionStop``
+
+
+Annotation = Output | UnitOrigin | Recopies | Stop
+A = TypeVar("A", bound=Annotation)
+AnnotationKey = tuple[type[Annotation], str]
+Annotations = dict[AnnotationKey, Annotation]
+AnnotationChanges = dict[AnnotationKey, Annotation | None]
+KINDS: dict[type[Annotation], str] = {Output: "output", UnitOrigin: "origin", Recopies: "recopies", Stop: "stop"}
+STOP: AnnotationKey = Stop, ""
+
+
+def annotation_unit(key: AnnotationKey) -> dict[str, str]:
+    """Return the source partition under which an annotation is stored."""
+    return {"ottla": KINDS[key[0]], "of": key[1]}
+
+
+def annotation_value(annotation: Annotation) -> bytes:
+    return _BEFORE + msgspec.json.encode(annotation) + _AFTER
+
+
+def annotations_in(entries: Mapping[bytes, bytes]) -> Annotations:
+    """Decode the annotations among the entries of an offsets topic. Kinds of later releases are left out."""
+    found: Annotations = {}
+    for key, value in entries.items():
+        if value.startswith(_BEFORE) and value.endswith(_AFTER):
+            unit = msgspec.json.decode(key)[1]
+            for kind in (kind for kind, name in KINDS.items() if name == unit.get("ottla")):
+                found[kind, unit["of"]] = msgspec.json.decode(value[len(_BEFORE) : -len(_AFTER)], type=kind)
+    return found
+
+
+def of_kind(annotations: Annotations, kind: type[A]) -> dict[str, A]:
+    """Return the annotations of one kind by their subjects."""
+    return {subject: each for (_, subject), each in annotations.items() if isinstance(each, kind)}
+
+
+def checksum(value: Any) -> int:
+    """Return a checksum of a JSON value, which is the same after the value was stored and loaded."""
+    return zlib.crc32(msgspec.json.encode(msgspec.json.decode(msgspec.json.encode(value)), order="sorted"))

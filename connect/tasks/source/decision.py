@@ -1,0 +1,133 @@
+"""Decides whether a source may continue at its position. Pure functions; the reference has the same table.
+
+A position claims that the origin's records before it are in the topics. ``topic_change`` and ``origin_change`` find out
+what has become of either side, and ``decide`` looks up what the source does about it.
+"""
+
+from enum import Enum, auto
+from typing import NamedTuple
+
+from ottla.client.spi.origins import TopicOrigin
+
+from ...connector import Recovery
+from .annotations import Output, UnitOrigin
+
+
+class Change(Enum):
+    """What has happened to a topic or an origin since a position was stored."""
+
+    NONE = auto()
+    OTHER_TOPIC = auto()
+    DELETED = auto()
+    LOST_RECORDS = auto()
+    GROWN = auto()
+    OLDER_POSITION = auto()
+    OTHER_ORIGIN = auto()
+    DOUBTFUL_ORIGIN = auto()
+
+
+class Action(Enum):
+    RESUME = auto()
+    WARN = auto()
+    REREAD = auto()
+    RECOPY = auto()
+    STOP = auto()
+
+
+class Rule(NamedTuple):
+    """A row of the decision table. None matches any value."""
+
+    change: Change
+    recovery: Recovery | None
+    would_repeat: bool | None
+    action: Action
+
+
+RULES = (
+    Rule(Change.NONE, None, None, Action.RESUME),
+    Rule(Change.OTHER_TOPIC, None, None, Action.WARN),
+    Rule(Change.DELETED, "snapshot", None, Action.RECOPY),
+    Rule(Change.DELETED, "reread", False, Action.REREAD),
+    Rule(Change.DELETED, None, None, Action.WARN),
+    Rule(Change.LOST_RECORDS, "snapshot", None, Action.RECOPY),
+    Rule(Change.LOST_RECORDS, "reread", False, Action.REREAD),
+    Rule(Change.LOST_RECORDS, "reread", True, Action.STOP),
+    Rule(Change.LOST_RECORDS, "none", None, Action.WARN),
+    Rule(Change.GROWN, "snapshot", None, Action.RECOPY),
+    Rule(Change.GROWN, None, None, Action.WARN),
+    Rule(Change.OLDER_POSITION, None, None, Action.WARN),
+    Rule(Change.OTHER_ORIGIN, None, None, Action.REREAD),
+    Rule(Change.DOUBTFUL_ORIGIN, None, None, Action.WARN),
+)
+
+
+def decide(change: Change, recovery: Recovery, *, would_repeat: bool = False) -> Action:
+    """Return the action of the first matching rule. ``would_repeat`` means that reading again duplicates records."""
+    return next(
+        rule.action
+        for rule in RULES
+        if rule.change is change and rule.recovery in (None, recovery) and rule.would_repeat in (None, would_repeat)
+    )
+
+
+class TopicState(NamedTuple):
+    """A topic as it is now. The id is empty if it does not exist."""
+
+    topic_id: str = ""
+    partitions: int = 0
+    origin: TopicOrigin | None = None
+    is_compacted: bool = False
+
+    @property
+    def replaced(self) -> tuple[tuple[int, int], ...]:
+        return () if self.origin is None else self.origin.replaced
+
+
+def topic_change(output: Output, setting: str, topic: TopicState, offsets: TopicState) -> Change:
+    """Compare what a source has written with the present states of that topic and of its offsets topic."""
+    if output.setting != setting:
+        return Change.OTHER_TOPIC
+    is_same = topic.topic_id == output.topic_id
+    if not is_same and topic.origin is None:
+        return Change.DELETED
+    # A cut never divides a transaction, so positions that were copied at the same cut match the topic.
+    is_copied_together = output.offsets_id != offsets.topic_id and is_same_cut(topic, offsets)
+    if not is_copied_together and lost_offsets(output, topic):
+        return Change.LOST_RECORDS
+    if output.tables and topic.partitions != len(output.ends):
+        return Change.GROWN
+    if is_same and offsets.origin is not None and offsets.origin.topic_id == output.offsets_id:
+        return Change.OLDER_POSITION
+    return Change.NONE
+
+
+def is_same_cut(topic: TopicState, other: TopicState) -> bool:
+    """Whether two topics come from one backup or promotion."""
+    first, second = topic.origin, other.origin
+    if first is None or second is None or not first.time_ms:
+        return False
+    return (first.cluster_id, first.time_ms) == (second.cluster_id, second.time_ms)
+
+
+def lost_offsets(output: Output, topic: TopicState) -> dict[int, range]:
+    """Return, by partition, the offsets at which the topic may lack records that the source has written."""
+    kept = dict.fromkeys(range(len(output.ends)), 0)
+    if topic.topic_id == output.topic_id:
+        replaced = () if topic.replaced == output.replaced else topic.replaced
+        kept = {number: first for number, (first, end) in enumerate(replaced) if first < end}
+    elif topic.origin is not None and topic.origin.topic_id in (output.topic_id, *output.former_ids):
+        kept = {number: topic.origin.fork(number) for number in kept}
+    return {number: range(kept[number], end) for number, end in enumerate(output.ends) if kept.get(number, end) < end}
+
+
+def origin_change(stored: UnitOrigin, found: UnitOrigin) -> Change:
+    """Compare the origin in which a position was stored with the present one."""
+    if stored.position == found.position and None not in (stored.fingerprint, found.fingerprint):
+        return Change.NONE if stored.fingerprint == found.fingerprint else Change.OTHER_ORIGIN
+    has_moved = stored.settings != found.settings
+    if not (stored.first_records and found.first_records):
+        return Change.DOUBTFUL_ORIGIN if has_moved else Change.NONE
+    if set(stored.first_records) & set(found.first_records):
+        return Change.NONE
+    # At the same address, updates and retention change the first records too.
+    return Change.OTHER_ORIGIN if has_moved else Change.DOUBTFUL_ORIGIN

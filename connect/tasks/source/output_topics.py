@@ -1,0 +1,265 @@
+"""Tracks the topics that a source has written, and acts if one no longer has its records. See ``decision``.
+
+Each transaction stores an ``Output`` for the topics that it has written, whatever transforms have chosen them. These
+are compared with the cluster at the start, every few seconds, and before a commit into a topic that has changed.
+
+Invariants:
+
+* No position is committed with records in a topic whose change has not been decided.
+* Positions are deleted only before the source has seen them. A running task therefore restarts to read again.
+* ``_outputs`` is what is stored plus ``changes``, which the next transaction stores.
+"""
+
+import logging
+import re
+from collections.abc import Collection, Mapping
+from itertools import islice, zip_longest
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from ottla.client import OttlaError
+from ottla.client.spi.outbox import topic_error
+
+from ...connector import Source, TransientSource, recovery_of, topic_setting
+from .annotations import AnnotationChanges, Output, Recopies, UnitOrigin, annotation_unit, of_kind
+from .decision import Action, Change, TopicState, decide, is_same_cut, lost_offsets, topic_change
+from .offset_store import OffsetStore, Written
+from .resolution import PositionStop
+
+log = logging.getLogger("ottla.connect")
+
+UNITS_MAX = 100
+"""A topic with more units counts as written by all, which bounds the size of its annotation."""
+FORMER_IDS_MAX = 4
+RESET = "To write again all that its origin still has: ottla connect offsets {} --reset"
+
+
+class OutputTopics:
+    """The output topics of one run of a source task."""
+
+    def __init__(self, source: Source, store: OffsetStore, name: str, *, has_transforms: bool) -> None:
+        self._source, self._store, self._name, self._has_transforms = source, store, name, has_transforms
+        self._setting, self._recovery = topic_setting(source), recovery_of(source)
+        # Files inherit each other's positions, and transforms may route by time, so their units are not independent.
+        self.tracks_units = not has_transforms and not isinstance(source, TransientSource)
+        self._outputs: dict[str, Output] = {}
+        self._recopies = {} if source.capture_topics is None else source.capture_topics.recopies
+        self._offsets = TopicState()
+        self._has_written = False
+        self.changes: AnnotationChanges = {}
+
+    async def start(self, positions: Mapping[bytes, Any]) -> list[Any]:
+        """Return the units whose entries must be deleted, so that they are read again. Raises PositionStop."""
+        annotations = self._store.annotations
+        self._outputs, self.changes = of_kind(annotations, Output), {}
+        self._recopies.update({topic: each.count for topic, each in of_kind(annotations, Recopies).items()})
+        self._offsets = (await self._store.lookup.states([self._store.offsets])).get(self._store.offsets, TopicState())
+        if positions and not self._outputs:
+            await self._adopt(positions)
+        lost = await self._review(list(self._outputs))
+        self._source.inherited_topic_ids = {each for it in self._outputs.values() for each in it.former_ids}
+        if not lost:
+            return []
+        causes = "; ".join(cause for _, cause in lost.values())
+        units = self._entries_of(lost, positions)
+        if any(action is Action.STOP for action, _ in lost.values()):
+            repeated = ", ".join(sorted({*lost, *(other for topic in lost for other in self._sharing_units(topic))}))
+            effect = f"Reading again writes all that the origin still has, and repeats what is in {repeated:.1000}."
+            is_all = any(self._outputs[topic].units is None for topic in lost)
+            raise PositionStop(f"{causes}.", effect, None if is_all else [(unit, None) for unit in units])
+        log.warning("%s reads again all that its origin still has for these topics: %s.", self._name, causes)
+        for topic in lost:
+            self._put(topic, None)
+        return units
+
+    async def check(self, topics: Collection[str] | None = None) -> None:
+        """Compare topics with the cluster while the task runs. Raises TopicChanged if the task must restart."""
+        if lost := await self._review(list(self._outputs) if topics is None else topics):
+            raise TopicChanged("; ".join(cause for _, cause in lost.values()) + ".")
+
+    def _entries_of(self, topics: Collection[str], positions: Mapping[bytes, Any]) -> list[Any]:
+        """Return the source partitions of the positions and annotations that belong to these topics."""
+        writers = [self._outputs[topic].units for topic in topics]
+        keys = [key for key in map(bytes.decode, positions) if any(it is None or key in it for it in writers)]
+        origins = [annotation_unit((UnitOrigin, key)) for key in keys if (UnitOrigin, key) in self._store.annotations]
+        return [
+            *(msgspec.json.decode(key)[1] for key in keys),
+            *origins,
+            *(annotation_unit((Output, it)) for it in topics),
+        ]
+
+    # --- decisions ----------------------------------------------------------------------------------------------------
+
+    async def _review(self, topics: Collection[str]) -> dict[str, tuple[Action, str]]:
+        """Apply the decisions that keep the positions. Returns the other ones by topic, with their causes."""
+        states = await self._store.lookup.states(topics)
+        changes = {topic: self._change(topic, state) for topic, state in states.items()}
+        harmless = {  # reading again duplicates nothing in these
+            topic
+            for topic, change in changes.items()
+            if change is Change.DELETED or (change is Change.LOST_RECORDS and states[topic].is_compacted)
+        }
+        lost = {}
+        for topic, change in changes.items():
+            would_repeat = topic not in harmless or not harmless.issuperset(self._sharing_units(topic))
+            action = decide(change, self._recovery, would_repeat=would_repeat)
+            if action in (Action.REREAD, Action.STOP):
+                lost[topic] = action, self._cause(topic, change, states[topic])
+            else:
+                self._continue(topic, change, action, states[topic])
+        return lost
+
+    def _change(self, topic: str, state: TopicState) -> Change:
+        output = self._outputs[topic]
+        change = topic_change(output, self._setting, state, self._offsets)
+        is_routed = self._has_transforms and topic not in output.tables
+        is_other = change is Change.OTHER_TOPIC or (state.topic_id != output.topic_id and not is_routed)
+        if self._source.tracks_topic_ids and is_other and change is not Change.NONE:
+            self._put(topic, None)
+            return Change.NONE
+        return change
+
+    def _sharing_units(self, topic: str) -> list[str]:
+        units = self._outputs[topic].units
+        return [name for name, it in self._outputs.items() if units is None or it.units is None or units & it.units]
+
+    def _continue(self, topic: str, change: Change, action: Action, state: TopicState) -> None:
+        if (output := self._outputs.get(topic)) is None:
+            return
+        if action is Action.RECOPY:
+            log.warning("%s copies tables again: %s.", self._name, self._cause(topic, change, state))
+            for table in output.tables:
+                self._recopies[table] = self._recopies.get(table, 0) + 1
+                self.changes[Recopies, table] = Recopies(self._recopies[table])
+        elif action is Action.WARN:
+            self._warn(self._cause(topic, change, state), has_gap=change not in (Change.GROWN, Change.OLDER_POSITION))
+        if change in (Change.OTHER_TOPIC, Change.DELETED):
+            self._put(topic, None)
+            return
+        lost = lost_offsets(output, state) if change is Change.LOST_RECORDS else {}
+        ends = [lost[number].start if number in lost else end for number, end in enumerate(output.ends)]
+        former = output.former_ids if state.topic_id == output.topic_id else (*output.former_ids, output.topic_id)
+        new = replace(
+            output,
+            topic_id=state.topic_id,
+            ends=(*ends, *[0] * state.partitions)[: state.partitions],
+            replaced=state.replaced,
+            offsets_id=self._offsets.topic_id,
+            former_ids=() if lost else former[-FORMER_IDS_MAX:],
+        )
+        if new != output:
+            self._put(topic, new)
+
+    def _cause(self, topic: str, change: Change, state: TopicState) -> str:
+        lost = lost_offsets(self._outputs[topic], state)
+        offsets = ", ".join(f"{at.start} to {at[-1]} of {topic}-{number}" for number, at in islice(lost.items(), 12))
+        records = f"the source's records among the offsets {offsets}{', and more' * (len(lost) > 12)}"
+        return {
+            Change.OTHER_TOPIC: f"the setting topic is {self._setting} now, and the earlier records went to {topic}",
+            Change.DELETED: f"{topic} was deleted" + f", with {records}" * bool(lost),
+            Change.LOST_RECORDS: f"after a restore, promotion or failback, {topic} lacks {records}",
+            Change.GROWN: f"{topic} has {state.partitions} partitions now, so a row's older versions may be in another "
+            "partition than its newest",
+            Change.OLDER_POSITION: f"its positions were restored without {topic}, so records there may be repeated",
+        }[change]
+
+    def _warn(self, cause: str, *, has_gap: bool = True) -> None:
+        remedy = "Its origin cannot send them again." if self._recovery == "none" else RESET.format(self._name)
+        log.warning("%s continues at its position, although %s.%s", self._name, cause, f" {remedy}" * has_gap)
+
+    def _put(self, topic: str, output: Output | None) -> None:
+        self.changes[Output, topic] = output
+        if output is None:
+            del self._outputs[topic]
+        else:
+            self._outputs[topic] = output
+
+    def _new(self, state: TopicState, ends: tuple[int, ...], units: frozenset[str] | None) -> Output:
+        return Output(state.topic_id, ends, state.replaced, self._offsets.topic_id, self._setting, units)
+
+    # --- positions without annotations --------------------------------------------------------------------------------
+
+    async def _adopt(self, positions: Mapping[bytes, Any]) -> None:
+        """Take the topics as they are for positions of an earlier release. Others are added at their next record."""
+        capture = self._source.capture_topics
+        tables = {} if capture is None or not self._source.captures_tables else await capture.copied_partitions()
+        named = self._named_topics(positions)
+        for topic, state in (await self._store.lookup.states({*named, *tables})).items():
+            if not state.topic_id:
+                if topic in named and not self._source.tracks_topic_ids:
+                    self._warn(f"{topic} does not exist, and lacks any records before that position")
+                continue
+            if state.origin is not None and not is_same_cut(state, self._offsets):
+                self._warn(f"{topic} was restored or promoted without that position, and may lack records before it")
+            ends = await self._store.lookup.ends(topic) or (0,) * state.partitions
+            output = self._new(state, ends, named.get(topic))
+            if topic in tables:
+                output = replace(output, ends=ends[: tables[topic] or None], tables=frozenset([topic]))
+            self._put(topic, output)
+
+    def _named_topics(self, positions: Mapping[bytes, Any]) -> dict[str, frozenset[str] | None]:
+        """Return the topics that follow from the setting ``topic``, with their units."""
+        if self._has_transforms or not self._setting:
+            return {}
+        named: dict[str, frozenset[str] | None] = {self._setting: None}
+        parts = re.split(r"\{\w+\}", self._setting)
+        for key in positions if len(parts) == 2 else ():
+            if (unit := msgspec.json.decode(key)[1].get("unit")) and isinstance(unit, str):
+                named[unit.join(parts)] = frozenset([key.decode()])
+        return {topic: units for topic, units in named.items() if topic_error(topic) is None}
+
+    # --- transactions -------------------------------------------------------------------------------------------------
+
+    async def annotate(self, written: Mapping[str, Written], units: Mapping[str, set[bytes]]) -> AnnotationChanges:
+        """Return what a transaction must store. ``units`` has those that wrote each topic. Raises TopicChanged."""
+        states = await self._store.lookup.states(written, refreshes=False)
+        for topic, each in written.items():
+            if topic not in states or states[topic].topic_id != each.topic_id:
+                raise TopicChanged(f"{topic} was replaced during a transaction.")
+        await self.check([topic for topic, state in states.items() if self._differs(topic, state)])
+        if written and not self._has_written:
+            self._has_written = True
+            self._check_first_topics(written.keys(), units)
+        extended: AnnotationChanges = {
+            (Output, topic): self._extended(topic, states[topic], each.ends, units.get(topic, ()))
+            for topic, each in written.items()
+        }
+        return self.changes | extended
+
+    def _differs(self, topic: str, state: TopicState) -> bool:
+        output, now = self._outputs.get(topic), (state.topic_id, state.partitions, state.replaced)
+        return output is not None and (output.topic_id, len(output.ends), output.replaced) != now
+
+    def _check_first_topics(self, topics: Collection[str], units: Mapping[str, set[bytes]]) -> None:
+        """Warn if units continue in other topics after a start, as when a transform or a source's code has changed."""
+        if self._recovery == "none" or any(topic in self._outputs for topic in topics):
+            return
+        if (self._source.tracks_topic_ids or self._source.captures_tables) and not self._has_transforms:
+            return  # a new topic is that of a new table
+        writers = {key.decode() for keys in units.values() for key in keys}
+        earlier = sorted(name for name, it in self._outputs.items() if it.units is None or it.units & writers)
+        if earlier and decide(Change.OTHER_TOPIC, self._recovery) is Action.WARN:
+            self._warn(f"it writes to {min(topics)} now, and the earlier records went to {', '.join(earlier):.500}")
+
+    def _extended(self, topic: str, state: TopicState, ends: tuple[int, ...], keys: Collection[bytes]) -> Output:
+        output = self._outputs.get(topic) or self._new(state, (), frozenset())
+        units = output.units.union(map(bytes.decode, keys)) if self.tracks_units and output.units is not None else None
+        capture = self._source.capture_topics
+        return replace(
+            output,
+            ends=tuple(max(pair) for pair in zip_longest(output.ends, ends, fillvalue=0)),
+            units=units if units and len(units) <= UNITS_MAX else None,
+            tables=output.tables.union(() if capture is None else capture.routed_to(topic)),
+            former_ids=(),  # another copy of those topics would lack these records
+        )
+
+    def committed(self, changes: AnnotationChanges) -> None:
+        """Note that the result of ``annotate`` is stored."""
+        self._outputs |= {topic: each for (_, topic), each in changes.items() if isinstance(each, Output)}
+        self.changes = {}
+
+
+class TopicChanged(OttlaError):
+    """A topic has lost records of a running source. The next start of its task decides what to do."""
