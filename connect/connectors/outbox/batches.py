@@ -20,6 +20,27 @@ class BatchClaim(NamedTuple):
     batch: int
     relay: str
 
+    @property
+    def sent(self) -> dict[str, str]:
+        """The position after the batch is sent. It has text, since many readers of JSON round large numbers."""
+        return {"batch": str(self.batch)}
+
+    @property
+    def withdrawn(self) -> dict[str, str]:
+        """The position that says that the batch was not sent, and never will be."""
+        return {"withdrawn": str(self.batch)}
+
+
+class RowSelection(NamedTuple):
+    """The rows for a batch: up to ``limit`` of one ``topic``, or else those of all topics but the ``excluded``."""
+
+    topic: str | None = None
+    limit: int = BATCH_ROWS
+    excluded: tuple[str, ...] = ()
+
+
+ALL_ROWS = RowSelection()
+
 
 class OutboxTable(ABC):
     """An outbox table. Its methods raise Unavailable, and the errors of the driver."""
@@ -46,24 +67,32 @@ class OutboxTable(ABC):
     def _missing(self) -> Unavailable:
         return Unavailable(f"the table {self._name}, which Outbox.create_table or a migration creates")
 
-    async def claim(self, new: BatchClaim) -> BatchClaim | None:
-        """Claim the oldest rows as the batch ``new``, unless the table already has a claimed batch.
+    async def claim(self, new: BatchClaim, selection: RowSelection = ALL_ROWS) -> BatchClaim | None:
+        """Claim the oldest selected rows as the batch ``new``, unless the table already has a claimed batch.
 
         Returns the claim now in force, which may be another relay's, or None if there are no rows.
         """
-        table = self._table
-        if not await self._execute(f"SELECT id FROM {table} ORDER BY id LIMIT 1"):  # an idle relay never writes
+        table, selected = self._table, "1 = 1"
+        if selection.topic is not None:
+            selected = f"CAST(topic AS text) = {self._literal(selection.topic)}"
+        elif selection.excluded:
+            selected = f"CAST(topic AS text) NOT IN ({', '.join(map(self._literal, selection.excluded))})"
+        oldest = f"FROM {table} WHERE {selected} ORDER BY id LIMIT"
+        if not await self._execute(f"SELECT id {oldest} 1"):  # an idle relay never writes
             return None
         claimed = f"FROM {table} WHERE batch > 0 ORDER BY batch LIMIT 1"
-        first = f"SELECT id, {SIZE} AS size FROM {table} ORDER BY id LIMIT {BATCH_ROWS}"
+        first = f"SELECT id, {SIZE} AS size {oldest} {min(selection.limit, BATCH_ROWS)}"
         summed = f"SELECT id, sum(size) OVER (ORDER BY id) - size AS bytes_before FROM ({first}) AS first_rows"
         last = f"SELECT max(id) FROM ({summed}) AS summed WHERE bytes_before < {BATCH_BYTES}"
         await self._execute(
             f"UPDATE {table} SET batch = {new.batch}, relay = {self._literal(new.relay)} "
-            f"WHERE id <= ({last}) AND (SELECT batch {claimed}) IS NULL",
+            f"WHERE id <= ({last}) AND {selected} AND (SELECT batch {claimed}) IS NULL",
             is_claim=True,
         )
-        claims = await self._execute(f"SELECT batch, relay {claimed}")
+        return await self.claimed()
+
+    async def claimed(self) -> BatchClaim | None:
+        claims = await self._execute(f"SELECT batch, relay FROM {self._table} WHERE batch > 0 ORDER BY batch LIMIT 1")
         return BatchClaim(*claims[0]) if claims else None
 
     async def rows(self, batch: int) -> tuple[list[Any], bool]:
@@ -74,6 +103,10 @@ class OutboxTable(ABC):
 
     async def first_rows(self, count: int) -> list[Any]:
         return await self._execute(f"SELECT {', '.join(RECORD_COLUMNS)} FROM {self._table} ORDER BY id LIMIT {count}")
+
+    async def release(self, batch: int) -> None:
+        """Let the rows of a withdrawn batch be claimed again."""
+        await self._execute(f"UPDATE {self._table} SET batch = NULL, relay = NULL WHERE batch = {batch}")
 
     async def delete(self, batch: int) -> None:
         """Delete the rows of a batch. Raises Unavailable if a trigger or rule keeps them."""

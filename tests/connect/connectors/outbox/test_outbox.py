@@ -327,6 +327,42 @@ async def test_a_relay_waits_for_the_batch_of_one_with_another_name(client, shop
 
 
 @both
+@pytest.mark.parametrize("step", ["send", "commit", "delete"])
+@limited
+async def test_a_relay_finishes_the_batch_of_a_stopped_one(client, shop, name, step, monkeypatch):
+    monkeypatch.setattr(source, "TAKEOVER_S", 0)
+    shop.send(b"0")
+    await kill_before(step, client, shop)
+    shop.send(b"1")
+    await drain(client, shop.relay(f"{name}-renamed"))
+    assert (await values(client, name), shop.count()) == (numbered(2), 0)
+
+
+@on_sqlite
+@limited
+async def test_a_relay_that_wakes_after_a_takeover_is_fenced(client, shop, name, monkeypatch):
+    is_frozen, thawed, original = asyncio.Event(), asyncio.Event(), OutboxTable.rows
+
+    async def freeze_once(table, batch):
+        rows = await original(table, batch)
+        if not is_frozen.is_set():
+            is_frozen.set()
+            await thawed.wait()
+        return rows
+
+    monkeypatch.setattr(OutboxTable, "rows", freeze_once)
+    monkeypatch.setattr(source, "TAKEOVER_S", 0)
+    shop.send(b"0")
+    async with running(client, shop.relay()) as (old, until):
+        await is_frozen.wait()
+        await drain(client, shop.relay(f"{name}-other"))
+        thawed.set()
+        with pytest.raises(Fenced):
+            await until(lambda: old.records)
+    assert await values(client, name) == [b"0"]
+
+
+@both
 @limited
 async def test_relays_with_different_names_take_turns(client, shop, name, monkeypatch):
     monkeypatch.setattr(batches, "BATCH_ROWS", 5)
@@ -490,14 +526,48 @@ async def test_a_row_that_the_sdk_has_not_written_stops_the_relay_or_is_a_dead_l
     assert b"headers is invalid" in dict(dead[2].headers)[f"{PREFIX}exception.message"]
 
 
+@both
+@pytest.mark.parametrize("transforms", [[], ["copy:copy"]])
+@limited
+async def test_rows_that_the_broker_refuses_are_dead_letters(client, shop, name, transforms):
+    await client.admin.create_topic(
+        name, config={"cleanup.policy": "compact", "message.timestamp.before.max.ms": 10**9}
+    )
+    shop.send(*numbered(4), key=b"k")
+    shop.send(b"no key")
+    shop.send(b"old", key=b"k", timestamp_ms=10**12)
+    shop.send(*numbered(5, 4), key=b"k")
+    shop.sql("UPDATE @ SET topic = '@-other' WHERE id = 11")
+    await drain(client, shop.relay(transforms=transforms))
+    assert await values(client, name) + await values(client, f"{name}-other") == numbered(9)
+    assert await values(client, f"dlq.connect-{name}") == [b"no key", b"old"]
+
+
+@both
+@limited
+async def test_a_topic_that_cannot_be_written_holds_only_its_rows(client, shop, name, monkeypatch):
+    monkeypatch.setattr(batches, "BATCH_ROWS", 4)
+    field = {"name": "n", "type": "int"}
+    await register(client, f"{name}-other", field)
+    shop.send(*(b'{"n": %d}' % number for number in range(12)))
+    shop.sql("UPDATE @ SET topic = '@-other' WHERE id > 10")
+    async with running(client, shop.relay(use_schema=True)) as (task, until):
+        await until(lambda: task.records == 2 and f"the topic {name}, whose rows stay" in task.progress.waiting)
+        assert not task.is_idle
+        await register(client, name, field)
+        await until(lambda: task.is_idle)
+    assert [value[5] // 2 for value in await values(client, name)] == list(range(10))
+
+
 @on_sqlite
 @limited
 async def test_rows_stay_while_their_topic_cannot_be_created(shop, name, caplog):
     async with cluster(auto_create_topics_enable=False) as own, ottla.connect(own) as client:
-        shop.send(b"0")
+        await client.admin.create_topic("other")
+        shop.send(b"0", b"1")
+        shop.sql("UPDATE @ SET topic = 'other' WHERE id = 2")
         async with supervised(client, shop.relay()):
-            await until(lambda: f"no topic {name}" in caplog.text)
-            assert shop.count() == 1
+            await until(lambda: f"no topic {name}" in caplog.text and shop.count() == 1)
             await client.admin.create_topic(name)
             await until(lambda: shop.count() == 0)
         assert await values(client, name) == [b"0"]
