@@ -1,5 +1,6 @@
 """Re-exports what a worker needs to serve HTTP with the cluster's logins and TLS. This loads aiohttp's server."""
 
+from ..cluster.login import logins_file
 from ..cluster.streamed_responses import write_while_read
 from ..cluster.worker_authentication import TLS_REQUIRED, HttpAuthenticator, is_loopback
 from ..cluster.worker_port import Peer, TlsOptions, WorkerTls, serving, tls_options, while_authorized
@@ -11,6 +12,7 @@ __all__ = [
     "TlsOptions",
     "WorkerTls",
     "is_loopback",
+    "logins_file",
     "serving",
     "tls_options",
     "while_authorized",

@@ -40,8 +40,15 @@ async def run_worker(
             worker = ConnectWorker(client, location)
             restricted = None if is_loopback(host) else [_absolute(each) for each in allowed]
             authenticator = HttpAuthenticator(client.cluster)
+            own_files = [file for file in (secret_file, *(tls[:2] if tls else ())) if file]
             async with serve(
-                port, worker, secret, restricted, authenticator, WorkerTls(authenticator, group.name, host, tls)
+                port,
+                worker,
+                secret,
+                restricted,
+                authenticator,
+                WorkerTls(authenticator, group.name, host, tls),
+                own_files,
             ):
                 log.info("A worker of the group %s runs. REST: http://%s:%d", group.name, host, number)
                 await worker.run()

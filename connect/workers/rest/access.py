@@ -197,19 +197,14 @@ def check_allowed(properties: Properties, allowed: Collection[str], here: Path) 
     """Raise ConfigError if a connector submitted over REST uses code, files or variables outside the allowlist.
 
     ``allowed`` has directories, ``env:NAME``, ``module:name`` and ``command:TEXT``. The directory ``here``, in which
-    the worker runs, is always allowed.
+    the worker runs, is always allowed. ``sink_paths`` restricts further what sinks write.
     """
     check_code_allowed(properties, allowed)
     needs = [properties["python"]] if "python" in properties else []
     paths: list[str] = []
     for value in properties.values():
-        for kind, rest in REFERENCE.findall(value):
-            if kind == "env":
-                needs.append(f"env:{rest}")
-            else:
-                location, _, name = rest.rpartition(":")
-                paths += [location, str(Path(location, name))] if kind == "dir" else [location]
-        paths += _paths(REFERENCE.sub("", value))
+        needs += [f"env:{rest}" for kind, rest in REFERENCE.findall(value) if kind == "env"]
+        paths += [*referenced_files(value), *local_paths(REFERENCE.sub("", value))]
     directories = [here.resolve(), *(Path(each).resolve() for each in allowed if each.startswith("/"))]
     for text in paths:
         path = (here / text).resolve()
@@ -240,7 +235,15 @@ def _require(needs: list[str], allowed: Collection[str]) -> None:
             raise ConfigError(f"{need:.200} may not be used from the network.", hint=hint)
 
 
-def _paths(value: str) -> Iterator[str]:
+def referenced_files(value: str) -> Iterator[str]:
+    """Yield the files and directories from which a setting's references read secrets."""
+    for kind, rest in REFERENCE.findall(value):
+        location, _, name = rest.rpartition(":")
+        if kind != "env":
+            yield from [location, str(Path(location, name))] if kind == "dir" else [location]
+
+
+def local_paths(value: str) -> Iterator[str]:
     """Yield the parts of a setting that may be paths.
 
     Ordinary words are yielded too. They resolve to paths within the worker's directory, which is allowed.

@@ -1,5 +1,6 @@
 """The REST handlers for connectors and their tasks."""
 
+import asyncio
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any
@@ -20,6 +21,7 @@ from ..subprocess_runner import separately
 from ..worker import ConnectWorker
 from .access import check_allowed, is_monitor
 from .problems import RestError, body_of, json_response, unknown
+from .sink_paths import check_sink_paths
 
 LATE_S = 10.0
 """After a change, a worker waits at most this long until it has read the change itself."""
@@ -28,7 +30,8 @@ LATE_S = 10.0
 class ConnectorHandlers:
     """The handlers of /connectors. ``allowed`` restricts what connectors may use, unless it is None."""
 
-    def __init__(self, worker: ConnectWorker, allowed: Collection[str] | None) -> None:
+    def __init__(self, worker: ConnectWorker, allowed: Collection[str] | None, own_files: Collection[str] = ()) -> None:
+        self._own_files = own_files
         self._worker = worker
         self._allowed = allowed
 
@@ -155,6 +158,8 @@ class ConnectorHandlers:
         check_storable(properties, stored)
         if self._allowed is not None:
             check_allowed(properties, self._allowed, Path.cwd())
+            others = list(self._worker.configs.connectors.values())
+            await asyncio.to_thread(check_sink_paths, properties, others, self._allowed, Path.cwd(), self._own_files)
         await separately(check_properties, name, properties)
         is_new = True
 

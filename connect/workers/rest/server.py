@@ -138,9 +138,10 @@ async def serve(
     allowed: Collection[str] | None,
     authenticator: HttpAuthenticator,
     tls: WorkerTls | None = None,
+    own_files: Collection[str] = (),
 ) -> AsyncIterator[None]:
     """Serve the worker's REST API, health check and metrics on ``port`` while the context is open."""
-    connectors, samples = ConnectorHandlers(worker, allowed), WorkerMetrics(worker)
+    connectors, samples = ConnectorHandlers(worker, allowed, own_files), WorkerMetrics(worker)
 
     async def metrics(request: web.Request) -> web.Response:
         return web.Response(body=samples.page(), headers={"content-type": TEXT})
