@@ -98,6 +98,7 @@ nav:
       - reference/kafka.md
       - reference/tables.md
       - reference/connect.md
+      - reference/source-positions.md
       - reference/connectors.md
       - reference/files.md
       - reference/databases.md

@@ -167,7 +167,7 @@ def topic_setting(source: Source) -> str:
 
 
 class RelaySource(Source):
-    """An internal base class for sources that wait for the outcome of each item, and can send records in other groups."""
+    """An internal base class for sources that wait for the outcome of each item, and can retry its records."""
 
     commits_at_once = True
     worker_group = ("connect", "connect-offsets")

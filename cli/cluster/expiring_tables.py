@@ -1,11 +1,11 @@
-"""The `ottla doctor` check for change data capture topics whose retention deletes table rows."""
+"""The `ottla doctor` check for change data capture topics whose retention deletes table rows, or that have grown."""
 
 import asyncio
 from collections.abc import Sequence
 
 from ottla.client import Client, OttlaError
 from ottla.connect.capture.registry import TableRegistry, sampled_tables
-from ottla.connect.capture.retention import retention_problem
+from ottla.connect.capture.retention import growth_problem, retention_problem
 from ottla.connect.topic_selection import RESERVED
 from ottla.protocol.metadata import TopicMetadata
 
@@ -25,6 +25,10 @@ async def expiring_tables(client: Client, topics: Sequence[TopicMetadata]) -> li
         async with asyncio.timeout(TIMEOUT_S):
             await registry.refresh()
             described = {it.name: await registry.current_tables(it.name, it.topic_id or "") for it in readable}
+            for topic in readable:
+                for table in described[topic.name]:
+                    if problem := growth_problem(registry.described[table.origin][topic.name], len(topic.partitions)):
+                        problems.append((True, *problem))
             for name in sorted(described, key=lambda name: not described[name]):  # sampling the others takes longer
                 if tables := described[name] or ([] if RESERVED.search(name) else await sampled_tables(client, name)):
                     config = {entry.name: entry.value for entry in await client.admin.topic_config(name)}

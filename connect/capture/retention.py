@@ -41,6 +41,17 @@ def keeping_config(table: CapturedTable, defaults: TopicConfig) -> dict[str, str
     return config
 
 
+def growth_problem(table: CapturedTable, partitions: int) -> tuple[str, str] | None:
+    """Return the texts ``(problem, remedy)`` if a table's topic has gained partitions since its last snapshot."""
+    if not table.copies or len(table.copies[-1].ends) >= partitions:
+        return None
+    return (
+        f"{table.topic} has gained partitions since the last copy of the table {table.name}, so its readers may get "
+        "deleted or outdated rows back.",
+        f"Run the source {table.header.source} with this release until it has copied the table again.",
+    )
+
+
 def retention_problem(tables: Sequence[CapturedTable], config: TopicConfig) -> tuple[str, str] | None:
     """Return the texts ``(problem, remedy)`` if a topic's config can lose rows of its captured tables, else None."""
     table = next((table for table in reversed(tables) if table.key), None)

@@ -58,12 +58,18 @@ class CaptureTopics:
         self._configs: dict[str, TopicConfig] = {}
         self._reported: dict[tuple[str, str], int] = {}  # the generation of each table's last complete copy
         self._inputs: dict[str, set[str]] = {}  # the inverse of ``_routes``
-        # By the topic before transforms. The task raises a count to make the source begin a generation of its tables.
-        self.recopies: dict[str, int] = {}
+        self.recopies: dict[str, int] = {}  # the calls of ``request_copy`` by topic, which the task stores
 
     def routed_to(self, topic: str) -> Collection[str]:
         """Return the topics, before transforms, of the tables whose rows go to ``topic``."""
         return self._inputs.get(topic, ())
+
+    def request_copy(self, topic: str) -> int:
+        """Make the source begin a generation of the tables of this topic before transforms. Returns the new count."""
+        if self._has_transforms:
+            self._routes.pop(topic, None)  # so that a deleted topic is created with its configs
+        self.recopies[topic] = self.recopies.get(topic, 0) + 1
+        return self.recopies[topic]
 
     async def copied_partitions(self) -> dict[str, int]:
         """Return the topic of each table, with its partition count at the last complete snapshot, or 0 without one."""

@@ -69,6 +69,7 @@ def annotation_unit(key: AnnotationKey) -> dict[str, str]:
 
 
 def annotation_value(annotation: Annotation) -> bytes:
+    """Encode an annotation for the offsets topic."""
     return _BEFORE + msgspec.json.encode(annotation) + _AFTER
 
 

@@ -27,6 +27,8 @@ class Change(Enum):
 
 
 class Action(Enum):
+    """What a source does. RECOPY begins a generation of tables, and REREAD deletes positions."""
+
     RESUME = auto()
     WARN = auto()
     REREAD = auto()
@@ -47,11 +49,11 @@ RULES = (
     Rule(Change.NONE, None, None, Action.RESUME),
     Rule(Change.OTHER_TOPIC, None, None, Action.WARN),
     Rule(Change.DELETED, "snapshot", None, Action.RECOPY),
-    Rule(Change.DELETED, "reread", False, Action.REREAD),
+    Rule(Change.DELETED, "reread", would_repeat=False, action=Action.REREAD),
     Rule(Change.DELETED, None, None, Action.WARN),
     Rule(Change.LOST_RECORDS, "snapshot", None, Action.RECOPY),
-    Rule(Change.LOST_RECORDS, "reread", False, Action.REREAD),
-    Rule(Change.LOST_RECORDS, "reread", True, Action.STOP),
+    Rule(Change.LOST_RECORDS, "reread", would_repeat=False, action=Action.REREAD),
+    Rule(Change.LOST_RECORDS, "reread", would_repeat=True, action=Action.STOP),
     Rule(Change.LOST_RECORDS, "none", None, Action.WARN),
     Rule(Change.GROWN, "snapshot", None, Action.RECOPY),
     Rule(Change.GROWN, None, None, Action.WARN),

@@ -45,7 +45,6 @@ class OutputTopics:
         # Files inherit each other's positions, and transforms may route by time, so their units are not independent.
         self.tracks_units = not has_transforms and not isinstance(source, TransientSource)
         self._outputs: dict[str, Output] = {}
-        self._recopies = {} if source.capture_topics is None else source.capture_topics.recopies
         self._offsets = TopicState()
         self._has_written = False
         self.changes: AnnotationChanges = {}
@@ -54,7 +53,8 @@ class OutputTopics:
         """Return the units whose entries must be deleted, so that they are read again. Raises PositionStop."""
         annotations = self._store.annotations
         self._outputs, self.changes = of_kind(annotations, Output), {}
-        self._recopies.update({topic: each.count for topic, each in of_kind(annotations, Recopies).items()})
+        if (capture := self._source.capture_topics) is not None:
+            capture.recopies.update({topic: each.count for topic, each in of_kind(annotations, Recopies).items()})
         self._offsets = (await self._store.lookup.states([self._store.offsets])).get(self._store.offsets, TopicState())
         if positions and not self._outputs:
             await self._adopt(positions)
@@ -128,11 +128,10 @@ class OutputTopics:
     def _continue(self, topic: str, change: Change, action: Action, state: TopicState) -> None:
         if (output := self._outputs.get(topic)) is None:
             return
-        if action is Action.RECOPY:
+        if action is Action.RECOPY and (capture := self._source.capture_topics) is not None:
             log.warning("%s copies tables again: %s.", self._name, self._cause(topic, change, state))
             for table in output.tables:
-                self._recopies[table] = self._recopies.get(table, 0) + 1
-                self.changes[Recopies, table] = Recopies(self._recopies[table])
+                self.changes[Recopies, table] = Recopies(capture.request_copy(table))
         elif action is Action.WARN:
             self._warn(self._cause(topic, change, state), has_gap=change not in (Change.GROWN, Change.OLDER_POSITION))
         if change in (Change.OTHER_TOPIC, Change.DELETED):
@@ -157,6 +156,7 @@ class OutputTopics:
         offsets = ", ".join(f"{at.start} to {at[-1]} of {topic}-{number}" for number, at in islice(lost.items(), 12))
         records = f"the source's records among the offsets {offsets}{', and more' * (len(lost) > 12)}"
         return {
+            Change.NONE: f"{topic} is unchanged",
             Change.OTHER_TOPIC: f"the setting topic is {self._setting} now, and the earlier records went to {topic}",
             Change.DELETED: f"{topic} was deleted" + f", with {records}" * bool(lost),
             Change.LOST_RECORDS: f"after a restore, promotion or failback, {topic} lacks {records}",

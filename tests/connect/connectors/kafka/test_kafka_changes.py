@@ -184,8 +184,9 @@ async def test_a_position_of_an_earlier_release_continues(kafka):
     assert position["released"].pop("id")
     assert position["released"].pop("last").keys() == {"0", "1"}
     assert position == {"released": {"0": 2, "1": 2}}
-    with pytest.raises(ConfigError, match="released-0 ends at offset 2 in Kafka, but was copied up to 7"):
+    with pytest.raises(ConfigError, match="released-0 ends at offset 2 in Kafka, but was copied up to 7") as stop:
         await read(kafka.source("released"), {"released": {"0": 7}})
+    assert sorted((await read(kafka.source("released"), stop.value.changes[0][1]))[0]) == [b"a", b"b", b"c"]
 
 
 @limited
@@ -198,8 +199,9 @@ async def test_records_that_were_deleted_before_the_copy_stop_the_source(kafka, 
     kafka.send(topic, [b"gone", b"gone", b"kept"], partition)
     kafka.trim(topic, 2, partition)
     gap = f"deleted the offsets 0 to 1 of {topic}-{partition}"
-    with pytest.raises(ConfigError, match=gap):
+    with pytest.raises(ConfigError, match=gap) as stop:
         await read(kafka.source(topic), position)
+    assert (await read(kafka.source(topic), stop.value.changes[0][1]))[0] == [b"kept"]
     assert (await read(kafka.source(topic, skip_deleted=True), position))[0] == [b"kept"]
     assert gap in caplog.text
 

@@ -1,0 +1,169 @@
+"""Each row of the sources' decision table, through the real task, and a planted bug in each."""
+
+import re
+from contextlib import suppress
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from ottla.client.spi.origins import TopicOrigin
+from ottla.connect import Record, Source
+from ottla.connect.tasks.encoding import position_of
+from ottla.connect.tasks.source import decision
+from ottla.connect.tasks.source.annotations import Output, UnitOrigin, annotation_value
+from ottla.connect.tasks.source.decision import Action, Change, TopicState, origin_change, topic_change
+from ottla.connect.tasks.source.resolution import PositionStop
+from ottla.connect.testing import MemoryOffsetStore, check_source, read_source
+
+
+class Story(Source):
+    """A source of a list, with the events that can happen to it."""
+
+    topic, identity, compares_first_records = "t", "first", True
+
+    def __init__(self, recovery):
+        self.gap_recovery, self.values, self.copies = recovery, ["a", "b"], []
+        self.store = MemoryOffsetStore()
+        self.topics = self.store.lookup.replaced
+        self.capture_topics = SimpleNamespace(
+            recopies={}, routed_to=lambda topic: [topic], request_copy=self.copies.append, is_compacted=lambda _: False
+        )
+
+    async def read(self, unit, position):
+        for at, value in list(enumerate(self.values, 1))[position:]:
+            yield Record(self.topic, value, position=at)
+
+    async def origin_fingerprint(self, unit, position):
+        return self.identity
+
+    def promoted(self):
+        self.store.replace_topic("t", 2)
+
+    def other_topic(self):
+        self.topic = "u"
+
+    def deleted(self):
+        self.store.replace_topic("t")
+
+    def restored(self):
+        self.store.replace_topic("t", 1)
+
+    def restored_compacted(self):
+        self.restored()
+        self.topics["t"] = self.topics["t"]._replace(is_compacted=True)
+
+    def grown(self):
+        self.topics["t"] = self.store.lookup.state("t")._replace(partitions=2)
+
+    def positions_restored(self):
+        self.store.replace_topic(self.store.offsets, 0)
+
+    def other_origin(self):
+        self.identity = "second"
+
+    def other_records(self):
+        self.identity, self.values = None, ["c", "d"]
+
+
+ROWS = [
+    (Story.promoted, "reread", "resumes"),
+    (Story.other_topic, "reread", "warns"),
+    (Story.deleted, "snapshot", "copies"),
+    (Story.deleted, "reread", "rereads"),
+    (Story.deleted, "none", "warns"),
+    (Story.restored, "snapshot", "copies"),
+    (Story.restored_compacted, "reread", "rereads"),
+    (Story.restored, "reread", "stops"),
+    (Story.restored, "none", "warns"),
+    (Story.grown, "snapshot", "copies"),
+    (Story.grown, "reread", "warns"),
+    (Story.positions_restored, "reread", "warns"),
+    (Story.other_origin, "reread", "rereads"),
+    (Story.other_records, "reread", "warns"),
+]
+
+
+async def outcome(story, caplog):
+    caplog.clear()
+    story.copies.clear()
+    before = len(story.store.records)
+    with suppress(PositionStop):
+        if len(await read_source(story, story.store)) == before + 2:
+            return "rereads"
+        return "copies" if story.copies else "warns" if "although" in caplog.text else "resumes"
+    await story.store.resolve()
+    assert len(await read_source(story, story.store)) == before + 2
+    return "stops"
+
+
+@pytest.mark.parametrize("is_planted", [False, True], ids=["right", "planted"])
+@pytest.mark.parametrize("row", range(len(decision.RULES)))
+async def test_each_rule_acts_once(row, is_planted, caplog, monkeypatch):
+    event, recovery, expected = ROWS[row]
+    story = Story(recovery)
+    await read_source(story, story.store)
+    event(story)
+    if is_planted:
+        rules = list(decision.RULES)
+        rules[row] = rules[row]._replace(action=Action.RESUME if row else Action.WARN)
+        monkeypatch.setattr(decision, "RULES", rules)
+        assert await outcome(story, caplog) != expected
+    else:
+        assert [await outcome(story, caplog) for _ in range(2)] == [expected, "resumes"]
+
+
+def test_the_reference_has_the_table():
+    page = (Path(__file__).parents[3] / "docs/reference/source-positions.md").read_text()
+    assert re.findall(r"\| \*\*(\w+)\*\* \|$", page, re.MULTILINE) == [expected for *_, expected in ROWS]
+
+
+WRITTEN, OFFSETS = Output("a", (10, 0), offsets_id="o"), TopicState("o")
+FAILBACK = TopicOrigin("c", "b", (5, 5), replaced=((5, 11), (0, 0)))
+LATER_COPY = TopicOrigin("c", "b", (5, 5), time_ms=7)
+
+
+@pytest.mark.parametrize(
+    ("output", "topic", "offsets", "is_lost"),
+    [
+        (WRITTEN, TopicState("a", 2, FAILBACK), OFFSETS, True),
+        (replace(WRITTEN, ends=(5, 9)), TopicState("a", 2, FAILBACK), OFFSETS, False),
+        (replace(WRITTEN, replaced=FAILBACK.replaced), TopicState("a", 2, FAILBACK), OFFSETS, False),
+        (WRITTEN, TopicState("x", 2, LATER_COPY), TopicState("p", 1, LATER_COPY), False),
+        (WRITTEN, TopicState("x", 2, LATER_COPY), TopicState("o", 1, LATER_COPY), True),
+        (WRITTEN, TopicState("x", 2, LATER_COPY), TopicState("p", 1, replace(LATER_COPY, time_ms=8)), True),
+        (replace(WRITTEN, ends=(1, 1)), TopicState("x", 1, TopicOrigin("c", "a", (5,))), OFFSETS, True),
+    ],
+)
+def test_histories(output, topic, offsets, is_lost):
+    assert topic_change(output, "", topic, offsets) is (Change.LOST_RECORDS if is_lost else Change.NONE)
+
+
+@pytest.mark.parametrize(
+    ("found", "change"),
+    [
+        (UnitOrigin(2, first_records=(8, 9)), Change.NONE),
+        (UnitOrigin(2, first_records=(9,)), Change.OTHER_ORIGIN),
+        (UnitOrigin(2), Change.DOUBTFUL_ORIGIN),
+        (UnitOrigin(1, position=4, fingerprint=6), Change.NONE),  # edited, or advanced by an earlier release
+    ],
+)
+def test_origins(found, change):
+    assert origin_change(UnitOrigin(1, 3, 5, (7, 8)), found) is change
+
+
+def test_an_annotation_is_no_position():
+    assert position_of(annotation_value(WRITTEN)) is None
+
+
+async def test_check_source_fails_a_source_that_does_not_refill_its_topic():
+    class Forgetful(Source):
+        async def read(self, unit, position):
+            if position is None and not has_seen_copy:
+                yield Record("t", "a", position=1)
+            has_seen_copy.extend(self.inherited_topic_ids)
+
+    has_seen_copy = []
+    with pytest.raises(AssertionError, match="after its topics were deleted"):
+        await check_source(Forgetful, every=100)
