@@ -30,8 +30,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
-from copy import copy
-from typing import Protocol, cast, runtime_checkable
+from typing import Protocol, runtime_checkable
 
 from ottla.client import ConfigError
 from ottla.client.spi.records import TopicPartitionKey
@@ -39,14 +38,14 @@ from ottla.client.table_headers import TRUNCATE, header
 from ottla.common.tasks import cancel_and_wait
 
 from ...connector import Sink
-from ...model import Bad, Batch, DestinationError, Origin, Record
+from ...model import Bad, Batch, Origin, Record
 from ...typed_sink import BadRecords, TypedSink
 from ..calls import call
-from ..encoding import encoded, field_values, json_fields
 from ..progress import BaseTask, TaskProgress, not_tolerated
 from ..transforms import UNCHANGED, Transform
 from .bisect_batch import FailurePolicy, WriteResult, index_of, is_dropped, write_bisecting
 from .held_topics import HeldTopics
+from .transformed import SinkTransforms
 
 log = logging.getLogger("ottla.connect")
 
@@ -153,8 +152,7 @@ class SinkTask(BaseTask):
         self._sink = sink
         self._join = join
         self._write_dead_letters = write_dead_letters
-        keeps_schemas = isinstance(sink, TypedSink) and transform is not UNCHANGED
-        self._transform = cast(TypedSink, sink).keeping_schemas(transform) if keeps_schemas else transform
+        self._transforms = SinkTransforms(sink, transform)
         self.has_begun = False  # whether the sink has opened
         self._is_reading = self._is_stopping = False
         self._is_dropped = self._is_gone = False  # its connection was reset; reconnecting has failed
@@ -292,48 +290,10 @@ class SinkTask(BaseTask):
         return True
 
     def _transformed(self, part: Batch, refused: list[Bad] | None = None) -> Batch:
-        """Apply the transforms, if there are any. The result's ``origins`` then has each record's input record.
-
-        If a transform fails, its Bad is appended to ``refused``, or raised if that is None.
-        """
-        if self._transform is UNCHANGED:
-            return part
-        records: list[Record] = []
-        origins: list[Record] = []
-        for origin in part:
-            try:
-                derived = self._derived(origin)
-            except Bad as bad:
-                if refused is None:
-                    raise
-                refused.append(bad)
-            else:
-                records += derived
-                origins += [origin] * len(derived)
-        if not self._sink.merges_partitions:
-            self._check_routes(records)
-        transformed = Batch(records)
-        transformed.read, transformed.origins = part, origins
+        transformed = self._transforms.apply(part, refused)
+        if transformed is not part and not self._sink.merges_partitions:
+            self._check_routes(transformed)
         return transformed
-
-    def _derived(self, origin: Record) -> list[Record]:
-        """Apply the transforms to one record, and return the results with keys and values encoded. Raises Bad."""
-        try:
-            records = list(map(copy, self._transform(origin)))
-            for number, record in enumerate(records):
-                record.origin = Origin(origin.topic, origin.partition or 0, origin.offset or 0, number)
-                for name in ("partition", "offset", "timestamp_ms"):  # which a new record lacks
-                    if getattr(record, name) is None:
-                        setattr(record, name, getattr(origin, name))
-                record.key, record.value = encoded(record.key), encoded(record.value)
-        except Bad as bad:
-            bad.record = origin
-            raise
-        except (OSError, DestinationError):  # of a system that the transform calls
-            raise
-        except Exception as error:
-            raise Bad(origin, f"{type(error).__name__}: {error}") from error
-        return records
 
     def _check_routes(self, records: Sequence[Record]) -> None:
         """Raise ConfigError if two partitions are routed into one, in which their offsets would collide."""
@@ -346,34 +306,6 @@ class SinkTask(BaseTask):
                     + "and this sink recognizes repeated records by their offsets.",
                     hint="Route each topic to a name of its own.",
                 )
-
-    def _identity(self, origin: Record) -> Sequence[str] | None:
-        """Return an untransformed record's ``Sink.identity_fields``, or None if the transforms make them unknown."""
-        if self._sink.only_appends:
-            return ()
-        if self._transform is UNCHANGED:
-            return self._sink.identity_fields(origin)
-        try:
-            transformed = self._transformed(Batch([origin]))
-        except Bad:  # so the key after the transforms is unknown
-            fields = self._sink.identity_fields(origin)
-            return fields if origin.key is not None or fields == () else None
-        identities = {self._transformed_identity(origin, record) for record in transformed} or {()}
-        return identities.pop() if len(identities) == 1 else None
-
-    def _transformed_identity(self, origin: Record, transformed: Record) -> tuple[str, ...] | None:
-        """Return the fields of ``origin`` that identify the row which ``transformed`` writes.
-
-        Empty if the record's key identifies the row. None if the transforms have changed the identifying values.
-        """
-        fields, is_same_key = self._sink.identity_fields(transformed), transformed.key == origin.key
-        if fields is not None and not fields and (is_same_key or transformed.key is None):
-            return ()
-        names = tuple(fields or json_fields(transformed.key))
-        values = field_values(names, transformed.key, transformed.value)
-        if values is not None and values == field_values(names, origin.key, origin.value):
-            return names
-        return () if is_same_key and origin.key is not None else None
 
     async def _write_transformed(self, transformed: Batch) -> None:
         with self.progress.calling("the destination to acknowledge a write"):
@@ -442,8 +374,7 @@ class SinkTask(BaseTask):
 
     async def _write_typed(self, sink: TypedSink, batch: Batch) -> WriteResult:
         """Store the dead letters of a batch's bad records, and then write the remaining records in one call."""
-        if self._transform is not UNCHANGED:
-            await sink.learn_schemas(batch)
+        await self._transforms.prepare(batch)
         rest, bad, error = batch, list[Bad](), None
         while refused := await self._write_or_refuse(rest):
             reasons = {refusal.record.coordinates: refusal for refusal in refused}
@@ -486,7 +417,7 @@ class SinkTask(BaseTask):
 
     async def _store_dead_letters(self, bad: list[Bad]) -> None:
         for letter in bad:
-            letter.identity = self._identity(letter.record)
+            letter.identity = self._transforms.identity(letter.record)
         await self._write_dead_letters(bad)
         for letter in bad:
             self.progress.dead_letter(letter)
