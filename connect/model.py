@@ -158,6 +158,11 @@ class Batch(Sequence[Record]):
             ]
         return self._records
 
+    @property
+    def has_record_objects(self) -> bool:
+        """Whether a Record already exists for each record, so that iterating is as cheap as ``columns``."""
+        return self._records is not None
+
     def __len__(self) -> int:
         if self._records is not None:
             return len(self._records)

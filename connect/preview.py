@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import AsyncGenerator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, aclosing, suppress
-from dataclasses import replace
 from typing import Any
 
 from ottla.client import ConsumerRecord, OttlaError, RecordColumns, TopicNotFound, connect
@@ -17,6 +16,7 @@ from .secrets import hide
 from .tasks.calls import call, iterate
 from .tasks.encoding import Form, SchemaForm, encoded
 from .tasks.sink.group_inputs import as_json
+from .tasks.sink.transformed import SinkTransforms
 from .tasks.transforms import Transform, chain
 from .topic_selection import TopicSelection
 from .typed_sink import TypedSink
@@ -52,7 +52,7 @@ async def _previewed(connector: Configured, servers: str, count: int) -> list[st
                 return [*(f"# {note}" for note in instance.sample_notes), *lines]
         assert isinstance(instance, Sink)
         batch = await _first(connector, instance, servers, count)
-        batch = _transformed(batch, transform)
+        batch = SinkTransforms(instance, transform).apply(batch)
         return list(await call(instance.describe, batch)) or ["The topics have no records."]
     finally:
         await call(instance.close)
@@ -64,17 +64,12 @@ async def _of_typed_sink(sink: TypedSink, connector: Configured, servers: str, c
         try:
             await call(sink.open)
             batch = await _first(connector, sink, servers, count, of_each_topic=sink.previews_each_topic)
-            if connector.transforms:
-                await sink.learn_schemas(batch)
-                batch = _transformed(batch, sink.keeping_schemas(chain(connector.transforms)))
+            transforms = SinkTransforms(sink, chain(connector.transforms))
+            await transforms.prepare(batch)
+            batch = transforms.apply(batch)
             return list(await call(sink.describe, batch)) or ["The topics have no records."]
         finally:
             await call(sink.close)
-
-
-def _transformed(batch: Batch, transform: Transform) -> Batch:
-    records = (result for record in batch for result in transform(record))
-    return Batch(replace(record, key=encoded(record.key), value=encoded(record.value)) for record in records)
 
 
 async def _of_source(source: Source, transform: Transform, form: Form | None, count: int) -> list[str]:

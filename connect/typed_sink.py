@@ -1,19 +1,12 @@
 """The base class of sinks that keep the types of records with a schema, such as those for Parquet."""
 
-import logging
-from collections.abc import Iterable, Sequence
-from copy import copy
-from dataclasses import replace
+from collections.abc import Sequence
 
 from ottla.client import Client, OttlaError
-from ottla.client.spi.schemas import ReadableCodec, SchemaCache
+from ottla.client.spi.schemas import SchemaCache
 
 from .connector import Sink
-from .model import Bad, Batch, DestinationError, Record
-from .tasks.encoding import encoded
-from .tasks.transforms import Transform
-
-log = logging.getLogger("ottla.connect")
+from .model import Bad, Batch, DestinationError
 
 LOOKUPS_MAX = 50
 """The number of schemas that are requested at once."""
@@ -37,7 +30,6 @@ class TypedSink(Sink):
     previews_each_topic = False
     """Whether `ottla connect try` reads its number of records from each topic, instead of from all together."""
     _registry: SchemaCache | None = None
-    _has_warned = False
 
     def attach(self, client: Client) -> None:
         self._registry = SchemaCache(client.cluster)
@@ -64,25 +56,3 @@ class TypedSink(Sink):
                     await self.registry.learn(ids[start : start + LOOKUPS_MAX], topic)
         except OttlaError as error:
             raise DestinationError(f"the schemas of the records cannot be fetched: {error.args[0]}") from error
-
-    def keeping_schemas(self, transform: Transform) -> Transform:
-        """Wrap a transform, so that schema-encoded keys and values are decoded to JSON for it.
-
-        A key or value that it leaves unchanged gets its original bytes back, and so keeps the types of its schema.
-        """
-        decode = ReadableCodec(self.registry).decode
-
-        def apply(record: Record) -> Iterable[Record]:
-            key, value = record.key and decode(record.key), record.value and decode(record.value)
-            for result in map(copy, transform(replace(record, key=key, value=value))):
-                if encoded(result.key) == key:
-                    result.key = record.key
-                if encoded(result.value) == value:
-                    result.value = record.value
-                elif value != record.value and result.value is not None and not self._has_warned:
-                    self._has_warned = True
-                    text = "%s: a transform changes values of %s that have a schema. They lose its types; set columns."
-                    log.warning(text, self.connector_name, record.topic)
-                yield result
-
-        return apply

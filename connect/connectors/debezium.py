@@ -1,4 +1,4 @@
-"""Reads records with Debezium's envelope as rows, for the sinks.
+"""Converts the values of Debezium's change events to those of rows. ``envelopes`` reads the events themselves.
 
 Debezium writes times and decimals as integers and bytes, so a value can be read only with the type of its column. That
 comes from the header ``ottla.table``, else from the schema in the record, else from the destination's column.
@@ -6,21 +6,14 @@ comes from the header ``ottla.table``, else from the schema in the record, else 
 
 import re
 from base64 import b64decode
+from binascii import a2b_base64
 from collections.abc import Callable, Mapping
-from dataclasses import replace
-from datetime import date
-from decimal import Decimal
+from datetime import date, datetime, timedelta
+from decimal import MAX_EMAX, MAX_PREC, Context, Decimal
 from functools import lru_cache
-from types import MappingProxyType
 from typing import Any, Literal, NamedTuple
 
 import msgspec
-
-from ottla.client import table_headers
-from ottla.client.number_types import TYPES
-from ottla.client.table_headers import ALL_PLACEHOLDERS, header, parse_names, parse_table
-
-from ..model import Bad, DestinationError, Headers, Record
 
 Decimals = Literal["precise", "string", "double"]
 """Debezium's ``decimal.handling.mode``."""
@@ -43,10 +36,16 @@ INFINITIES = {
     for text, number in numbers.items()
 }
 EPOCH_ORDINAL, DAYS_IN_400_YEARS, MICROSECONDS_IN_DAY = date(1970, 1, 1).toordinal(), 146_097, 86_400 * 10**6
-MAX_SCALE = 131_072
+MAX_SCALE, WIDEST_DECIMAL = 131_072, 38
+EPOCH, MICROSECOND = datetime(1970, 1, 1), timedelta(microseconds=1)
+ORDINARY_MICROSECONDS = range((datetime.min - EPOCH) // MICROSECOND, (datetime.max - EPOCH) // MICROSECOND + 1)
+_UNROUNDED = Context(prec=MAX_PREC, Emax=MAX_EMAX)
+LAST_ORDINAL = date.max.toordinal()
+EWKB_HAS_SRID = 0x2000_0000
 
 JSON_NUMBER = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][-+]?[0-9]+)?")
 BASE64 = re.compile(r"(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?")
+UTC_TIMESTAMP = re.compile(r"(?!0000)\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?Z", re.ASCII)
 ZONED_TIMESTAMP = re.compile(r"([-+]?\d{4,6})(-\d\d-\d\d)T(\d\d:\d\d:\d\d)(\.\d+)?(Z|[-+][\d:]+)")
 
 
@@ -57,6 +56,7 @@ class ColumnEncoding(NamedTuple):
     size: int | None = None  # the scale of a decimal, the nanoseconds in a time's unit, or the length of a bit string
     is_array: bool = False
     decimals: Decimals | None = None
+    precision: int | None = None  # of a decimal
 
 
 class Number(str):
@@ -67,15 +67,6 @@ class Number(str):
 
 class Undetermined(Exception):
     """A value cannot be decoded, because its column's encoding is unknown, ambiguous or unsupported."""
-
-
-class DebeziumMessage(msgspec.Struct):
-    """A Debezium change event: a bare envelope (``op``, ``after``), or one wrapped in ``schema`` and ``payload``."""
-
-    op: str | None = None
-    after: dict[str, Any] | None = None
-    schema: msgspec.Raw = msgspec.Raw(b"null")
-    payload: "DebeziumMessage | None" = None
 
 
 class ConnectSchema(msgspec.Struct):
@@ -89,127 +80,26 @@ class ConnectSchema(msgspec.Struct):
     parameters: dict[str, str] = {}
 
 
-MESSAGES = msgspec.json.Decoder(DebeziumMessage, float_hook=Number)
-OBJECTS = msgspec.json.Decoder(dict[str, Any], float_hook=Number)
-
-
-def row_record(
-    record: Record,
-    columns: Mapping[str, str] = MappingProxyType({}),
-    dialect: str = "postgresql",
-    decimals: Decimals | None = None,
-) -> Record:
-    """Convert a record with Debezium's envelope, or a tombstone, to the row format, with a JSON object as the key.
-
-    ``columns`` has the declared types of the destination's columns in its ``dialect``, such as ``numeric(10,2)``.
-    ``decimals`` says how to read a decimal such as ``"1234"``, which could be digits or base64, if the record does not
-    say. Raises Bad for an invalid record, and DestinationError if a column's encoding cannot be determined.
-    """
-    try:
-        return _row_record(record, _Types(record, columns, dialect, decimals))
-    except Undetermined as error:
-        raise DestinationError(f"cannot read the records of {record.topic}: {error}") from None
-    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        raise Bad(record, f"cannot read it as a change event of Debezium: {error}") from None
-
-
-def _row_record(record: Record, types: "_Types") -> Record:
-    message = DebeziumMessage("d") if record.value is None else MESSAGES.decode(record.value)
-    schema = bytes(message.schema)
-    message = message.payload or message
-    if message.op == "t":
-        if not types.is_ours or header(record.headers, table_headers.TRUNCATE) is None:
-            raise ValueError("a TRUNCATE without a generation has no order among the records of other partitions")
-        return replace(record, key=table_headers.TRUNCATE_KEY, value=None)
-    if message.op not in ("r", "c", "u", "d"):
-        raise ValueError("it has no op" if message.op is None else f"the op {message.op!r:.20} changes no row")
-    key = _key(record, types)
-    headers = tuple(pair for pair in record.headers if pair[0] not in (table_headers.KEY, table_headers.NULLS))
-    headers += ((table_headers.KEY, msgspec.json.encode(list(key))),)
-    if message.op == "d":
-        return replace(record, key=msgspec.json.encode(key), value=None, headers=headers)
-    if message.after is None:
-        raise ValueError("it has no row in after")
-    row, row_headers = _row_after(record, message.after, schema, types)
-    headers += row_headers
-    return replace(record, key=msgspec.json.encode(key), value=msgspec.json.encode(row), headers=headers)
-
-
-def _row_after(
-    record: Record, after: Mapping[str, Any], schema: bytes, types: "_Types"
-) -> tuple[dict[str, Any], Headers]:
-    """Return an event's ``after`` row, without columns whose values were not sent, and extra headers for the record."""
-    headers: Headers = ()
-    if types.is_ours:
-        unavailable = parse_names(header(record.headers, UNAVAILABLE) or b"[]")
-    else:
-        unavailable = tuple(name for name, value in after.items() if value in ALL_PLACEHOLDERS)
-        if unavailable:
-            headers += ((UNAVAILABLE, msgspec.json.encode(unavailable)),)
-        if column_types := _column_types(schema):
-            headers += ((TYPES, column_types),)
-    embedded = _embedded(schema, "after")
-    row = {name: types.read(name, value, embedded) for name, value in after.items() if name not in unavailable}
-    if nulls := [name for name, value in row.items() if type(value) is msgspec.Raw and bytes(value).strip() == b"null"]:
-        headers += ((table_headers.NULLS, msgspec.json.encode(nulls)),)
-    return row, headers
-
-
-def _key(record: Record, types: "_Types") -> dict[str, Any]:
-    key, embedded = OBJECTS.decode(record.key or b"{}"), None
-    if key.keys() == {"schema", "payload"} and isinstance(key["schema"], dict) and isinstance(key["payload"], dict):
-        key, embedded = key["payload"], _embedded(msgspec.json.encode(key["schema"]), None)
-    if not key:
-        raise ValueError("it has no key; give the table a primary key, or set message.key.columns")
-    return {name: types.read(name, value, embedded) for name, value in key.items()}
-
-
 # The types of columns
 
 
-class _Types:
-    """Decodes the column values of one Debezium event, according to each column's type."""
-
-    def __init__(self, record: Record, columns: Mapping[str, str], dialect: str, decimals: Decimals | None) -> None:
-        table = header(record.headers, table_headers.TABLE)
-        self.is_ours = table is not None
-        self._sent = {} if table is None else parse_table(table).columns
-        self._columns, self._dialect, self._decimals = columns, dialect, decimals
-        if self.is_ours:
-            self._decimals = "precise" if header(record.headers, DECIMALS) is None else "string"
-
-    def read(self, name: str, value: Any, embedded: Mapping[str, ColumnEncoding] | None) -> Any:
-        """Convert a column's value from Debezium's encoding to that of Ottla's row format."""
-        if value is None:
-            return None
-        try:
-            return _row_value(value, self._encoding(name, embedded))
-        except Undetermined as error:
-            raise Undetermined(f"the column {name} {error}") from None
-        except (ValueError, TypeError, KeyError, ArithmeticError, msgspec.MsgspecError) as error:
-            raise ValueError(f"the column {name} has the invalid value {value!r:.60} ({error})") from None
-
-    def _encoding(self, name: str, embedded: Mapping[str, ColumnEncoding] | None) -> ColumnEncoding:
-        declared = self._columns.get(name)
-        wanted = None if declared is None else _declared(declared, self._dialect, self._decimals)
-        if name in self._sent:
-            sent = _declared(self._sent[name], "postgresql", self._decimals)
-        elif embedded is not None and name in embedded:
-            sent = embedded[name]
-            if wanted is not None and (sent.name, wanted.name) in REFINED:
-                size = wanted.size if sent.size is None else sent.size
-                return sent._replace(name=wanted.name, size=size, decimals=sent.decimals or "string")
-        elif wanted is None:
-            raise Undetermined("has no type in the record, and the destination lacks it. Add the column.")
-        else:
-            return wanted
-        is_hstore = wanted is not None and wanted.name == "hstore" and sent.name in ("text", "json")
-        return sent._replace(name="hstore") if is_hstore else sent
+def column_encoding(
+    sent: ColumnEncoding | None, embedded: ColumnEncoding | None, wanted: ColumnEncoding | None
+) -> ColumnEncoding:
+    """Choose among a column's encodings by the header ``ottla.table``, the record's schema, and the destination."""
+    known = sent or embedded
+    if known is None or wanted is None:
+        return known or wanted or ColumnEncoding("untyped")
+    if sent is None and (known.name, wanted.name) in REFINED:
+        size = wanted.size if known.size is None else known.size
+        return known._replace(name=wanted.name, size=size, decimals=known.decimals or "string")
+    return known._replace(name="hstore") if wanted.name == "hstore" and known.name in ("text", "json") else known
 
 
 REFINED = {
     *(("text", "decimal"), ("text", "money"), ("decimal", "money"), ("float", "money")),
     *(("boolean", "bit"), ("boolean", "varbit"), ("bit", "varbit")),
+    *(("geometry", "postgis"), ("point", "postgis"), ("point", "bytes"), ("duration", "time")),
 }
 """Pairs of an encoding in a record's schema and a type of the destination's column, for which the column decides.
 
@@ -227,17 +117,18 @@ DECLARED = {
     **dict.fromkeys(("timetz", "time with time zone"), "timetz"),
     **dict.fromkeys(("timestamp", "timestamp without time zone", "datetime"), "timestamp"),
     **dict.fromkeys(("timestamptz", "timestamp with time zone"), "timestamptz"),
+    **dict.fromkeys(("geometry", "geography"), "postgis"),
     **{name: name for name in ("money", "bit", "date", "point", "box", "hstore")},
 }
 
 
 @lru_cache(maxsize=1024)
-def _declared(declared: str, dialect: str, decimals: Decimals | None) -> ColumnEncoding:
+def declared_encoding(declared: str, dialect: str, decimals: Decimals | None) -> ColumnEncoding:
     """Return the encoding that Debezium's default settings give a type such as ``timestamp(3) with time zone[]``."""
     modifiers = re.search(r"\(\s*(\d+)\s*(?:,\s*(-?\d+)\s*)?\)", declared)
     words = re.sub(r'\(.*\)|\[\]|"', " ", declared.lower()).split()
-    if words and words[-1].endswith(".hstore"):
-        words = ["hstore"]
+    if words and words[-1].endswith((".hstore", ".geometry", ".geography")):  # in the schema of their extension
+        words = [words[-1].rpartition(".")[2]]
     name = "interval" if words[:1] == ["interval"] else DECLARED.get(" ".join(words), "text")
     size = int(modifiers[1]) if modifiers else None
     if name == "decimal":
@@ -267,6 +158,9 @@ NAMED = {
     "io.debezium.data.Json": ColumnEncoding("json"),
     "io.debezium.data.VariableScaleDecimal": ColumnEncoding("decimal"),
     "io.debezium.data.geometry.Point": ColumnEncoding("point"),
+    "io.debezium.data.geometry.Geometry": ColumnEncoding("geometry"),
+    "io.debezium.data.geometry.Geography": ColumnEncoding("geometry"),
+    "io.debezium.time.Year": ColumnEncoding("number"),
 }
 PRIMITIVE = {
     **dict.fromkeys(("int8", "int16", "int32", "int64"), "number"),
@@ -278,16 +172,22 @@ PRIMITIVE = {
 }
 
 
-@lru_cache(maxsize=256)
-def _embedded(schema: bytes, field: str | None) -> dict[str, ColumnEncoding] | None:
-    """Return each column's encoding from a record's embedded Connect schema, or None if there is no schema.
+def embedded_encodings(schema: bytes, field: str | None, connector: str) -> dict[str, ColumnEncoding]:
+    """Return each column's encoding from a record's embedded Connect schema, which may be null.
 
-    ``field`` selects a nested struct, such as ``after``.
+    ``field`` selects a nested struct, such as ``after``. ``connector`` is Debezium's name for the source's kind.
     """
     struct = msgspec.json.decode(schema, type=ConnectSchema | None)
     if struct is not None and field is not None:
         struct = next((inner for inner in struct.fields if inner.field == field), None)
-    return None if struct is None else {column.field: _described(column) for column in struct.fields}
+    # MySQL's TIME has the same name in schemas as a time of day, but ranges from -838 to 838 hours.
+    has_durations = connector in ("mysql", "mariadb", "")
+    return {
+        column.field: ColumnEncoding("duration", 1000)
+        if has_durations and column.name == "io.debezium.time.MicroTime"
+        else _described(column)
+        for column in (struct.fields if struct else ())
+    }
 
 
 COLUMN_TYPES = {
@@ -297,6 +197,8 @@ COLUMN_TYPES = {
     "float": "double precision",
     "decimal": "numeric",
     "bytes": "bytea",
+    "geometry": "bytea",
+    "duration": "interval",
     "json": "jsonb",
     "time": "time without time zone",
     "timetz": "time with time zone",
@@ -306,22 +208,25 @@ COLUMN_TYPES = {
 """For each encoding, a PostgreSQL type that holds all its values."""
 
 
-@lru_cache(maxsize=256)
-def _column_types(schema: bytes) -> bytes | None:
-    """Return the header ``ottla.types`` for the schema of an envelope, or None if no column has a known type."""
-    types = {
-        name: COLUMN_TYPES[encoding.name] + "[]" * encoding.is_array
-        for name, encoding in (_embedded(schema, "after") or {}).items()
+def column_types(encodings: Mapping[str, ColumnEncoding], *, with_sizes: bool) -> dict[str, str]:
+    """Return the PostgreSQL type of each column that has a known encoding."""
+    return {
+        name: COLUMN_TYPES[encoding.name]
+        + (f"({encoding.precision},{encoding.size})" if with_sizes and encoding.precision else "")
+        + "[]" * encoding.is_array
+        for name, encoding in encodings.items()
         if encoding.name in COLUMN_TYPES
     }
-    return msgspec.json.encode(types) if types else None
 
 
 def _described(schema: ConnectSchema) -> ColumnEncoding:
     if schema.items is not None:
         return _described(schema.items)._replace(is_array=True)
     if schema.name == "org.apache.kafka.connect.data.Decimal" and "scale" in schema.parameters:
-        return ColumnEncoding("decimal", int(schema.parameters["scale"]), decimals="precise")
+        scale = int(schema.parameters["scale"])
+        # MySQL's BIGINT UNSIGNED has no precision in its schema.
+        precision = int(schema.parameters.get("connect.decimal.precision", 0 if scale else WIDEST_DECIMAL))
+        return ColumnEncoding("decimal", scale, decimals="precise", precision=precision)
     if schema.name == "io.debezium.data.Bits" and "length" in schema.parameters:
         length = int(schema.parameters["length"])
         return ColumnEncoding("varbit") if length == 2**31 - 1 else ColumnEncoding("bit", length)
@@ -336,11 +241,17 @@ def _described(schema: ConnectSchema) -> ColumnEncoding:
 # Values, as the texts that PostgreSQL writes
 
 
-def _row_value(value: Any, encoding: ColumnEncoding) -> Any:
+VERBATIM = {"text": str, "number": int, "boolean": bool}
+"""For some encodings, the JSON type whose values are the same in a row."""
+
+
+def row_value(value: Any, encoding: ColumnEncoding) -> Any:
     """Convert a value from Debezium's encoding to the JSON that ``postgres.row_changes.json_value`` would produce."""
     if encoding.is_array:
         return value if type(value) is str else _array(value, encoding)
     name = encoding.name
+    if name == "timestamptz" and type(value) is str and UTC_TIMESTAMP.fullmatch(value):  # the fast path
+        return f"{value[:19]}{value[19:-1].rstrip('0').rstrip('.')}+00:00"
     text = READERS[name](value, encoding)
     if name in ("number", "float", "decimal"):
         return msgspec.Raw(text) if JSON_NUMBER.fullmatch(text) else text
@@ -397,7 +308,7 @@ def _decimal(value: Any, encoding: ColumnEncoding) -> str:
     scale = encoding.size
     if type(value) is dict:
         value, scale = value["value"], _checked(value["scale"], int)
-    elif type(_checked(value, int, Number, str)) is not str:
+    elif type(value) is not str:
         return _float(value, encoding)
     elif value in NON_FINITE_NUMBERS or (value in NON_FINITE_NUMBERS.values() and (scale is None or value == "NaN")):
         return NON_FINITE_NUMBERS.get(value) or str(value)
@@ -408,11 +319,10 @@ def _decimal(value: Any, encoding: ColumnEncoding) -> str:
             raise Undetermined(f"has {value!r:.60}, which may be digits or base64. Set decimals as in the source.")
     if scale is None:
         raise Undetermined("is a decimal of unknown scale. Give the destination's column the source's scale.")
-    data = b64decode(value, validate=True)
+    data = a2b_base64(value, strict_mode=True)
     if not data or abs(scale) > MAX_SCALE:
         raise ValueError("it is no decimal")
-    sign, digits, _ = Decimal(int.from_bytes(data, "big", signed=True)).as_tuple()
-    return f"{Decimal((sign, digits, -scale)):f}"
+    return f"{_UNROUNDED.scaleb(int.from_bytes(data, 'big', signed=True), -scale):f}"
 
 
 def _money(value: Any, encoding: ColumnEncoding) -> str:
@@ -445,6 +355,8 @@ def _year(year: int) -> tuple[str, str]:
 def _date(value: Any, _: ColumnEncoding) -> str:
     if type(_checked(value, int, str)) is str:
         return str(value)
+    if 0 < value + EPOCH_ORDINAL <= LAST_ORDINAL:
+        return date.fromordinal(value + EPOCH_ORDINAL).isoformat()
     return next((text for text, days in INFINITE_DAYS.items() if days == value), None) or "".join(_day(value))
 
 
@@ -456,7 +368,7 @@ def _nanoseconds(value: Any, encoding: ColumnEncoding) -> int:
 
 def _clock(nanoseconds: int) -> str:
     if nanoseconds < 0:
-        raise ValueError("it is negative")
+        raise ValueError("it is negative, which needs a column of the type interval")
     seconds, fraction = divmod(nanoseconds, 10**9)
     return f"{seconds // 3600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}{f'.{fraction:09}'.rstrip('0').rstrip('.')}"
 
@@ -465,12 +377,20 @@ def _time(value: Any, encoding: ColumnEncoding) -> str:
     return value if type(value) is str else _clock(_nanoseconds(value, encoding))
 
 
+def _duration(value: Any, encoding: ColumnEncoding) -> str:
+    return f"-{_time(-value, encoding)}" if type(value) is int and value < 0 else _time(value, encoding)
+
+
 def _timestamp(value: Any, encoding: ColumnEncoding) -> str:
     if type(_checked(value, int, str)) is str:
         return str(value)
     if value in INFINITIES:
         return INFINITIES[value]
-    days, nanoseconds = divmod(_nanoseconds(value, encoding), MICROSECONDS_IN_DAY * 1000)
+    nanoseconds = _nanoseconds(value, encoding)
+    if not nanoseconds % 1000 and nanoseconds // 1000 in ORDINARY_MICROSECONDS:  # the fast path
+        text = (EPOCH + MICROSECOND * (nanoseconds // 1000)).isoformat(" ")
+        return text.rstrip("0") if "." in text else text
+    days, nanoseconds = divmod(nanoseconds, MICROSECONDS_IN_DAY * 1000)
     day, era = _day(days)
     return f"{day} {_clock(nanoseconds)}{era}"
 
@@ -500,6 +420,22 @@ def _point(value: Any, encoding: ColumnEncoding) -> str:
     return value if type(value) is str else f"({_float(value['x'], encoding)},{_float(value['y'], encoding)})"
 
 
+def _geometry(value: Any, _: ColumnEncoding) -> str:
+    """Return a geometry as PostGIS writes it: the hexadecimal digits of its well-known binary, with its SRID if any."""
+    if type(value) is str:
+        return value
+    data, srid = b64decode(value["wkb"], validate=True), value.get("srid")
+    order: Literal["little", "big"] = "little" if data[:1] == b"\1" else "big"
+    kind = int.from_bytes(data[1:5], order)
+    if srid and not kind & EWKB_HAS_SRID:
+        data = data[:1] + (kind | EWKB_HAS_SRID).to_bytes(4, order) + _checked(srid, int).to_bytes(4, order) + data[5:]
+    return data.hex()
+
+
+def _bytes(value: Any, encoding: ColumnEncoding) -> str:
+    return "\\x" + (_geometry(value, encoding) if type(value) is dict else b64decode(value, validate=True).hex())
+
+
 def _hstore(value: Any, _: ColumnEncoding) -> str:
     if not _checked(value, str).startswith("{"):
         return str(value)
@@ -511,6 +447,13 @@ def _unknown(value: Any, _: ColumnEncoding) -> str:
     raise Undetermined("has a type that Ottla cannot read. Exclude it in the source, or remove it with a transform.")
 
 
+def _untyped(value: Any, _: ColumnEncoding) -> str:
+    raise Undetermined(
+        "has no type in the record, and the destination lacks it. "
+        "Let the source send types, as with schemas.enable=true. In a database, you can also add the column."
+    )
+
+
 READERS: dict[str, Callable[[Any, ColumnEncoding], str]] = {
     "text": _text,
     "box": _text,
@@ -520,7 +463,11 @@ READERS: dict[str, Callable[[Any, ColumnEncoding], str]] = {
     "json": _json,
     "decimal": _decimal,
     "money": _money,
-    "bytes": lambda value, _: f"\\x{b64decode(value, validate=True).hex()}",
+    "bytes": _bytes,
+    "geometry": _bytes,
+    "postgis": _geometry,
+    "duration": _duration,
+    "untyped": _untyped,
     "bit": _bits,
     "varbit": _bits,
     "date": _date,

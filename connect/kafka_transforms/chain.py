@@ -5,17 +5,17 @@ configure ``a``. With ``transforms.a.predicate=p``, ``a`` applies only to record
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
 
 from ottla.client import ConfigError
 
-from ..model import Record
+from ..tasks.record_lists import RecordLists, map_runs
+from ..tasks.transforms import BatchTransform, Step
 from . import transforms
-from .transforms import KeyOrValue, TransformOptions, java_pattern
+from .transforms import KeyOrValue, TransformOptions, java_pattern, only_where
 
-ChainLink = Callable[[Any], Any]
+Predicate = Callable[[RecordLists], list[bool]]
 
-FIELD_TRANSFORMS: dict[str, Callable[[KeyOrValue, TransformOptions], ChainLink]] = {
+FIELD_TRANSFORMS: dict[str, Callable[[KeyOrValue, TransformOptions], Step]] = {
     "Cast": transforms.cast,
     "ExtractField": transforms.extract_field,
     "Flatten": transforms.flatten,
@@ -27,7 +27,7 @@ FIELD_TRANSFORMS: dict[str, Callable[[KeyOrValue, TransformOptions], ChainLink]]
     "TimestampConverter": transforms.timestamp_converter,
 }
 """The transforms that apply to the key or the value. A setting names one with the suffix ``$Key`` or ``$Value``."""
-RECORD_TRANSFORMS: dict[str, Callable[[TransformOptions], ChainLink]] = {
+RECORD_TRANSFORMS: dict[str, Callable[[TransformOptions], Step]] = {
     "DropHeaders": transforms.drop_headers,
     "Filter": transforms.filter_out,
     "InsertHeader": transforms.insert_header,
@@ -39,59 +39,58 @@ RECORD_TRANSFORMS: dict[str, Callable[[TransformOptions], ChainLink]] = {
 }
 
 
-def _topic_name_matches(options: TransformOptions) -> ChainLink:
+def _topic_name_matches(options: TransformOptions) -> Predicate:
     pattern = java_pattern(options, "pattern")
-    return lambda record: pattern.fullmatch(record.topic) is not None
+    return lambda records: map_runs(lambda topic: pattern.fullmatch(topic) is not None, records.topics)
 
 
-def _has_header_key(options: TransformOptions) -> ChainLink:
+def _has_header_key(options: TransformOptions) -> Predicate:
     name = options.text("name")
-    return lambda record: any(header == name for header, _ in record.headers)
+    return lambda records: map_runs(lambda headers: name in dict(headers), records.headers)
 
 
-PREDICATES: dict[str, Callable[[TransformOptions], ChainLink]] = {
+PREDICATES: dict[str, Callable[[TransformOptions], Predicate]] = {
     "TopicNameMatches": _topic_name_matches,
     "HasHeaderKey": _has_header_key,
-    "RecordIsTombstone": lambda _: lambda record: record.value is None,
+    "RecordIsTombstone": lambda _: lambda records: [value is None for value in records.values],
 }
 
 
-def chosen_transforms(names: Sequence[str], settings: Mapping[str, str]) -> list[ChainLink]:
+def chosen_transforms(names: Sequence[str], settings: Mapping[str, str]) -> list[BatchTransform]:
     """Build the transforms with these aliases from the settings ``transforms.ALIAS.*``. Raises ConfigError."""
     return [_transform(name, settings) for name in names]
 
 
-def _transform(name: str, settings: Mapping[str, str]) -> ChainLink:
+def _transform(name: str, settings: Mapping[str, str]) -> BatchTransform:
     options = _options(f"transforms.{name}", settings)
     kind = options.text("type").rpartition(".")[2]
     base, _, part = kind.partition("$")
     if kind in RECORD_TRANSFORMS:
-        record_transform = RECORD_TRANSFORMS[kind](options)
+        step = RECORD_TRANSFORMS[kind](options)
     elif base in FIELD_TRANSFORMS and part in ("Key", "Value"):
-        record_transform = FIELD_TRANSFORMS[base](KeyOrValue(part.lower()), options)
+        step = FIELD_TRANSFORMS[base](KeyOrValue(part.lower()), options)
     else:
         known = [*RECORD_TRANSFORMS, *(f"{each}$Value" for each in FIELD_TRANSFORMS)]
         raise ConfigError(f"there is no transform {kind}.", hint=f"There are {', '.join(sorted(known))}.")
     predicate, negates = options.text("predicate", ""), options.flag("negate")
     options.check_all_used()
-    return _only(record_transform, _predicate(predicate, settings), negates) if predicate else record_transform
+    if predicate:
+        step = _only(step, _predicate(predicate, settings), negates)
+    return BatchTransform(step, transforms.renamed_fields(options) if kind == "ReplaceField$Value" else {})
 
 
-def _predicate(name: str, settings: Mapping[str, str]) -> ChainLink:
+def _predicate(name: str, settings: Mapping[str, str]) -> Predicate:
     options = _options(f"predicates.{name}", settings)
     kind = options.text("type").rpartition(".")[2]
     if kind not in PREDICATES:
         raise ConfigError(f"there is no predicate {kind}.", hint=f"There are {', '.join(PREDICATES)}.")
-    record_transform = PREDICATES[kind](options)
+    predicate = PREDICATES[kind](options)
     options.check_all_used()
-    return record_transform
+    return predicate
 
 
-def _only(transform: ChainLink, predicate: ChainLink, negates: bool) -> ChainLink:
-    def apply(record: Record) -> Any:
-        return transform(record) if predicate(record) != negates else record
-
-    return apply
+def _only(step: Step, predicate: Predicate, negates: bool) -> Step:
+    return lambda records: only_where([holds != negates for holds in predicate(records)], step, records)
 
 
 def _options(prefix: str, settings: Mapping[str, str]) -> TransformOptions:

@@ -1,19 +1,25 @@
-"""Kafka Connect's single message transforms (SMTs), such as InsertField, Cast and RegexRouter."""
+"""Kafka Connect's single message transforms (SMTs), such as InsertField, Cast and RegexRouter.
+
+Each returns a step that transforms a whole batch, and never changes the objects that it gets. See tasks/transforms.py.
+"""
 
 import difflib
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from datetime import UTC, datetime
 from decimal import Decimal
+from functools import lru_cache, partial
 from typing import Any
 
 import msgspec
 
 from ottla.client import ConfigError
 
-from ..model import Bad, Record
-from ..tasks.encoding import encoded
+from ..model import Headers
+from ..tasks.encoding import all_encoded
+from ..tasks.record_lists import UNREAD, RecordLists, map_runs
+from ..tasks.transforms import Step, Untransformable
+from .time_format import DAY_MS, TimeFormat
 
 # --- the settings of one transform ------------------------------------------------------------------------------------
 
@@ -57,105 +63,92 @@ class TransformOptions:
 
 _JSON = msgspec.json.Decoder(float_hook=Decimal)  # floats would lose digits
 
-ChangeValue = Callable[[Any, Record], Any]
-"""Returns the new key or value for the current one."""
+Rows = Sequence[dict[str, Any]]
+
+
+def _decoded(given: Any) -> Any:
+    if not isinstance(given, (bytes, str)):
+        return given
+    try:
+        return _JSON.decode(given)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return given.decode("utf-8", "replace") if isinstance(given, bytes) else given
+
+
+def only_where(mask: Sequence[bool], step: Step, records: RecordLists) -> RecordLists:
+    """Apply a step to the records for which ``mask`` is true. It must keep all of them, or drop all."""
+    if not any(mask):
+        return records
+    if all(mask):
+        return step(records)
+    chosen = records.where(mask)
+    result = step(chosen)
+    if not result.size:
+        return records.where([not is_chosen for is_chosen in mask])
+
+    def merged(old: Sequence[Any], given: Sequence[Any], new: Sequence[Any]) -> Sequence[Any]:
+        if new is given:
+            return old
+        rest = iter(new)
+        return [next(rest) if is_chosen else item for item, is_chosen in zip(old, mask, strict=True)]
+
+    return RecordLists._make(map(merged, records, chosen, result))
 
 
 class KeyOrValue:
-    """Accesses the part of a record that ``name`` selects: "key" or "value". It is read as JSON, or else as text."""
+    """Accesses the part of records that ``name`` selects: "key" or "value". It is read as JSON, or else as text."""
 
     def __init__(self, name: str) -> None:
         self.name = name
 
-    def read(self, record: Record) -> Any:
-        found = getattr(record, self.name)
-        if not isinstance(found, bytes | str):
-            return found
-        try:
-            return _JSON.decode(found)
-        except (msgspec.DecodeError, UnicodeDecodeError):
-            return found.decode("utf-8", "replace") if isinstance(found, bytes) else found
+    def _of(self, records: RecordLists) -> Sequence[Any]:
+        return records.keys if self.name == "key" else records.values
 
-    def fields(self, record: Record) -> dict[str, Any]:
-        found = self.read(record)
-        if not isinstance(found, dict):
-            raise Bad(record, f"the {self.name} is no JSON object")
-        return found
+    def read(self, records: RecordLists) -> Sequence[Any]:
+        given = self._of(records)
+        kinds = set(map(type, given))
+        if kinds <= {bytes, str}:
+            with suppress(msgspec.DecodeError, UnicodeDecodeError):
+                return list(map(_JSON.decode, given))
+        return given if kinds == {dict} else list(map(_decoded, given))
 
-    def replaced(self, change: ChangeValue) -> Callable[[Record], Record]:
-        """Return a transform that applies ``change`` to the whole key or value, even if that is None."""
+    def fields(self, records: RecordLists) -> Rows:
+        rows = self.read(records)
+        if not all(issubclass(kind, dict) for kind in set(map(type, rows))):
+            raise Untransformable(f"the {self.name} is no JSON object")
+        return rows
 
-        def apply(record: Record) -> Record:
-            setattr(record, self.name, change(self.read(record), record))
-            return record
+    def written(self, records: RecordLists, old: Sequence[Any], new: Sequence[Any]) -> RecordLists:
+        """Return the records with ``new`` keys or values. ``old`` is what was read from them."""
+        if self.name == "key":
+            return records._replace(keys=new)
+        decoded = [read if first is UNREAD else first for first, read in zip(records.decoded, old, strict=True)]
+        return records._replace(values=new, decoded=decoded)
+
+    def unless_null(self, step: Step) -> Step:
+        """Return a step that leaves the records alone whose key or value is null."""
+        return lambda records: only_where([item is not None for item in self._of(records)], step, records)
+
+    def replaced(self, change: Callable[[Any], Any]) -> Step:
+        """Return a step that applies ``change`` to each whole key or value, even if that is None."""
+
+        def apply(records: RecordLists) -> RecordLists:
+            old = self.read(records)
+            return self.written(records, old, list(map(change, old)))
 
         return apply
 
-    def changed(self, change: ChangeValue) -> Callable[[Record], Record]:
-        """Return a transform that applies ``change`` to the fields of the key or value. A null one is left alone."""
+    def changed(self, change: Callable[[Rows, RecordLists], Sequence[Any]]) -> Step:
+        """Return a step that applies ``change`` to the fields of the keys or values that are not null."""
 
-        def apply(record: Record) -> Record:
-            if getattr(record, self.name) is not None:
-                setattr(record, self.name, change(self.fields(record), record))
-            return record
+        def apply(records: RecordLists) -> RecordLists:
+            rows = self.fields(records)
+            return self.written(records, rows, change(rows, records))
 
-        return apply
-
-
-# --- Java's date patterns ---------------------------------------------------------------------------------------------
-
-CODES = {
-    "yyyy": "%Y",
-    "yy": "%y",
-    "MMMM": "%B",
-    "MMM": "%b",
-    "MM": "%m",
-    "dd": "%d",
-    "HH": "%H",
-    "hh": "%I",
-    "mm": "%M",
-    "ss": "%S",
-    "a": "%p",
-    "EEEE": "%A",
-    "EEE": "%a",
-    "Z": "%z",
-    "XXX": "%z",
-    "z": "%Z",
-}
-_PART = re.compile(r"'((?:[^']|'')*)'|([A-Za-z])\2*|[^A-Za-z']+")
-MILLISECONDS = "SSS"
-
-
-class TimeFormat:
-    """Writes and reads times in UTC by a pattern such as ``yyyy-MM-dd'T'HH:mm:ss.SSS``. Raises ConfigError."""
-
-    def __init__(self, pattern: str) -> None:
-        self._parts: list[str] = []
-        for found in _PART.finditer(pattern):
-            if found[1] is not None:
-                self._parts.append((found[1].replace("''", "'") or "'").replace("%", "%%"))
-            elif found[2] is None:
-                self._parts.append(found[0].replace("%", "%%"))
-            elif found[0] in CODES:
-                self._parts.append(CODES[found[0]])
-            elif found[0] == MILLISECONDS:
-                self._parts.append(MILLISECONDS)
-            else:
-                raise ConfigError(f"the time format {pattern!r:.50} has {found[0]}.", hint=f"Use {', '.join(CODES)}.")
-
-    def write(self, time_ms: int) -> str:
-        time = datetime.fromtimestamp(time_ms / 1000, UTC)
-        return "".join(f"{time_ms % 1000:03}" if part is MILLISECONDS else time.strftime(part) for part in self._parts)
-
-    def read(self, text: str) -> int:
-        """Parse a time by the pattern, and return it in milliseconds since 1970. Raises ValueError."""
-        time = datetime.strptime(text, "".join("%f" if part is MILLISECONDS else part for part in self._parts))
-        return round((time if time.tzinfo else time.replace(tzinfo=UTC)).timestamp() * 1000)
+        return self.unless_null(apply)
 
 
 # --- transforms of fields ---------------------------------------------------------------------------------------------
-
-FieldTransform = Callable[[Record], Record]
 
 CASTS: dict[str, Callable[[Any], Any]] = {
     **dict.fromkeys(
@@ -166,93 +159,115 @@ CASTS: dict[str, Callable[[Any], Any]] = {
     "string": lambda value: str(value).lower() if isinstance(value, bool) else str(value),
 }
 PRECISIONS = {"seconds": 1000.0, "milliseconds": 1.0, "microseconds": 1e-3, "nanoseconds": 1e-6}
-DAY_MS = 86_400_000
 
 
-def insert_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
+def insert_field(part: KeyOrValue, options: TransformOptions) -> Step:
     """Return Kafka's InsertField, which adds a record's topic, partition, offset or timestamp, or a fixed text."""
-    sources: dict[str, Callable[[Record], Any]] = {
-        "topic.field": lambda record: record.topic,
-        "partition.field": lambda record: record.partition,
-        "offset.field": lambda record: record.offset,
-        "timestamp.field": lambda record: record.timestamp_ms,
-        "static.field": lambda _: static,
+    sources: dict[str, Callable[[RecordLists], Sequence[Any]]] = {
+        "topic.field": lambda records: records.topics,
+        "partition.field": lambda records: records.partitions,
+        "offset.field": lambda records: records.offsets,
+        "timestamp.field": lambda records: records.timestamps_ms,
+        "static.field": lambda records: [static] * records.size,
     }
     names = {options.text(name, "").rstrip("!?"): source for name, source in sources.items()}
     names.pop("", None)
     static = options.text("static.value", "")
     options.text("replace.null.with.default", "true")
-    return part.changed(lambda fields, record: fields | {name: source(record) for name, source in names.items()})
+
+    def change(rows: Rows, records: RecordLists) -> Rows:
+        rows = [row.copy() for row in rows]
+        for name, source in names.items():
+            for row, value in zip(rows, source(records), strict=True):
+                row[name] = value
+        return rows
+
+    return part.changed(change)
 
 
-def replace_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
+def renamed_fields(options: TransformOptions) -> dict[str, str]:
+    """Return the new name of each field that ReplaceField renames."""
+    return dict(_pair(options, "renames", each) for each in options.texts("renames", ""))
+
+
+def replace_field(part: KeyOrValue, options: TransformOptions) -> Step:
     """Return Kafka's ReplaceField, which drops and renames fields."""
     out = set(options.texts("exclude", "") + options.texts("blacklist", ""))
     kept = set(options.texts("include", "") + options.texts("whitelist", ""))
-    renames = dict(_pair(options, "renames", each) for each in options.texts("renames", ""))
+    renames = renamed_fields(options)
     options.text("replace.null.with.default", "true")
 
-    def change(fields: dict[str, Any], _: Record) -> dict[str, Any]:
-        return {
-            renames.get(name, name): value
-            for name, value in fields.items()
-            if name not in out and (not kept or name in kept)
-        }
+    def change(rows: Rows, _: RecordLists) -> Rows:
+        names = {name: renames.get(name, name) for name in (kept or set[str]().union(*rows)) - out}
+        return [{names[name]: value for name, value in row.items() if name in names} for row in rows]
 
-    transform = part.changed(change)
-    if part.name == "value":
-        vars(transform)["renames"] = renames  # see tasks/transforms.py
-    return transform
+    return part.changed(change)
 
 
-def mask_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
+def _with_converted(rows: Rows, conversions: Mapping[str, Callable[[Any], Any]]) -> Rows:
+    """Return copies of the rows, in which those of the fields ``conversions`` that they have are converted."""
+    rows = [row.copy() for row in rows]
+    # In the order of the first row, so that the error of a single record names its first bad field.
+    for name in filter(conversions.__contains__, {**rows[0], **conversions}):
+        convert = conversions[name]
+        for row in rows:
+            if name in row:
+                row[name] = convert(row[name])
+    return rows
+
+
+def mask_field(part: KeyOrValue, options: TransformOptions) -> Step:
     """Return Kafka's MaskField, which overwrites fields with ``replacement``, or with their type's empty value."""
     names, replacement = options.texts("fields"), options.text("replacement", "")
     options.text("replace.null.with.default", "true")
 
+    replacements: dict[type, Any] = {}
+    for kind in (str, int, float, Decimal) if replacement else ():
+        # An error would put the record, unmasked, among the dead letters.
+        with suppress(ValueError, ArithmeticError):
+            replacements[kind] = kind(replacement)
+
     def masked(value: Any) -> Any:
-        if replacement and type(value) in (str, int, float, Decimal):
-            # An error would put the record, unmasked, among the dead letters.
-            with suppress(ValueError, ArithmeticError):
-                return type(value)(replacement)
-        return type(value)()
+        kind = type(value)
+        return replacements[kind] if kind in replacements else kind()
 
-    return part.changed(lambda fields, _: fields | {name: masked(fields[name]) for name in names if name in fields})
+    return part.changed(lambda rows, _: _with_converted(rows, dict.fromkeys(names, masked)))
 
 
-def hoist_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
+def hoist_field(part: KeyOrValue, options: TransformOptions) -> Step:
     """Wrap the whole key or value in an object with one field."""
     field = options.text("field")
 
-    return part.replaced(lambda value, _: {field: value})
+    return part.replaced(lambda value: {field: value})
 
 
-def extract_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
+def extract_field(part: KeyOrValue, options: TransformOptions) -> Step:
     """Return Kafka's ExtractField, which replaces the key or value by one of its fields."""
     field, version = options.text("field"), options.text("field.syntax.version", "V1")
     options.text("replace.null.with.default", "true")
     path = field.split(".") if version.upper() == "V2" else [field]
 
-    def change(found: Any, _: Record) -> Any:
+    def change(found: Sequence[Any], _: RecordLists) -> Sequence[Any]:
         for name in path:
-            found = found.get(name) if isinstance(found, dict) else None
+            found = [each.get(name) if isinstance(each, dict) else None for each in found]
         return found
 
     return part.changed(change)
 
 
-def flatten(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
+def flatten(part: KeyOrValue, options: TransformOptions) -> Step:
     """Return Kafka's Flatten, which moves nested fields to the top level, under names such as ``address.city``."""
     delimiter = options.text("delimiter", ".")
 
-    def pairs(fields: dict[str, Any], before: str) -> Iterator[tuple[str, Any]]:
+    def flattened(fields: dict[str, Any], before: str, result: dict[str, Any]) -> dict[str, Any]:
         for name, value in fields.items():
             if isinstance(value, dict):
-                yield from pairs(value, f"{before}{name}{delimiter}")
+                flattened(value, f"{before}{name}{delimiter}", result)
             else:
-                yield before + name, value
+                result[before + name] = value
+        return result
 
-    return part.changed(lambda fields, _: dict(pairs(fields, "")))
+    return part.changed(lambda rows, _: [flattened(row, "", {}) for row in rows])
 
 
 def _is_blank(value: Any) -> bool:
@@ -263,7 +278,7 @@ def _is_blank(value: Any) -> bool:
     return isinstance(value, str) and not value.strip()
 
 
-def cast(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
+def cast(part: KeyOrValue, options: TransformOptions) -> Step:
     """Return Kafka's Cast, which converts fields, or the whole key or value, to other types."""
     spec = options.texts("spec")
     options.text("replace.null.with.default", "true")
@@ -273,24 +288,21 @@ def cast(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
         if kind not in CASTS:
             raise ConfigError(f"{options.name}.spec has {kind!r:.50}.", hint=f"Use {', '.join(CASTS)}.")
 
-    def converted(value: Any, kind: str, record: Record) -> Any:
+    def converted(kind: str, value: Any) -> Any:
         try:
             return (
                 None if value is None or (kind != "string" and not whole and _is_blank(value)) else CASTS[kind](value)
             )
         except (ValueError, TypeError, OverflowError) as error:
-            raise Bad(record, f"{value!r:.50} is no {kind}") from error
+            raise Untransformable(f"{value!r:.50} is no {kind}") from error
 
     if whole:
-        return part.replaced(lambda value, record: converted(value, whole, record))
-    return part.changed(
-        lambda fields, record: {
-            name: converted(value, types[name], record) if name in types else value for name, value in fields.items()
-        }
-    )
+        return part.replaced(partial(converted, whole))
+    conversions = {name: partial(converted, kind) for name, kind in types.items()}
+    return part.changed(lambda rows, _: _with_converted(rows, conversions))
 
 
-def timestamp_converter(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
+def timestamp_converter(part: KeyOrValue, options: TransformOptions) -> Step:
     """Return Kafka's TimestampConverter, which converts a time to text, Unix time, a date or a time of day."""
     field, target = options.text("field", ""), options.text("target.type")
     pattern, precision = options.text("format", ""), options.text("unix.precision", "milliseconds")
@@ -302,8 +314,16 @@ def timestamp_converter(part: KeyOrValue, options: TransformOptions) -> FieldTra
     if target == "string" and not pattern:
         raise ConfigError(f"{options.name} needs the setting format.")
     format_, factor = TimeFormat(pattern), PRECISIONS[precision]
+    writers: dict[str, Callable[[int], Any]] = {
+        "string": format_.write,
+        "unix": lambda time_ms: round(time_ms / factor),
+        "Date": lambda time_ms: time_ms - time_ms % DAY_MS,
+        "Time": lambda time_ms: time_ms % DAY_MS,
+        "Timestamp": int,
+    }
+    write = writers[target]
 
-    def converted(value: Any, record: Record) -> Any:
+    def converted(value: Any) -> Any:
         if value is None or (field and _is_blank(value)):
             return None
         try:
@@ -313,24 +333,21 @@ def timestamp_converter(part: KeyOrValue, options: TransformOptions) -> FieldTra
                 else round((float(value) if isinstance(value, Decimal) else value) * factor)
             )
         except (ValueError, TypeError) as error:
-            raise Bad(record, f"{value!r:.50} is no time: {error}") from error
-        numbers = {"unix": round(time_ms / factor), "Date": time_ms - time_ms % DAY_MS, "Time": time_ms % DAY_MS}
-        return format_.write(time_ms) if target == "string" else numbers.get(target, time_ms)
+            raise Untransformable(f"{value!r:.50} is no time: {error}") from error
+        return write(time_ms)
 
     if not field:
         return part.replaced(converted)
-    return part.changed(lambda fields, record: fields | {field: converted(fields.get(field), record)})
+    return part.changed(lambda rows, _: [{**row, field: converted(row.get(field))} for row in rows])
 
 
-def value_to_key(options: TransformOptions) -> FieldTransform:
+def value_to_key(options: TransformOptions) -> Step:
     """Return Kafka's ValueToKey, which builds the key from fields of the value."""
     names, value = options.texts("fields"), KeyOrValue("value")
     options.text("replace.null.with.default", "true")
 
-    def apply(record: Record) -> Record:
-        fields = value.fields(record)
-        record.key = {name: fields.get(name) for name in names}
-        return record
+    def apply(records: RecordLists) -> RecordLists:
+        return records._replace(keys=[{name: row.get(name) for name in names} for row in value.fields(records)])
 
     return apply
 
@@ -343,8 +360,6 @@ def _pair(options: TransformOptions, setting: str, text: str) -> tuple[str, str]
 
 
 # --- transforms of topics and headers ---------------------------------------------------------------------------------
-
-RecordTransform = Callable[[Record], Record | None]
 
 
 def java_pattern(options: TransformOptions, name: str) -> re.Pattern[str]:
@@ -372,7 +387,7 @@ def _template(replacement: str, groups: int) -> str:
     return re.sub(r"\\([\W_])|\$\{(\w+)\}|\$(\d+)", convert, replacement)
 
 
-def regex_router(options: TransformOptions) -> RecordTransform:
+def regex_router(options: TransformOptions) -> Step:
     """Return Kafka's RegexRouter, which renames a record's topic if the whole name matches ``regex``."""
     pattern = java_pattern(options, "regex")
     replacement = _template(options.text("replacement"), pattern.groups)
@@ -381,73 +396,77 @@ def regex_router(options: TransformOptions) -> RecordTransform:
     except (re.error, IndexError) as error:
         raise ConfigError(f"{options.name}.replacement: {error}.") from None
 
-    def apply(record: Record) -> Record:
-        if found := pattern.fullmatch(record.topic):
-            record.topic = found.expand(replacement)
-        return record
+    @lru_cache(maxsize=4096)
+    def routed(topic: str) -> str:
+        return found.expand(replacement) if (found := pattern.fullmatch(topic)) else topic
 
-    return apply
+    return lambda records: records._replace(topics=map_runs(routed, records.topics))
 
 
-def timestamp_router(options: TransformOptions) -> RecordTransform:
+def timestamp_router(options: TransformOptions) -> Step:
     """Return Kafka's TimestampRouter, which adds a record's formatted timestamp to the name of its topic."""
     name = options.text("topic.format", "${topic}-${timestamp}")
     format_ = TimeFormat(options.text("timestamp.format", "yyyyMMdd"))
 
-    def apply(record: Record) -> Record:
-        if record.timestamp_ms is not None:
-            time = format_.write(record.timestamp_ms)
-            record.topic = name.replace("${topic}", record.topic).replace("${timestamp}", time)
-        return record
+    @lru_cache(maxsize=64)
+    def routed(topic: str, time_ms: int | None) -> str:
+        if time_ms is None:
+            return topic
+        return name.replace("${topic}", topic).replace("${timestamp}", format_.write(int(time_ms)))
 
-    return apply
+    return lambda records: records._replace(topics=list(map(routed, records.topics, records.timestamps_ms)))
 
 
-def filter_out(options: TransformOptions) -> RecordTransform:
+def filter_out(options: TransformOptions) -> Step:
     """Return Kafka's Filter, which drops every record that it gets. The caller applies any predicate."""
-    return lambda _: None
+    return lambda _: RecordLists()
 
 
-def set_schema_metadata(options: TransformOptions) -> RecordTransform:
+def set_schema_metadata(options: TransformOptions) -> Step:
     """Return Kafka's SetSchemaMetadata, which leaves records unchanged here, because JSON has no schema."""
     options.text("schema.name", "")
     options.text("schema.version", "")
     options.text("replace.null.with.default", "true")
-    return lambda record: record
+    return lambda records: records
 
 
-def insert_header(options: TransformOptions) -> RecordTransform:
+def insert_header(options: TransformOptions) -> Step:
     """Return Kafka's InsertHeader, which adds a header with a fixed value."""
     header = options.text("header"), options.text("value.literal").encode()
-
-    def apply(record: Record) -> Record:
-        record.headers = (*record.headers, header)
-        return record
-
-    return apply
+    return _with_headers(lambda headers: (*headers, header))
 
 
-def drop_headers(options: TransformOptions) -> RecordTransform:
+def drop_headers(options: TransformOptions) -> Step:
     """Return Kafka's DropHeaders, which removes the headers that the setting ``headers`` names."""
     names = set(options.texts("headers"))
-
-    def apply(record: Record) -> Record:
-        record.headers = tuple(header for header in record.headers if header[0] not in names)
-        return record
-
-    return apply
+    return _with_headers(lambda headers: tuple([header for header in headers if header[0] not in names]))
 
 
-def header_from(part: KeyOrValue, options: TransformOptions) -> RecordTransform:
+def _with_headers(change: Callable[[Headers], Headers]) -> Step:
+    return lambda records: records._replace(headers=map_runs(change, records.headers))
+
+
+def header_from(part: KeyOrValue, options: TransformOptions) -> Step:
     """Return Kafka's HeaderFrom, which copies or moves fields into headers."""
     fields, headers, operation = options.texts("fields"), options.texts("headers"), options.text("operation")
     options.text("replace.null.with.default", "true")
     if len(fields) != len(headers) or operation not in ("move", "copy"):
         raise ConfigError(f"{options.name} needs as many headers as fields, and the operation move or copy.")
 
-    def change(found: dict[str, Any], record: Record) -> dict[str, Any]:
-        pairs = zip(fields, headers, strict=True)
-        record.headers += tuple((header, encoded(found[field])) for field, header in pairs if field in found)
-        return {name: value for name, value in found.items() if operation == "copy" or name not in fields}
+    def apply(records: RecordLists) -> RecordLists:
+        rows, extended = part.fields(records), records.headers
+        rest = [row.copy() for row in rows] if operation == "move" else rows
+        for field, name in zip(fields, headers, strict=True):
+            errors: dict[int, Exception] = {}
+            texts = all_encoded([row.get(field) for row in rows], errors)
+            for error in errors.values():
+                raise error
+            extended = [
+                (*own, (name, text)) if field in row else own
+                for own, row, text in zip(extended, rows, texts, strict=True)
+            ]
+            for row in rest if operation == "move" else ():
+                row.pop(field, None)
+        return part.written(records, rows, rest)._replace(headers=extended)
 
-    return part.changed(change)
+    return part.unless_null(apply)

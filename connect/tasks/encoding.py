@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from decimal import Decimal
 from typing import Any, NamedTuple
@@ -11,7 +12,7 @@ import msgspec
 from ottla.client import Client, ConfigError, OttlaError, UnencodableRecord
 from ottla.client.spi.records import header_list, header_size
 from ottla.client.spi.schemas import JsonWriter, newest_writer
-from ottla.common.non_finite import encode_json
+from ottla.common.non_finite import encode_json, has_non_finite
 
 from ..model import Bad, Headers, Position, Record, Records
 
@@ -30,6 +31,28 @@ def encoded(given: Any) -> bytes | None:
     if isinstance(given, bytes | bytearray | memoryview):
         return bytes(given)
     return encode_json(given, _JSON)
+
+
+def all_encoded(given: Sequence[Any], errors: dict[int, Exception]) -> Sequence[bytes | None]:
+    """Return each item ``encoded``. One that cannot be encoded gives None, and its error is noted by its index."""
+    kinds = set(map(type, given)) - {type(None)}
+    if kinds <= {bytes}:
+        return given
+    with suppress(Exception):  # the loop below finds the item
+        if kinds == {str}:
+            return [None if item is None else item.encode() for item in given]
+        if kinds <= {dict, list, int, Decimal}:
+            encode = _JSON.encode
+            texts = [None if item is None else encode(item) for item in given]
+            if b"null" not in b"".join(filter(None, texts)) or not has_non_finite(given):
+                return texts
+    texts = [None] * len(given)
+    for index, item in enumerate(given):
+        try:
+            texts[index] = encoded(item)
+        except Exception as error:
+            errors.setdefault(index, error)
+    return texts
 
 
 def exact_number(text: str) -> float | Decimal:

@@ -1,32 +1,34 @@
-"""Chains a connector's transforms. If they change a table row, the headers that describe the row are corrected.
+"""Applies a connector's chain of transforms to batches of records.
 
-A transform is a function that returns the record, another record, several, or None to drop it.
+A user's transform is a function that returns the record, another record, several, or None to drop it. A built-in one
+is a ``BatchTransform``, which gets a whole batch as lists. It has no side effects, so if it raises an error, it is
+repeated with halves of the batch until the bad records are found. A user's function sees each record once, in order.
+
+Values stay decoded between built-in transforms. At the end they are encoded, and the headers that describe a table's
+row are corrected (see ``row_headers``).
+
+Invariant: the result for a record does not depend on how the records are divided into batches.
 """
 
 import inspect
-import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from copy import copy
+from dataclasses import dataclass, field
 from decimal import Decimal
-from typing import Any
+from itertools import groupby
+from operator import eq
+from typing import Any, NamedTuple
 
-import msgspec
-
-from ottla.client.number_types import TYPES, parse_types
-from ottla.client.table_headers import BLOBS, KEY, NULLS, TABLE, UNSET, header, parse_names, parse_table
-
-from ..model import DestinationError, Record
-from .encoding import encoded
-
-log = logging.getLogger("ottla.connect")
+from ..model import Bad, DestinationError, Record
+from .encoding import all_encoded
+from .record_lists import UNREAD, RecordLists, map_runs, record_fields, taken
+from .row_headers import ChangedRows, HeaderCorrector, row_headers
 
 Transform = Callable[[Record], Iterable[Record]]
-RawFields = dict[str, msgspec.Raw]
-ROW_HEADERS = (KEY, TABLE, NULLS, BLOBS, UNSET, TYPES)
-ENCODED_TYPES = ("bytea", "json", "jsonb")
-"""The column types whose values a sink would misread if the header ``ottla.table`` did not declare them."""
-_FIELDS, _EXACT = msgspec.json.Decoder(RawFields), msgspec.json.Decoder(float_hook=Decimal)
+Step = Callable[[RecordLists], RecordLists]
+Errors = dict[int, Exception]
+_SERIALIZED = frozenset((bytes, str, type(None)))
+_IMMUTABLE = _SERIALIZED | {int, float, bool, Decimal}
 
 
 class AwaitableTransform(DestinationError):
@@ -38,152 +40,183 @@ def UNCHANGED(record: Record) -> Iterable[Record]:
     return (record,)
 
 
-def chain(functions: Sequence[Callable[[Any], Any]]) -> Transform:
-    """Return one transform that applies ``functions`` in order, and then corrects the headers that describe a row.
+class Untransformable(Exception):
+    """A built-in transform cannot be applied to some record of its batch."""
+
+
+@dataclass(frozen=True, slots=True)
+class BatchTransform:
+    """A built-in transform. ``apply`` returns at most one record for each that it gets."""
+
+    apply: Step
+    renames: Mapping[str, str] = field(default_factory=dict)
+
+    def __call__(self, record: Record) -> Record | None:
+        return next(iter(Chain([self])(record)), None)
+
+
+class Transformed(NamedTuple):
+    """The result of a chain for a batch."""
+
+    records: RecordLists
+    keys: Sequence[bytes | None]  # of ``records``, encoded
+    values: Sequence[bytes | None]
+    errors: Errors
+    """By the index of an input, why it has failed. Records that are derived from it must be ignored."""
+    unencodable: Errors
+    """By the index in ``records``, why a key or value cannot be encoded."""
+
+
+class Chain:
+    """Applies ``functions`` in order, and then corrects the headers that describe a row.
 
     A function that renames fields of the value can declare this in its attribute ``renames``, as ``{old: new}``.
     """
-    renames: dict[str, str] = {}
-    for step in (getattr(function, "renames", {}) for function in functions):
-        renames = step | {old: step.get(new, new) for old, new in renames.items()}
-    corrector = _HeaderCorrector(renames)
 
-    def apply(record: Record) -> Iterable[Record]:
-        is_row = bool(record.headers) and any(name in ROW_HEADERS for name, _ in record.headers)
-        before = (encoded(record.key), encoded(record.value)) if is_row else None
-        records = [copy(record)]  # the original is still needed, and may be retried
-        for function in functions:
-            records = [transformed for each in records for transformed in _listed(function(each))]
+    def __init__(self, functions: Sequence[Callable[[Any], Any]]) -> None:
+        renames: dict[str, str] = {}
+        for step in (dict(getattr(function, "renames", {})) for function in functions):
+            renames = step | {old: step.get(new, new) for old, new in renames.items()}
+        self._corrector = HeaderCorrector(renames)
+        self._stages: list[tuple[bool, list[Any]]] = [
+            (is_built_in, list(stage))
+            for is_built_in, stage in groupby(functions, lambda function: isinstance(function, BatchTransform))
+        ]
+        self.is_built_in = all(is_built_in for is_built_in, _ in self._stages)
+
+    @classmethod
+    def of(cls, transform: Transform) -> "Chain | None":
+        """Return a transform as a chain, or None for UNCHANGED."""
+        if isinstance(transform, Chain):
+            return transform
+        return None if transform is UNCHANGED else cls([transform])
+
+    def __call__(self, record: Record) -> list[Record]:
+        """Transform one record. Raises what a transform raises."""
+        result = self.apply(RecordLists.of([record]))
+        for error in result.errors.values():
+            raise as_bad(record, error) if isinstance(error, Untransformable) else error
+        return result.records.records()
+
+    def apply(self, given: RecordLists, fatal: tuple[type[Exception], ...] = (AwaitableTransform,)) -> Transformed:
+        """Transform a batch. If a user's function raises a ``fatal`` error, no record is at fault, and it is raised."""
+        errors: Errors = {}
+        described = _row_headers(given, errors)
+        before = _encoded(given) if any(described) else None  # at once, since a function may change a dict in place
         if before is not None:
-            for transformed in records:
-                corrector.correct(transformed, record, *before)
-        return records
+            errors |= {index: error for index, error in before.unencodable.items() if described[index]}
+        records = given._replace(inputs=range(given.size), decoded=[UNREAD] * given.size)
+        for is_built_in, stage in self._stages:
+            if is_built_in:
+                for transform in stage:
+                    records = _bisecting(transform.apply, records, errors)
+            else:
+                records = _one_by_one(stage, records, errors, fatal)
+        result = _encoded(records)._replace(errors=errors)
+        return result if before is None else self._corrected(before, described, result)
 
-    return apply if functions else UNCHANGED
-
-
-class _HeaderCorrector:
-    """Updates the headers that describe a row after transforms change its fields. Headers set by a transform stay."""
-
-    def __init__(self, renames: dict[str, str]) -> None:
-        self._renames = renames
-        self._learned: dict[bytes | None, dict[str, str]] = {}  # the renames in earlier rows, by their ottla.table
-        self._warned: set[tuple[str, str]] = set()
-
-    def correct(self, transformed: Record, origin: Record, key: bytes | None, value: bytes | None) -> None:
-        """Update or drop the headers that transforms have made stale. ``key`` and ``value`` are the original ones."""
-        new_value, has_key = encoded(transformed.value), encoded(transformed.key) == key
-        if has_key and new_value == value and value is not None:
-            return
-        given = {name: text for name in ROW_HEADERS if (text := header(origin.headers, name))}
-        new: dict[str, Any] = {}
-        if new_value != value or value is None:
-            new = self._described(transformed, origin.topic, given, _fields(value), _fields(new_value))
-        if not has_key:
-            new[KEY] = None
-        transformed.headers = tuple(
-            (name, msgspec.json.encode(new[name]) if is_stale else text)
-            for name, text in transformed.headers
-            if not (is_stale := name in new and text == given.get(name)) or new[name]
+    def _corrected(self, before: Transformed, described: Sequence[Any], result: Transformed) -> Transformed:
+        records, inputs, errors = result.records, result.records.inputs, result.errors
+        for index, error in result.unencodable.items():
+            if described[inputs[index]]:
+                errors.setdefault(inputs[index], error)
+        is_decoded = self.is_built_in and _SERIALIZED.issuperset(map(type, before.records.values))
+        rows = ChangedRows(
+            taken(before.records.topics, inputs),
+            [() if index in errors else described[index] for index in inputs] if errors else taken(described, inputs),
+            list(map(eq, taken(before.keys, inputs), result.keys)),
+            taken(before.values, inputs),
+            result.values,
+            records.values,
+            records.decoded if is_decoded else None,
         )
-
-    def _described(
-        self, transformed: Record, topic: str, given: dict[str, bytes], old: RawFields, new: RawFields
-    ) -> dict[str, Any]:
-        """Return the corrected content of each row header, given the row's fields before and after the transforms."""
-        key, nulls, blobs = (parse_names(given.get(name, b"[]")) for name in (KEY, NULLS, BLOBS))
-        table = parse_table(given[TABLE]) if TABLE in given else None
-        types = table.columns if table else {}
-        if transformed.value is None:  # a tombstone shows nothing about the columns outside the key
-            kept = {name: self._renames.get(name, name) for name in key}
-        else:
-            kept = self._unchanged(old, new, self._learned.setdefault(given.get(TABLE), {}))
-            kept |= self._only_in_key(key, kept, new)
-        for name in _needing_types(old, types, nulls, blobs):
-            if name not in kept:
-                self._warn_if_present(topic, name, old, new)
-        columns = _column_types(types, kept, nulls, new)
-        return {
-            KEY: [kept.get(name) or (name if name in new else self._renames.get(name, name)) for name in key],
-            TABLE: table
-            and msgspec.structs.replace(table, columns=columns, is_partial=table.is_partial or columns != types),
-            NULLS: _kept_names(nulls, kept),
-            TYPES: {kept[name]: kind for name, kind in parse_types(given.get(TYPES, b"{}")).items() if name in kept},
-            UNSET: _kept_names(parse_names(given.get(UNSET, b"[]")), kept),
-            BLOBS: list(dict.fromkeys([*_kept_names(blobs, kept), *_binary_fields(transformed.value)])),
-        }
-
-    def _only_in_key(self, key: Sequence[str], kept: dict[str, str], new: RawFields) -> dict[str, str]:
-        """Map old to new names for key columns that the transformed value lacks. Sinks read these from the key."""
-        absent = {name: self._renames.get(name, name) for name in key if name not in kept and name not in new}
-        return {name: target for name, target in absent.items() if target not in new}
-
-    def _unchanged(self, old: RawFields, new: RawFields, learned: dict[str, str]) -> dict[str, str]:
-        """Return, by its old name, the new name of each field whose value the transforms have not changed.
-
-        A rename is inferred if exactly one field has vanished and one has appeared with that value. It is added to
-        ``learned``, for later rows in which the values are ambiguous.
-        """
-        kept: dict[str, str] = {}
-        for name, value in old.items():
-            for target in (self._renames.get(name), name, learned.get(name)):
-                if target is not None and target in new and _is_equal(value, new[target]):
-                    kept[name] = target
-                    break
-        gone = [name for name in old if name not in kept and name not in new]
-        added = [name for name in new if name not in old and name not in kept.values()] if gone else []
-        for name in gone:
-            targets = [each for each in added if _is_equal(old[name], new[each])]
-            if len(targets) == 1 and sum(_is_equal(old[name], old[each]) for each in gone) == 1:
-                kept[name] = learned[name] = targets[0]
-        return kept
-
-    def _warn_if_present(self, topic: str, name: str, old: RawFields, new: RawFields) -> None:
-        if (topic, name) in self._warned:
-            return
-        if self._renames.get(name, name) in new or any(_is_equal(old[name], new[each]) for each in new.keys() - old):
-            self._warned.add((topic, name))
-            log.warning("a transform changes or renames %s in %s, so sinks get it without its type", name, topic)
+        headers, invalid = self._corrector.correct(rows, records.headers)
+        for index, error in invalid.items():
+            errors.setdefault(inputs[index], error)
+        return result._replace(records=records._replace(headers=headers))
 
 
-def _kept_names(names: Iterable[str], kept: dict[str, str]) -> list[str]:
-    return [kept[name] for name in names if name in kept]
+def chain(functions: Sequence[Callable[[Any], Any]]) -> Transform:
+    """Return the Chain of these functions, or UNCHANGED if there are none."""
+    return Chain(functions) if functions else UNCHANGED
 
 
-def _binary_fields(value: Any) -> list[str]:
-    fields = value.items() if isinstance(value, dict) else ()
-    return [name for name, content in fields if isinstance(content, bytes)]
+def as_bad(record: Record, error: Exception) -> Bad:
+    """Wrap an error as a Bad for ``record``, the input of the transform, serialization or send that failed."""
+    if isinstance(error, Bad):
+        error.record = record
+        return error
+    bad = Bad(record, str(error) if isinstance(error, Untransformable) else f"{type(error).__name__}: {error}")
+    bad.__cause__ = error
+    return bad
 
 
-def _needing_types(row: RawFields, types: Mapping[str, str], nulls: Sequence[str], blobs: Sequence[str]) -> list[str]:
-    """Return the fields of a row that a sink would misread without the type information in the record's headers."""
-    names = (*nulls, *blobs, *(name for name, kind in types.items() if kind in ENCODED_TYPES))
-    return [name for name in names if name in row and (name in nulls or bytes(row[name]) != b"null")]
+def _row_headers(records: RecordLists, errors: Errors) -> Sequence[Any]:
+    def described(part: RecordLists) -> RecordLists:
+        return part._replace(headers=map_runs(row_headers, part.headers))
+
+    valid = _bisecting(described, records._replace(inputs=range(records.size)), errors)
+    if not errors:
+        return valid.headers
+    rest = iter(valid.headers)
+    return [() if index in errors else next(rest) for index in range(records.size)]
 
 
-def _column_types(
-    types: Mapping[str, str], kept: dict[str, str], nulls: Sequence[str], new: RawFields
-) -> dict[str, str]:
-    """Return the column types that are still valid after the transforms. ``kept`` maps old column names to new ones."""
-    return {  # NULL does not show whether other values of its column get another type
-        kept[name]: kind
-        for name, kind in types.items()
-        if name in kept and (name in nulls or bytes(new.get(kept[name], b"")) != b"null")
-    }
+def _encoded(records: RecordLists) -> Transformed:
+    errors: Errors = {}
+    return Transformed(records, all_encoded(records.keys, errors), all_encoded(records.values, errors), {}, errors)
 
 
-def _fields(value: bytes | None) -> RawFields:
-    with suppress(msgspec.DecodeError, UnicodeDecodeError):
-        return _FIELDS.decode(value or b"{}")
-    return {}
+def _bisecting(step: Step, records: RecordLists, errors: Errors) -> RecordLists:
+    """Apply a step. The records at which it fails are left out, and noted in ``errors``."""
+    try:
+        return step(records) if records.size else records
+    except Exception as error:
+        if records.size == 1:
+            errors.setdefault(records.inputs[0], error)
+            return RecordLists()
+    middle = records.size // 2
+    halves = records.part(0, middle), records.part(middle, records.size)
+    return RecordLists.joined([_bisecting(step, half, errors) for half in halves])
 
 
-def _is_equal(one: msgspec.Raw, other: msgspec.Raw) -> bool:
-    """Whether two JSON texts have the same value, regardless of their formatting."""
-    if one == other:
-        return True
-    first, second = _EXACT.decode(one), _EXACT.decode(other)
-    return bool(first == second) and isinstance(first, bool) == isinstance(second, bool)
+def _one_by_one(
+    functions: Sequence[Callable[[Any], Any]], records: RecordLists, errors: Errors, fatal: tuple[type[Exception], ...]
+) -> RecordLists:
+    """Pass each record through a user's functions."""
+    first, *others = functions
+    rows, inputs = list[tuple[Any, ...]](), list[int]()
+    for index, record in zip(records.inputs, records.records(), strict=True):
+        if index in errors:
+            continue
+        try:
+            result = first(record)
+            results = (result,) if result is record else _listed(result)
+            for function in others:
+                results = [derived for each in results for derived in _listed(function(each))]
+            for each in results:
+                row = record_fields(each)
+                if type(row[1]) not in _IMMUTABLE or type(row[2]) not in _IMMUTABLE:
+                    row = row[0], _detached(row[1]), _detached(row[2]), *row[3:]
+                rows.append(row)
+                inputs.append(index)
+        except fatal:
+            raise
+        except Exception as error:  # a transform may raise anything
+            errors[index] = error
+    return RecordLists(*zip(*rows, strict=True))._replace(inputs=inputs, decoded=[UNREAD] * len(rows))
+
+
+def _detached(value: Any) -> Any:
+    """Copy a function's result, because the function may use the same object again for the next record."""
+    if type(value) is dict:
+        return {name: item if type(item) in _IMMUTABLE else _detached(item) for name, item in value.items()}
+    if type(value) is list:
+        return list(map(_detached, value))
+    try:
+        return value if type(value) in _IMMUTABLE else copy(value)
+    except TypeError:  # such as a memoryview
+        return value
 
 
 def _listed(result: Any) -> Iterable[Record]:

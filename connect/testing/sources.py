@@ -11,6 +11,7 @@ from ottla.client import ConfigError
 from ..connector import Source
 from ..model import Bad, Record, Records
 from ..tasks.encoding import encoded, position_of, position_value, unit_key
+from ..tasks.record_lists import RecordLists
 from ..tasks.source.offset_store import SourceOutputs
 from ..tasks.source.task import SILENT, SourceTask
 from ..tasks.transforms import UNCHANGED, Transform
@@ -67,6 +68,10 @@ class MemorySourceOutputs:
 
     def send_all(self, records: Records) -> bool:
         self.records += records
+        return True
+
+    def send_lists(self, records: RecordLists) -> bool:
+        self.records += records.records()
         return True
 
     def store(self, unit: Any, position: Any) -> None:

@@ -29,6 +29,7 @@ from ottla.client.table_headers import KEY, header
 
 from ...model import Columns
 from ...tasks.calls import call
+from ..envelopes import unwrap
 from ..parquet.evolution import MayWiden
 from ..parquet.layouts import FORM, UNCHANGED_FIELDS, TopicConverter, misfits
 from ..tables.destination import TableName
@@ -140,7 +141,8 @@ async def convert_topic(
     """
     stored_key, topic = result.state.key, result.position.topic
     may_upsert = settings.mode == "auto" and settings.values == "fields"
-    upserts = may_upsert and bool(settings.keys or stored_key or any(map(_names_key, partitions)))
+    has_events = settings.format == "debezium"
+    upserts = may_upsert and bool(has_events or settings.keys or stored_key or any(map(_names_key, partitions)))
     if stored_key is not None and upserts != bool(stored_key):
         was, now = ("appended", "upserted") if upserts else ("upserted", "appended")
         raise ConfigError(f"the table of {topic} has {was} rows, but its records would now be {now}.", hint=REFILL)
@@ -185,6 +187,7 @@ class _UpsertConversion:
     def __init__(self, settings: IcebergSettings, registry: SchemaCache, result: TopicRows) -> None:
         self._settings, self._registry, self._result = settings, registry, result
         self._topic = result.position.topic
+        self._has_events = settings.format == "debezium"
         self._codec = ReadableCodec(registry)
 
     async def convert(self, partitions: Sequence[Columns]) -> None:
@@ -214,7 +217,7 @@ class _UpsertConversion:
         The setting applies to all topics, so each table would otherwise get the columns of the others.
         """
         state, options = self._result.state, self._settings.conversion_options()
-        takes_all = state.is_transformed or not state.declared
+        takes_all = (state.is_transformed and not self._has_events) or not state.declared
         columns = {name: kind for name, kind in options.columns.items() if takes_all or name in state.declared}
         return _FieldConverter(
             options._replace(columns=columns, keys="bytes"), self._registry, self._result.converter_rule()
@@ -222,7 +225,16 @@ class _UpsertConversion:
 
     # --- generations and keys -----------------------------------------------------------------------------------------
 
+    def _unwrapped(self, events: Columns) -> Columns:
+        decode, bad = self._codec.decode, dict[int, str]()
+        keys, values = ([item and decode(item) for item in items] for items in (events.keys, events.values))
+        rows = unwrap(events._replace(keys=keys, values=values), declares_table=True, bad=bad)
+        self._result.bad |= {(events.partition, events.offsets[index]): reason for index, reason in bad.items()}
+        return rows
+
     def _runs(self, records: Columns) -> Iterator[RecordRun]:
+        if self._has_events:
+            records = self._unwrapped(records)
         # Rows are ordered by timestamp later. The running maximum makes that agree with the order of offsets.
         records = records._replace(timestamps_ms=list(accumulate(records.timestamps_ms, max)))
         begin = 0
@@ -250,8 +262,8 @@ class _UpsertConversion:
             else run
             for run in runs
         ]
-        if any(map(is_envelope, runs)):
-            hint = f"Let the source write rows, or unwrap them with a transform. Or keep the events: {APPEND}"
+        if not self._has_events and any(map(is_envelope, runs)):
+            hint = f'Set format = "debezium". Or keep the events: {APPEND}'
             raise ConfigError(f"the records of {self._topic} are change events of Debezium.", hint=hint)
         facts = Facts(TableName("", self._topic), dict(result.position.facts))
         for table in (run.shape.table for run in advance_generations(facts, runs) if run.shape.table):
@@ -392,7 +404,8 @@ class _UpsertConversion:
         if key is None:
             return b"{}"
         readable = self._codec.decode(key) if key else key
-        if (not shape.key or len(names) > 1 or readable != key) and named_key(readable).keys() >= set(names):
+        may_be_named = self._has_events or not shape.key or len(names) > 1 or readable != key
+        if may_be_named and named_key(readable).keys() >= set(names):
             return readable
         try:
             text = key.decode() if readable == key else text_of(readable)

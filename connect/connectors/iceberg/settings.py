@@ -42,6 +42,8 @@ class IcebergSettings(Sink):
     """The fields by which rows are upserted, in the order of the record's key. Captured tables have their own."""
     mode: Literal["auto", "append"] = "auto"
     """With ``append``, each change of a captured table is a new row."""
+    format: Literal["rows", "debezium"] = "rows"
+    """With ``debezium``, values are change events in Debezium's envelope, whose rows are upserted."""
     partition_by: list[str] = []  # noqa: RUF012
     """The partitioning of new tables, such as ``["region", "day(_timestamp)", "bucket(16, id)"]``."""
     columns: dict[str, str] = {}  # noqa: RUF012
@@ -79,8 +81,10 @@ class IcebergSettings(Sink):
         if not re.fullmatch(r"[\w -]+(\.[\w -]+)*", _PLACEHOLDER.sub("x", self.table)):
             hint = "Give a name such as lake.{table}. The placeholders are {topic}, {schema} and {table}."
             raise ConfigError(f"table is {self.table!r:.100}.", hint=hint)
-        if self.keys and (self.mode == "append" or self.values != "fields"):
-            raise ConfigError('keys needs mode = "auto" and values = "fields".', hint="Remove one of these settings.")
+        if (self.keys or self.format == "debezium") and (self.mode == "append" or self.values != "fields"):
+            name = "keys" if self.keys else 'format = "debezium"'
+            hint = "Remove one of these settings."
+            raise ConfigError(f'{name} needs mode = "auto" and values = "fields".', hint=hint)
         if len(set(self.keys)) < len(self.keys):
             raise ConfigError("keys has a field twice.")
         for term in self.partition_by:

@@ -369,11 +369,12 @@ class IcebergWriter(TypedSink):
         The definition is converted as a synthetic TRUNCATE record, so that it gives the same columns as real records
         would. Later records override it.
         """
-        if table.has_envelope:
+        if table.has_envelope != (self._settings.format == "debezium"):
             return
         before = stored_columns(stored)
         headers = (KEY, msgspec.json.encode(table.key)), (TABLE, msgspec.json.encode(table.header)), (TRUNCATE, b"")
-        announcement: Columns = Columns(table.topic, 0, [0], [max(before.declared_ms, 0)], [None], [b"{}"], [headers])
+        value = b'{"op":"t"}' if table.has_envelope else b"{}"
+        announcement: Columns = Columns(table.topic, 0, [0], [max(before.declared_ms, 0)], [None], [value], [headers])
         # A definition has no generation, so the stored position would skip it as superseded.
         converted = await self._convert(stored, TablePosition(table.topic, table.topic_id), [announcement])
         position = stored_position(stored, table.topic, table.topic_id)

@@ -37,7 +37,7 @@ class CopyBatch(NamedTuple):
     gone: list[bytes]
     values: list[bytes]
     fields: tuple[str, ...]
-    is_typed: bool = False
+    typed: frozenset[str] = frozenset()  # the fields whose type all rows declare
 
 
 class BulkCopy:
@@ -65,7 +65,10 @@ class BulkCopy:
         self._pause = PAUSE
 
     def rows_of(self, table: DestinationTable, runs: Sequence[RecordRun]) -> CopyBatch | None:
-        """Return the keys to delete and rows to COPY for runs of one topic and shape, or None if COPY is not usable."""
+        """Return the keys to delete and rows to COPY for runs of one topic, or None if COPY is not usable.
+
+        Their shapes may differ only in which types they declare.
+        """
         if self._pause:
             self._pause -= 1
             return None
@@ -83,9 +86,10 @@ class BulkCopy:
             return None
         if not values:
             return CopyBatch(gone, [], ())
+        shapes = _row_shapes(runs)
         try:
             fields = tuple(decode_row(values[0]))
-            if not _can_copy(table, shape, fields):
+            if not all(_can_copy(table, each, fields) for each in shapes):
                 return None
             if is_changed_twice:
                 if _has_key_of_several_rows(table, fields, keys, given):
@@ -93,7 +97,7 @@ class BulkCopy:
                 values = _present(list(dict(zip(keys, given, strict=True)).values()))
         except (msgspec.MsgspecError, ValueError):
             return None
-        return CopyBatch(gone, values, fields, shape.types.keys() >= set(fields))
+        return CopyBatch(gone, values, fields, frozenset(fields).intersection(*(each.types for each in shapes)))
 
     async def insert(self, table: DestinationTable, rows: CopyBatch, into: str = "") -> None:
         """COPY rows into ``table``, or into ``into``, a table with its columns. Raises NotCopyable, UniqueViolation."""
@@ -104,7 +108,7 @@ class BulkCopy:
         columns = [table.columns[field] for field in rows.fields]
         async with self._database.cursor().copy(command.encode()) as data:
             for begin in range(0, len(rows.values), AT_ONCE):
-                await data.write(_lines(rows.values[begin : begin + AT_ONCE], columns, rows.is_typed))
+                await data.write(_lines(rows.values[begin : begin + AT_ONCE], columns, rows.typed))
 
     async def upsert(self, table: DestinationTable, rows: CopyBatch) -> None:
         """Insert or update rows through a temporary table. Raises NotCopyable."""
@@ -114,6 +118,11 @@ class BulkCopy:
         await self.insert(table, rows, staged)
         statement = upsert(table, rows.fields, f"SELECT * FROM {staged}", table.primary_key)
         await self._database.execute(f"{statement}; TRUNCATE {staged}".encode(), prepare=False)
+
+
+def _row_shapes(runs: Sequence[RecordRun]) -> list[RecordShape]:
+    """Return the distinct shapes of the runs that have more than tombstones."""
+    return list({tuple(run.shape.types): run.shape for run in runs if any(run.records.values)}.values())
 
 
 def _keys_and_values(runs: Sequence[RecordRun]) -> tuple[list[Any], list[Any]]:
@@ -196,17 +205,18 @@ def _rounded(declared: str) -> re.Pattern[bytes] | None:
     return re.compile(fraction + b"|" + offset if offset else fraction)
 
 
-def _lines(values: Sequence[Any], columns: Sequence[Column], is_typed: bool) -> bytes:
+def _lines(values: Sequence[Any], columns: Sequence[Column], typed: frozenset[str]) -> bytes:
     are_jsonb = [column.type == "jsonb" for column in columns]
     try:
         rows = list(map(msgspec.structs.astuple, map(_decoder(tuple(column.name for column in columns)), values)))
-        for index, column in enumerate(() if is_typed else columns):
+        untyped = [(index, column) for index, column in enumerate(columns) if column.name not in typed]
+        for index, column in untyped:
             if (pattern := _rounded(column.type)) and pattern.search(b",".join([row[index] for row in rows])):
                 kind = parse_type(column.type)
                 if kind is None or any(is_rounded(text_of(row[index]), kind) for row in rows):
                     raise NotCopyable
         lines = _joined(rows)
-        if not is_typed and NUMERIC_CODE.search(lines) and _drops_zeros(rows, columns):
+        if _drops_zeros(rows, untyped):
             raise NotCopyable
         if any(are_jsonb) or any(each in lines for each in UNLIKE_CSV):
             lines = _joined(map(_cell, row, are_jsonb) for row in rows)
@@ -217,9 +227,9 @@ def _lines(values: Sequence[Any], columns: Sequence[Column], is_typed: bool) -> 
     return lines
 
 
-def _drops_zeros(rows: Sequence[Sequence[Any]], columns: Sequence[Column]) -> bool:
+def _drops_zeros(rows: Sequence[Sequence[Any]], columns: Sequence[tuple[int, Column]]) -> bool:
     """Whether a numeric column would get a string such as "01067", and so lose its leading zeros."""
-    numeric = (index for index, column in enumerate(columns) if column.type == "numeric")
+    numeric = (index for index, column in columns if column.type == "numeric")
     return any(NUMERIC_CODE.search(b",".join([row[index] for row in rows])) for index in numeric)
 
 

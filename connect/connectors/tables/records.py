@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from itertools import groupby
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -23,8 +23,10 @@ from ottla.client.table_headers import (
     parse_table,
 )
 
-from ...model import Bad, Batch, Columns, Headers
-from ..debezium import UNAVAILABLE, Decimals, row_record
+from ...model import Columns, Headers
+from ...tasks.record_lists import is_uniform, map_runs
+from ..debezium import UNAVAILABLE, Decimals
+from ..envelopes import InvalidEvent, unwrap
 from .column_types import JSONS, NUMBERS, TIMESTAMP, TIMESTAMPTZ, parse_type
 
 RawRow = dict[str, msgspec.Raw]
@@ -94,20 +96,66 @@ class RecordError(Exception):
 
 def runs_of(records: Columns) -> Iterator[RecordRun]:
     """Split a partition's records into runs whose headers describe the same table layout. Raises RecordError."""
+    return _runs(records, map_runs(_relevant, records.headers))
+
+
+def _runs(records: Columns, described: Sequence[Headers]) -> Iterator[RecordRun]:
     begin = 0
-    is_uniform = records.headers.count(records.headers[0]) == len(records.headers)
-    for headers, group in groupby(map(_relevant, records.headers[:1] if is_uniform else records.headers)):
-        end = len(records.headers) if is_uniform else begin + sum(1 for _ in group)
+    is_whole = is_uniform(described)
+    for headers, group in groupby(described[:1] if is_whole else described):
+        end = len(described) if is_whole else begin + len(list(group))
         try:
             shape = _shape(headers)
         except (msgspec.MsgspecError, ValueError) as error:
             raise RecordError(records, begin, f"a header that describes its table is invalid: {error}") from None
-        yield RecordRun(shape, records if is_uniform else records.part(slice(begin, end)))
+        yield RecordRun(shape, records if is_whole else records.part(slice(begin, end)))
         begin = end
 
 
+def differ_only_in_types(shapes: Sequence[RecordShape]) -> bool:
+    """Whether shapes are equal, except that transforms have left the types of different non-key columns out."""
+    if is_uniform(shapes):
+        return True
+    types = {name: kind for shape in shapes for name, kind in shape.types.items()}
+    bare = [
+        shape._replace(table=msgspec.structs.replace(shape.table, columns={}, is_partial=False))
+        for shape in shapes
+        if shape.table and shape.key and shape.types.keys() >= set(shape.key)
+        if (shape.types.items() <= types.items() if shape.table.is_partial else shape.types == types)
+    ]
+    return len(bare) == len(shapes) and is_uniform(bare)
+
+
+def long_runs_of(records: Columns) -> Iterator[RecordRun]:
+    """Like ``runs_of``, but gathers the rows of a transformed table that declare the same types.
+
+    Such a row declares none for its null fields, so each could be a run of its own. The records of one key keep their
+    order. Those of different keys have none to keep, since they may just as well be in different partitions.
+    """
+    described = map_runs(_relevant, records.headers)
+    try:
+        shapes = {headers: _shape(headers) for headers in set(described[:1] if is_uniform(described) else described)}
+    except (msgspec.MsgspecError, ValueError):
+        shapes = {}
+    if len(shapes) < 2 or not differ_only_in_types(list(shapes.values())):
+        yield from _runs(records, described)
+        return
+    runs: list[list[int]] = []
+    by_headers, by_key = dict[Headers, int](), dict[bytes | None, int]()  # the number of the last run with each
+    for index, (headers, key) in enumerate(zip(described, records.keys, strict=True)):
+        number = by_headers.get(headers, -1)
+        if number < by_key.get(key, 0):
+            number = by_headers[headers] = len(runs)
+            runs.append([])
+        runs[number].append(index)
+        by_key[key] = number
+    for indexes in runs:
+        lists: list[Any] = [[column[index] for index in indexes] for column in records[2:]]
+        yield RecordRun(shapes[described[indexes[0]]], Columns(records.topic, records.partition, *lists))
+
+
 def _relevant(headers: Headers) -> Headers:
-    return tuple(each for each in headers if each[0] in _HEADERS)
+    return tuple([each for each in headers if each[0] in _HEADERS])
 
 
 @lru_cache(maxsize=1024)
@@ -148,13 +196,11 @@ def _schema_types(header: bytes) -> Iterator[tuple[str, str]]:
 
 def unwrapped(run: RecordRun, types: Mapping[str, str], dialect: str, decimals: Decimals | None) -> Iterator[RecordRun]:
     """Convert Debezium events to runs of rows. ``types`` are the destination's column types. Raises RecordError."""
-    rows = []
-    for index, record in enumerate(Batch.of([run.records])):
-        try:
-            rows.append(row_record(record, types, dialect, decimals))
-        except Bad as error:
-            raise RecordError(run.records, index, str(error)) from None
-    for shape, records in runs_of(Batch(rows).columns[0]):
+    try:
+        rows = unwrap(run.records, types, dialect, decimals)
+    except InvalidEvent as error:
+        raise RecordError(run.records, error.index, str(error)) from None
+    for shape, records in runs_of(rows):
         yield RecordRun(shape._replace(has_named_key=True), records)
 
 

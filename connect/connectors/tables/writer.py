@@ -18,6 +18,7 @@ import re
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import groupby
 from typing import Literal, NamedTuple, cast
 
@@ -29,7 +30,7 @@ from ottla.client.spi.records import TopicPartitionKey
 from ottla.client.table_headers import KEY
 
 from ...connector import Sink
-from ...model import Bad, Batch, Columns, Record, blaming
+from ...model import Bad, Batch, Columns, DestinationError, Record, blaming
 from ...tasks.calls import call
 from ...tasks.sink.copy_ends import CopyEnds, awaited_copies
 from ...typed_sink import BadRecords
@@ -38,20 +39,24 @@ from .applying import Applier, ChangeError
 from .changes import Decoder, Keying, NeedsColumnsError, NeedsTextError, TableChanges, UnknownOrderError
 from .column_types import NUMBERS, parse_type
 from .destination import ConflictError, Database, DestinationTable, KeyChange, TableError, TableName, folded
+from .event_tables import EventTables
 from .records import (
     RawRow,
     RecordError,
     RecordRun,
     RecordShape,
+    differ_only_in_types,
     is_envelope,
     key_order,
     listed_key,
+    long_runs_of,
     row_at,
     runs_of,
     unwrapped,
 )
+from .routes import input_topics, routes_of
 from .schema import ADD_COLUMNS, TableDefinition, declared_type, definition, inferred_numbers, null_columns
-from .staging import STAGED, STAGED_COLUMNS, AwaitedCopy, Coordinates, ReadRecords, StagedBatches, split_at
+from .staging import STAGED, STAGED_COLUMNS, AwaitedCopy, ReadRecords, StagedBatches, split_at
 from .state import (
     OFFSETS,
     OFFSETS_COLUMNS,
@@ -180,6 +185,7 @@ class DatabaseWriter:
         self.skipped: Counter[str] = Counter()
         self.pending: dict[TableName, int] = {}  # the number of pending changes
         self.staged: dict[TableName, tuple[str, ...]] = {}  # the topics of the copies that are staged
+        self._event_tables = EventTables(self._name)
         self._reported_s: dict[object, float] = {}
 
     async def open(self, database: Database) -> None:
@@ -269,14 +275,8 @@ class DatabaseWriter:
 
     async def write(self, batch: Batch) -> None:
         try:
-            tables: dict[TableName, list[RecordRun]] = {}
-            routes: dict[Coordinates, list[Record]] = {}
-            for written, read in zip(batch, batch.origins, strict=True) if batch.origins else ():
-                routes.setdefault((written.topic, written.partition or 0, written.offset or 0), []).append(read)
-            for records in batch.columns:
-                for run in runs_of(records):
-                    with blaming(_first_topic([run], routes), TableError):
-                        tables.setdefault(self._name(run), []).append(run)
+            routes = routes_of(batch)
+            tables = await self._by_table(batch, routes)
             await self._commit(tables, batch.ends, routes)
         except RecordError as error:
             record = next(
@@ -387,9 +387,38 @@ class DatabaseWriter:
                 done.left = write.left
         return bad
 
-    def _name(self, run: RecordRun) -> TableName:
-        header = run.shape.table
-        values = {"topic": run.records.topic} | ({"schema": header.schema, "table": header.table} if header else {})
+    async def _by_table(self, batch: Batch, routes: ReadRecords) -> dict[TableName, list[RecordRun]]:
+        """Group a batch's records by their destination tables. Raises RecordError and TableError."""
+        tables: dict[TableName, list[RecordRun]] = {}
+        reads_source = self.sink.format == "debezium" and set(PLACEHOLDER.findall(self.sink.table)) - {"topic"}
+
+        async def written(records: Columns) -> set[TableName]:
+            names = {name for name, runs in tables.items() if any(it.records.topic == records.topic for it in runs)}
+            async with self.database.transaction():
+                for topic in input_topics(routes, records):
+                    for name in await self.positions.tables(self.database, topic):
+                        table = await self.database.describe(name)  # which has SQLite's spelling of the name
+                        names.add(table.name if table else name)
+            return names
+
+        for records in batch.columns:
+            for run in runs_of(records) if self.sink.key_columns else long_runs_of(records):
+                with blaming(_first_topic([run], routes), TableError):
+                    if run.shape.table or not reads_source:
+                        tables.setdefault(self._name(run), []).append(run)
+                        continue
+                    for name, part in await self._event_tables.split(run, partial(written, run.records)):
+                        if name is not None:
+                            tables.setdefault(name, []).append(part)
+                        else:
+                            self.sink.skipped_records += len(part.records.offsets)
+                            self.warn(f"tombstones of {records.topic} are skipped until an event names its table")
+        return tables
+
+    def _name(self, run: RecordRun, source: tuple[str, str] | None = None) -> TableName:
+        if header := run.shape.table:
+            source = header.schema, header.table
+        values = {"topic": run.records.topic} | ({"schema": source[0], "table": source[1]} if source else {})
         try:
             name = TableName(*(PLACEHOLDER.sub(lambda found: values[found[1]], part) for part in self._template))
         except KeyError as error:
@@ -432,7 +461,7 @@ def _first_topic(runs: Sequence[RecordRun], routes: ReadRecords) -> str:
     if not runs:
         return ""
     records = runs[0].records
-    return routes[records.topic, records.partition, records.offsets[0]][0].topic if routes else records.topic
+    return input_topics(routes, records.part(slice(1)))[0] if routes else records.topic
 
 
 def no_table(name: TableName) -> TableError:
@@ -466,10 +495,7 @@ class _TableWrite:
 
     def _topics(self, *runs: RecordRun) -> set[str]:
         """Return the topics from which the records were read, before any transform renamed them."""
-        if not self._routes:
-            return {run.records.topic for run in runs}
-        coordinates = ((records.topic, records.partition, offset) for _, records in runs for offset in records.offsets)
-        return {read.topic for each in coordinates for read in self._routes[each]}
+        return {topic for run in runs for topic in input_topics(self._routes, run.records)}
 
     async def run(self, runs: list[RecordRun], *, may_stage: bool = True) -> None:
         """Write or stage this table's records, and retry its pending changes, in the caller's transaction."""
@@ -582,7 +608,11 @@ class _TableWrite:
         if self._sink.format == "debezium":
             types = {name: column.type for name, column in table.columns.items()} if table else {}
             decimals = None if self._sink.decimals == "auto" else self._sink.decimals
-            return [rows for run in runs for rows in unwrapped(run, types, self._database.dialect, decimals)]
+            rows: list[RecordRun] = []
+            for run in runs:
+                with blaming(_first_topic([run], self._routes), DestinationError):
+                    rows += unwrapped(run, types, self._database.dialect, decimals)
+            return rows
         if table is None or not any(all(map(table.column, each)) for each in (("op", "source"), ("schema", "payload"))):
             for run in filter(is_envelope, runs):
                 hint = 'Set format = "debezium".'
@@ -747,7 +777,7 @@ class _TableWrite:
     async def _copy(self, runs: Sequence[RecordRun], keyings: Mapping[str, Keying]) -> bool:
         """Try to bulk-load the records with ``Database.copy``. Returns False if they need ordinary statements."""
         keying, table = keyings[runs[0].records.topic], self._schema.table
-        is_uniform = len(keyings) == 1 and all(run.shape == runs[0].shape for run in runs)
+        is_uniform = len(keyings) == 1 and differ_only_in_types([run.shape for run in runs])
         if self.left or not is_uniform or set(keying.names) != set(table.primary_key):
             return False
         decoder = self._decoder(runs[0], keying)

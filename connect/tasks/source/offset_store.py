@@ -24,9 +24,9 @@ the task's next attempt makes a dead letter of the record. ``testing.MemoryOffse
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from itertools import repeat
+from itertools import chain, repeat
 from typing import Any, NamedTuple, Protocol
 
 import msgspec
@@ -60,6 +60,7 @@ from ..offsets_topic import (
     scan_copies,
     topic_to_write,
 )
+from ..record_lists import RecordLists, is_uniform
 from .loaded_positions import LoadedPositions
 from .other_groups import ANEW, LEFT, check_first_start, group_with_positions, has_left, moved_away
 
@@ -81,6 +82,9 @@ class SourceOutputs(Protocol):
 
     def send_all(self, records: Records) -> bool:
         """Write the records in bulk. Returns False, and writes none, if each must be checked by ``send``."""
+
+    def send_lists(self, records: RecordLists) -> bool:
+        """Like ``send_all``, for encoded records of one topic that have neither a partition nor a timestamp."""
 
     def store(self, unit: Any, position: Any) -> None:
         """Store how far the source has read ``unit``, which Kafka Connect calls a source partition."""
@@ -147,12 +151,21 @@ class _Outputs:
     def send_all(self, records: Records) -> bool:
         if records.topic in self._offset_store.limits or headers_error(records.headers):
             return False
-        columns, count = self._waiting[records.topic, None], len(records)
+        self._put_all(records, records.topic, repeat(records.headers, len(records)))
+        return True
+
+    def send_lists(self, records: RecordLists) -> bool:
+        if records.topics[0] in self._offset_store.limits or not _are_plain(records.headers):
+            return False
+        self._put_all(records, records.topics[0], records.headers)
+        return True
+
+    def _put_all(self, records: Records | RecordLists, topic: str, headers: Iterable[Headers]) -> None:
+        columns = self._waiting[topic, None]
         columns.values.extend(records.values)
         columns.keys.extend(records.keys)
-        columns.headers.extend(repeat(records.headers, count))
-        columns.times.extend(repeat(self._now_ms(), count))
-        return True
+        columns.headers.extend(headers)
+        columns.times.extend(repeat(self._now_ms(), len(records.values)))
 
     def store(self, unit: Any, position: Any) -> None:
         self._put_position(unit, position_value(position))
@@ -220,6 +233,15 @@ class _Outputs:
             except RecordTooLarge as error:  # this transaction is lost; the next one leaves such records out
                 self._offset_store.limits[topic] = error.limit
                 raise
+
+
+def _are_plain(headers: Sequence[Headers]) -> bool:
+    """Whether the headers of all these records are valid, and delay no job."""
+    try:
+        distinct = tuple(set(headers[0] if is_uniform(headers) else chain.from_iterable(headers)))
+    except TypeError:
+        return False
+    return not headers_error(distinct) and not due_ms_of(distinct)
 
 
 def _slices(values: list[bytes | None]) -> Iterator[slice]:

@@ -29,7 +29,7 @@ The task does not restart itself: see ``supervisor``.
 import asyncio
 import math
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
 from itertools import islice
@@ -42,8 +42,9 @@ from ...model import Bad, CaughtUp, Item, Position, Record, Records, SplitPositi
 from ..calls import call, iterate
 from ..encoding import Form, NoSchema, size_of, unit_key
 from ..progress import SLOW_S, BaseTask, TaskProgress, not_tolerated
-from ..transforms import UNCHANGED, AwaitableTransform, Transform
+from ..transforms import UNCHANGED, Chain, Transform, as_bad
 from .offset_store import OffsetStore, SourceOutputs
+from .transformed import Derived, DerivedRun, transformed
 
 COMMIT_S, QUIET_COMMIT_S = 1.0, 0.1
 """A transaction is committed after COMMIT_S, or already after QUIET_COMMIT_S if no items are buffered."""
@@ -86,7 +87,7 @@ class SourceTask(BaseTask):
         self._source = source
         self._offset_store = offset_store
         self._write_dead_letter = write_dead_letter
-        self._transform = transform
+        self._chain = Chain.of(transform)
         self._form = form
         self._routed_topics = None if transform is UNCHANGED else source.capture_topics
         self._poll_interval_s = poll_interval_s
@@ -377,51 +378,77 @@ class SourceTask(BaseTask):
         """
         roll_back, sent = outputs.savepoint(), self._sent
         self._waiting_bytes = 0
-        # Readers append during the awaits below. A fixed count keeps them from delaying the commit for ever.
+        entries = self._entries()
+        for unit, entry, derived in entries if self._chain is None else transformed(self._chain, entries):
+            if isinstance(entry, Records):
+                await self._write_many(outputs, unit, entry, derived, reached)
+            elif not isinstance(entry, Position):
+                await self._write_one(outputs, unit, entry, derived, reached)
+            if self._refused is not None:
+                roll_back()
+                self._sent = sent
+                return
+            position = _position_after(entry, None)
+            if position is not None or isinstance(entry, Position):
+                reached[unit_key("", unit)] = unit, position
+                if not self._tolerates:
+                    roll_back, sent = outputs.savepoint(), self._sent
+
+    def _entries(self) -> Iterator[tuple[Any, Any, Any]]:
+        """Take the buffered items, and yield each entry with its unit, and None for the result of the transforms."""
+        # Readers append while these are written. A fixed count keeps them from delaying the commit for ever.
         for _ in range(len(self._waiting)):
             unit, item = self._waiting.popleft()
             for entry in (item,) if isinstance(item, SINGLE) else item:
-                if isinstance(entry, Records):
-                    await self._write_many(outputs, unit, entry, reached)
-                elif not isinstance(entry, Position):
-                    await self._write_one(outputs, unit, entry, reached)
-                if self._refused is not None:
-                    roll_back()
-                    self._sent = sent
-                    return
-                position = _position_after(entry, None)
-                if position is not None or isinstance(entry, Position):
-                    reached[unit_key("", unit)] = unit, position
-                    if not self._tolerates:
-                        roll_back, sent = outputs.savepoint(), self._sent
+                yield unit, entry, None
 
     async def _write_many(
-        self, outputs: SourceOutputs, unit: Any, records: Records, reached: dict[bytes, tuple[Any, Any]]
+        self,
+        outputs: SourceOutputs,
+        unit: Any,
+        records: Records,
+        run: DerivedRun | None,
+        reached: dict[bytes, tuple[Any, Any]],
     ) -> None:
-        if self._transform is UNCHANGED and self._form is None and outputs.send_all(records):
+        if run is None and self._form is None and outputs.send_all(records):
             self._sent += len(records)
             return
-        for record in records:
-            await self._write_one(outputs, unit, record, reached)
+        if run is not None and await self._write_in_bulk(outputs, run):
+            return
+        results = None if run is None else run.each()
+        for index, record in enumerate(records):
+            await self._write_one(outputs, unit, record, None if results is None else results[index], reached)
             if self._refused is not None:
                 return
 
+    async def _write_in_bulk(self, outputs: SourceOutputs, run: DerivedRun) -> bool:
+        """Write transformed records. Returns False, and writes none, if each must be checked."""
+        await asyncio.sleep(0)  # transforming a full buffer would block the event loop for too long
+        if self._form is not None or (records := run.in_bulk()) is None:
+            return run.is_dropped
+        if self._routed_topics is not None:
+            await self._routed_topics.route(*run.first())
+        if is_sent := outputs.send_lists(records):
+            self._sent += records.size
+        return is_sent
+
     async def _write_one(
-        self, outputs: SourceOutputs, unit: Any, record: Record | Bad, reached: dict[bytes, tuple[Any, Any]]
+        self,
+        outputs: SourceOutputs,
+        unit: Any,
+        record: Record | Bad,
+        derived: Derived | None,
+        reached: dict[bytes, tuple[Any, Any]],
     ) -> None:
         last_step = "" if self._form is None else "schema"
-        try:
-            if isinstance(record, Bad):
-                raise record
-            parts = tuple(self._transform(record))
-        except AwaitableTransform:
-            raise
-        except Exception as error:  # a transform may raise anything
-            bad = _as_bad(record.record if isinstance(record, Bad) else record, error)
-            bad.pending = last_step if self._transform is UNCHANGED else "transforms"
+        if isinstance(record, Bad):
+            derived, record = record, record.record
+        if isinstance(derived, Exception):
+            bad = as_bad(record, derived)
+            bad.pending = last_step if self._chain is None else "transforms"
             self._refuse(outputs, unit, bad, reached)
             return
-        for part in parts:
+        for part in (record,) if derived is None else derived:
             serialized = None
             if self._routed_topics is not None:
                 await self._routed_topics.route(record, part)
@@ -433,7 +460,7 @@ class SourceTask(BaseTask):
             except NoSchema:
                 raise
             except Exception as error:
-                bad = _as_bad(serialized or part, error)
+                bad = as_bad(serialized or part, error)
                 bad.pending = last_step if serialized is None else ""
                 self._refuse(outputs, unit, bad, reached)
                 if self._refused is not None:
@@ -459,14 +486,6 @@ class SourceTask(BaseTask):
 
 def _by_key(units: list[Any]) -> dict[bytes, Any]:
     return {unit_key("", unit): unit for unit in units}
-
-
-def _as_bad(record: Record, error: Exception) -> Bad:
-    """Wrap an error as a Bad for ``record``, the input of the transform, serialization or send that failed."""
-    if not isinstance(error, Bad):
-        return Bad(record, f"{type(error).__name__}: {error}")
-    error.record = record
-    return error
 
 
 def _position_after(item: Any, position: Any) -> Any:

@@ -7,13 +7,17 @@ import pytest
 
 from ottla.client import table_headers
 from ottla.client.table_headers import PLACEHOLDER, TableHeader, header
-from ottla.connect.connectors.debezium import row_record
-from ottla.connect.model import Bad, DestinationError, Record
+from ottla.connect.connectors.envelopes import InvalidEvent, unwrap
+from ottla.connect.model import Batch, DestinationError, Record
 
 pytest.importorskip("psycopg", reason="psycopg is not installed")
 
 from ottla.connect.connectors.postgres.envelope import Envelope
 from ottla.connect.connectors.postgres.row_changes import ColumnType, RowChange, TableSchema
+
+
+def row_record(record, *arguments, **options):
+    return Batch.of([unwrap(Batch([record]).columns[0], *arguments, **options)])[0]
 
 
 def kind(name, modifier=-1):
@@ -152,7 +156,7 @@ def test_only_a_truncate_with_a_generation_is_read():
     record.headers += ((table_headers.TRUNCATE, b""),)
     row = row_record(record)
     assert (record.json["op"], row.key, row.value) == ("t", table_headers.TRUNCATE_KEY, None)
-    with pytest.raises(Bad, match="TRUNCATE without a generation"):
+    with pytest.raises(InvalidEvent, match="TRUNCATE without a generation"):
         row_record(foreign(1, op="t"))
 
 
@@ -200,5 +204,5 @@ def test_decimals_decides_between_digits_and_base64(decimals, number):
     ],
 )
 def test_an_invalid_record_is_bad(record, declared):
-    with pytest.raises(Bad, match="change event of Debezium"):
+    with pytest.raises(InvalidEvent, match="change event of Debezium"):
         row_record(record, {"id": "integer", "v": declared})

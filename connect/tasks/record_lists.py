@@ -1,0 +1,86 @@
+"""The form in which transforms get a batch: one list for each field of its records."""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from itertools import chain, compress, groupby
+from operator import attrgetter
+from typing import Any, NamedTuple, TypeVar
+
+from ..model import Headers, Record
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+CHUNK_RECORDS = 500
+"""Tasks transform about this many records at once, which limits the memory of their decoded values."""
+UNREAD: Any = object()
+record_fields = attrgetter("topic", "value", "key", "headers", "timestamp_ms", "position", "partition", "offset")
+
+
+class RecordLists(NamedTuple):
+    """Records of any topics, in order. The lists are shared, so neither they nor their items are ever changed."""
+
+    topics: Sequence[str] = ()
+    values: Sequence[Any] = ()
+    keys: Sequence[Any] = ()
+    headers: Sequence[Headers] = ()
+    timestamps_ms: Sequence[Any] = ()
+    positions: Sequence[Any] = ()
+    partitions: Sequence[Any] = ()
+    offsets: Sequence[Any] = ()
+    inputs: Sequence[int] = ()
+    """The index of the input record from which each record is derived. They ascend. A chain of transforms sets them."""
+    decoded: Sequence[Any] = ()
+    """The value as the first built-in transform has decoded it, or UNREAD."""
+
+    @classmethod
+    def of(cls, records: Iterable[Record]) -> "RecordLists":
+        return cls(*zip(*map(record_fields, records), strict=True))
+
+    @classmethod
+    def joined(cls, parts: Sequence["RecordLists"]) -> "RecordLists":
+        if len(parts) == 1:
+            return parts[0]
+        return cls(*(list(chain.from_iterable(lists)) for lists in zip(*parts, strict=True)))
+
+    @property
+    def size(self) -> int:
+        return len(self.topics)
+
+    def records(self) -> list[Record]:
+        return list(map(Record, *self[:8]))
+
+    def part(self, begin: int, end: int) -> "RecordLists":
+        return RecordLists._make([field[begin:end] for field in self])
+
+    def where(self, mask: Sequence[bool]) -> "RecordLists":
+        return RecordLists._make([list(compress(field, mask)) for field in self])
+
+
+def is_uniform(items: Sequence[Any]) -> bool:
+    """Whether there are items, and all are equal."""
+    return bool(items) and items[0] == items[-1] and items.count(items[0]) == len(items)
+
+
+def map_runs(function: Callable[[T], R], items: Sequence[T]) -> list[R]:
+    """Like ``map``, but consecutive equal items share one call and its result."""
+    if is_uniform(items):
+        return [function(items[0])] * len(items)
+    return [result for item, run in groupby(items) for result in (function(item),) for _ in run]
+
+
+def equal_rows(columns: Sequence[Sequence[Any]], indexes: Sequence[int]) -> dict[tuple[Any, ...], Sequence[int]]:
+    """Group ``indexes``, which number the rows of ``columns``, by the values of their rows."""
+    if indexes and all(map(is_uniform, columns)):
+        return {tuple(column[0] for column in columns): indexes}
+    groups = defaultdict[tuple[Any, ...], list[int]](list)
+    for row, index in zip(zip(*columns, strict=True), indexes, strict=True):
+        groups[row].append(index)
+    return dict(groups)
+
+
+def taken(items: Sequence[T], indexes: Sequence[int]) -> Sequence[T]:
+    """Return the items at these indexes."""
+    if isinstance(indexes, range):
+        return items[indexes.start : indexes.stop]
+    return [items[index] for index in indexes]
