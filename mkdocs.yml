@@ -49,6 +49,7 @@ nav:
       - guides/databases.md
       - guides/lake.md
       - guides/debezium.md
+      - guides/mysql.md
       - guides/services.md
       - guides/custom-connectors.md
   - Deploy:

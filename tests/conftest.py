@@ -27,6 +27,8 @@ for _variable in (
     "REQUIRE_COMPILED",
     "KAFKA_JARS",
     "DEBEZIUM_JARS",
+    "DEBEZIUM_MYSQL_JARS",
+    "MYSQL",
     "ICEBERG_JARS",
     "OPENSEARCH",
     "AZURITE",

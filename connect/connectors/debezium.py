@@ -160,7 +160,7 @@ NAMED = {
     "io.debezium.data.geometry.Point": ColumnEncoding("point"),
     "io.debezium.data.geometry.Geometry": ColumnEncoding("geometry"),
     "io.debezium.data.geometry.Geography": ColumnEncoding("geometry"),
-    "io.debezium.time.Year": ColumnEncoding("number"),
+    "io.debezium.time.Year": ColumnEncoding("year"),
 }
 PRIMITIVE = {
     **dict.fromkeys(("int8", "int16", "int32", "int64"), "number"),
@@ -194,6 +194,7 @@ COLUMN_TYPES = {
     **{name: name for name in ("boolean", "text", "date", "interval", "point")},
     **dict.fromkeys(("bit", "varbit"), "text"),
     "number": "bigint",
+    "year": "bigint",
     "float": "double precision",
     "decimal": "numeric",
     "bytes": "bytea",
@@ -253,7 +254,7 @@ def row_value(value: Any, encoding: ColumnEncoding) -> Any:
     if name == "timestamptz" and type(value) is str and UTC_TIMESTAMP.fullmatch(value):  # the fast path
         return f"{value[:19]}{value[19:-1].rstrip('0').rstrip('.')}+00:00"
     text = READERS[name](value, encoding)
-    if name in ("number", "float", "decimal"):
+    if name in ("decimal", "float", "number", "year"):
         return msgspec.Raw(text) if JSON_NUMBER.fullmatch(text) else text
     if name == "boolean":
         return text == "t"
@@ -459,6 +460,8 @@ READERS: dict[str, Callable[[Any, ColumnEncoding], str]] = {
     "box": _text,
     "boolean": lambda value, _: "t" if _checked(value, bool) else "f",
     "number": _number,
+    # The binary log counts from 1900, which is no valid YEAR, but stands for 0000.
+    "year": lambda value, encoding: "0" if value == 1900 else _number(value, encoding),
     "float": _float,
     "json": _json,
     "decimal": _decimal,

@@ -76,7 +76,9 @@ def _transform(name: str, settings: Mapping[str, str]) -> BatchTransform:
     options.check_all_used()
     if predicate:
         step = _only(step, _predicate(predicate, settings), negates)
-    return BatchTransform(step, transforms.renamed_fields(options) if kind == "ReplaceField$Value" else {})
+    always_renames = kind == "ReplaceField$Value" and not predicate
+    makes_floats = base == "Cast" and "float" in options.text("spec")
+    return BatchTransform(step, transforms.renamed_fields(options) if always_renames else {}, makes_floats)
 
 
 def _predicate(name: str, settings: Mapping[str, str]) -> Predicate:

@@ -1,8 +1,10 @@
 """Java's date patterns, for TimestampConverter and TimestampRouter."""
 
 import re
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import lru_cache
+from typing import Any
 
 from ottla.client import ConfigError
 
@@ -61,6 +63,8 @@ class TimeFormat:
         codes = ["%f" if part is MILLISECONDS else part for part in self._parts]
         self._codes = "".join(codes)
         self._digits, self._iso = _as_iso(codes)
+        iso = re.fullmatch(r"%Y-%m-%d[T ]%H:%M:%S(?:\.%f)?(%z)?", self._codes)
+        self._suffix = None if iso is None else "" if iso[1] else "Z"  # completes a text that is in ISO's order
         self._template = lru_cache(maxsize=32_768)(self._half_day)
 
     def _half_day(self, number: int) -> str:
@@ -84,13 +88,26 @@ class TimeFormat:
             _THREE_DIGITS[time_ms % 1000],
         )
 
+    def read_all(self, texts: Sequence[Any]) -> list[int] | None:
+        """The fast path of ``read``. Returns None unless all are valid texts whose fields have their full width."""
+        if self._digits is None:
+            return None
+        try:
+            matches: list[Any] = list(map(self._digits.fullmatch, texts))
+            if not all(matches):
+                return None
+            if self._suffix is None:
+                texts = [self._iso.format(*found.groups()) for found in matches]
+            elif self._suffix:
+                texts = [text + self._suffix for text in texts]
+            return [round(time.timestamp() * 1000) for time in map(datetime.fromisoformat, texts)]
+        except (TypeError, ValueError):
+            return None
+
     def read(self, text: str) -> int:
         """Parse a time by the pattern, and return it in milliseconds since 1970. Raises ValueError."""
-        if self._digits and (found := self._digits.fullmatch(text)):  # the fast path
-            try:
-                return round(datetime.fromisoformat(self._iso.format(*found.groups())).timestamp() * 1000)
-            except ValueError:  # which strptime explains
-                pass
+        if times_ms := self.read_all([text]):
+            return times_ms[0]
         time = datetime.strptime(text, self._codes)
         return round((time if time.tzinfo else time.replace(tzinfo=UTC)).timestamp() * 1000)
 
@@ -98,7 +115,7 @@ class TimeFormat:
 def _as_iso(codes: list[str]) -> tuple[re.Pattern[str] | None, str]:
     """Return an expression for a pattern that has only numbers, and a template that puts its groups in ISO's order."""
     fields = [code for code in codes if "%" in code]
-    if len(_ISO_FIELDS.keys() & fields) < len(fields):
+    if not fields or len(_ISO_FIELDS.keys() & fields) < len(fields):
         return None, ""
     expression = "".join(f"({_ISO_FIELDS[code][0]})" if code in fields else re.escape(code) for code in codes)
     groups = (f"{{{fields.index(code)}}}" if code in fields else default for code, (_, default) in _ISO_FIELDS.items())

@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
-from functools import lru_cache, partial
+from functools import lru_cache
 from typing import Any
 
 import msgspec
@@ -122,12 +122,18 @@ class KeyOrValue:
         """Return the records with ``new`` keys or values. ``old`` is what was read from them."""
         if self.name == "key":
             return records._replace(keys=new)
-        decoded = [read if first is UNREAD else first for first, read in zip(records.decoded, old, strict=True)]
-        return records._replace(values=new, decoded=decoded)
+        if records.decoded.count(UNREAD) < len(old):
+            old = [read if first is UNREAD else first for first, read in zip(records.decoded, old, strict=True)]
+        return records._replace(values=new, decoded=old)
 
     def unless_null(self, step: Step) -> Step:
         """Return a step that leaves the records alone whose key or value is null."""
-        return lambda records: only_where([item is not None for item in self._of(records)], step, records)
+
+        def apply(records: RecordLists) -> RecordLists:
+            items = self._of(records)
+            return step(records) if all(items) else only_where([item is not None for item in items], step, records)
+
+        return apply
 
     def replaced(self, change: Callable[[Any], Any]) -> Step:
         """Return a step that applies ``change`` to each whole key or value, even if that is None."""
@@ -199,7 +205,12 @@ def replace_field(part: KeyOrValue, options: TransformOptions) -> Step:
 
     def change(rows: Rows, _: RecordLists) -> Rows:
         names = {name: renames.get(name, name) for name in (kept or set[str]().union(*rows)) - out}
-        return [{names[name]: value for name, value in row.items() if name in names} for row in rows]
+        changed: Rows = [{} for _ in rows]
+        for row, new in zip(rows, changed, strict=True):
+            for name in row:
+                if name in names:
+                    new[names[name]] = row[name]
+        return changed
 
     return part.changed(change)
 
@@ -288,17 +299,20 @@ def cast(part: KeyOrValue, options: TransformOptions) -> Step:
         if kind not in CASTS:
             raise ConfigError(f"{options.name}.spec has {kind!r:.50}.", hint=f"Use {', '.join(CASTS)}.")
 
-    def converted(kind: str, value: Any) -> Any:
-        try:
-            return (
-                None if value is None or (kind != "string" and not whole and _is_blank(value)) else CASTS[kind](value)
-            )
-        except (ValueError, TypeError, OverflowError) as error:
-            raise Untransformable(f"{value!r:.50} is no {kind}") from error
+    def conversion(kind: str) -> Callable[[Any], Any]:
+        convert, drops_blanks = CASTS[kind], kind != "string" and not whole
+
+        def converted(value: Any) -> Any:
+            try:
+                return None if value is None or (drops_blanks and _is_blank(value)) else convert(value)
+            except (ValueError, TypeError, OverflowError) as error:
+                raise Untransformable(f"{value!r:.50} is no {kind}") from error
+
+        return converted
 
     if whole:
-        return part.replaced(partial(converted, whole))
-    conversions = {name: partial(converted, kind) for name, kind in types.items()}
+        return part.replaced(conversion(whole))
+    conversions = {name: conversion(kind) for name, kind in types.items()}
     return part.changed(lambda rows, _: _with_converted(rows, conversions))
 
 
@@ -338,7 +352,18 @@ def timestamp_converter(part: KeyOrValue, options: TransformOptions) -> Step:
 
     if not field:
         return part.replaced(converted)
-    return part.changed(lambda rows, _: [{**row, field: converted(row.get(field))} for row in rows])
+
+    def change(rows: Rows, _: RecordLists) -> Rows:
+        rows = [row.copy() for row in rows]
+        present = [row for row in rows if row.setdefault(field, None) is not None]
+        values = [row[field] for row in present]
+        times_ms = format_.read_all(values)
+        results = map(converted, values) if times_ms is None else map(write, times_ms)
+        for row, result in zip(present, results, strict=True):
+            row[field] = result
+        return rows
+
+    return part.changed(change)
 
 
 def value_to_key(options: TransformOptions) -> Step:

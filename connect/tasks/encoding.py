@@ -33,8 +33,13 @@ def encoded(given: Any) -> bytes | None:
     return encode_json(given, _JSON)
 
 
-def all_encoded(given: Sequence[Any], errors: dict[int, Exception]) -> Sequence[bytes | None]:
-    """Return each item ``encoded``. One that cannot be encoded gives None, and its error is noted by its index."""
+def all_encoded(
+    given: Sequence[Any], errors: dict[int, Exception], *, is_finite: bool = False
+) -> Sequence[bytes | None]:
+    """Return each item ``encoded``. One that cannot be encoded gives None, and its error is noted by its index.
+
+    ``is_finite`` promises that no item has a float that is NaN or infinite, which saves the search for them.
+    """
     kinds = set(map(type, given)) - {type(None)}
     if kinds <= {bytes}:
         return given
@@ -44,7 +49,7 @@ def all_encoded(given: Sequence[Any], errors: dict[int, Exception]) -> Sequence[
         if kinds <= {dict, list, int, Decimal}:
             encode = _JSON.encode
             texts = [None if item is None else encode(item) for item in given]
-            if b"null" not in b"".join(filter(None, texts)) or not has_non_finite(given):
+            if is_finite or b"null" not in b"".join(filter(None, texts)) or not has_non_finite(given):
                 return texts
     texts = [None] * len(given)
     for index, item in enumerate(given):

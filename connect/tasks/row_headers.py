@@ -21,7 +21,7 @@ from ottla.client.table_headers import BLOBS, KEY, NULLS, TABLE, UNSET, header, 
 
 from ..model import Headers
 from .encoding import encoded
-from .record_lists import equal_rows, taken
+from .record_lists import equal_rows, is_uniform, taken
 
 log = logging.getLogger("ottla.connect")
 
@@ -73,6 +73,16 @@ class HeaderCorrector:
     def correct(self, rows: ChangedRows, headers: Sequence[Headers]) -> tuple[list[Headers], dict[int, Exception]]:
         """Return the transformed records' ``headers`` without stale ones, and by index the errors of invalid ones."""
         numbers, signatures = self._signatures(rows)
+        if len(headers) > 2 and is_uniform(numbers) and is_uniform(headers):
+            # The fast path. The first row may show a rename, so it is the second that stands for the rest.
+            corrected, errors = self._each(rows, headers[:2], numbers[:2], signatures)
+            if not errors:
+                return corrected + corrected[1:] * (len(headers) - 2), errors
+        return self._each(rows, headers, numbers, signatures)
+
+    def _each(
+        self, rows: ChangedRows, headers: Sequence[Headers], numbers: Sequence[int], signatures: Sequence[Hashable]
+    ) -> tuple[list[Headers], dict[int, Exception]]:
         corrected, errors = list(headers), dict[int, Exception]()
         last: dict[int, tuple[Headers, Headers, Correction]] = {}  # by the number of the signature
         for index, number in enumerate(numbers) if signatures else ():
@@ -268,14 +278,13 @@ def _are_equal(old: Sequence[Any], old_kinds: set[type], new: Sequence[Any]) -> 
 def _corrected(headers: Headers, correction: Correction) -> Headers:
     result: Headers = ()
     for name, text in headers:
-        stale = correction.get(name)
-        result += stale[1] if stale and text == stale[0] else ((name, text),)
+        result += stale[1] if name in correction and text == (stale := correction[name])[0] else ((name, text),)
     return result
 
 
 def _layouts(rows: ChangedRows) -> Iterator[_Layout]:
     """Group the records whose headers may be stale."""
-    nulls = ([value is None for value in values] for values in (rows.old, rows.new))
+    nulls = ([False] * len(it) if all(it) else [value is None for value in it] for it in (rows.old, rows.new))
     outlines = [rows.topics, rows.given, rows.has_key, list(map(eq, rows.old, rows.new)), *nulls]
     for outline, indexes in equal_rows(outlines, range(len(rows.old))).items():
         _, given, has_key, has_value, was_null, _ = outline
@@ -289,11 +298,22 @@ def _changed_layouts(rows: ChangedRows, outline: Hashable, indexes: Sequence[int
     values, is_decoded = taken(rows.values, indexes), rows.decoded is not None
     old = _objects(taken(rows.old, indexes), taken(rows.decoded, indexes) if rows.decoded else ())
     new = _objects(taken(rows.new, indexes), values if is_decoded else ())
-    names = [list(map(tuple, old)), list(map(tuple, new))]
-    if not is_decoded:
+    names = [_names(old), _names(new)]
+    if not is_decoded and _have_binary_fields(values):
         names.append([tuple(_binary_fields(value)) for value in values])
     for common, part in equal_rows(names, range(len(indexes))).items():
         yield _Layout((outline, common), taken(indexes, part), _columns(taken(old, part)), _columns(taken(new, part)))
+
+
+def _names(rows: Sequence[dict[str, Any]]) -> list[tuple[str, ...]]:
+    if list(chain.from_iterable(rows)) == list(rows[0]) * len(rows):
+        return [tuple(rows[0])] * len(rows)
+    return list(map(tuple, rows))
+
+
+def _have_binary_fields(values: Sequence[Any]) -> bool:
+    cells = chain.from_iterable([value.values() for value in values if isinstance(value, dict)])
+    return any(issubclass(kind, bytes) for kind in set(map(type, cells)))
 
 
 def _objects(texts: Sequence[bytes | None], decoded: Sequence[Any]) -> Sequence[dict[str, Any]]:

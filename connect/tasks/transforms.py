@@ -50,6 +50,7 @@ class BatchTransform:
 
     apply: Step
     renames: Mapping[str, str] = field(default_factory=dict)
+    makes_floats: bool = False  # JSON is decoded with exact decimals, so most make none
 
     def __call__(self, record: Record) -> Record | None:
         return next(iter(Chain([self])(record)), None)
@@ -83,6 +84,7 @@ class Chain:
             for is_built_in, stage in groupby(functions, lambda function: isinstance(function, BatchTransform))
         ]
         self.is_built_in = all(is_built_in for is_built_in, _ in self._stages)
+        self._makes_floats = any(getattr(function, "makes_floats", True) for function in functions)
 
     @classmethod
     def of(cls, transform: Transform) -> "Chain | None":
@@ -112,19 +114,23 @@ class Chain:
                     records = _bisecting(transform.apply, records, errors)
             else:
                 records = _one_by_one(stage, records, errors, fatal)
-        result = _encoded(records)._replace(errors=errors)
-        return result if before is None else self._corrected(before, described, result)
+        is_decoded = self.is_built_in and _SERIALIZED.issuperset(map(type, given.values))
+        result = _encoded(records, before, is_finite=is_decoded and not self._makes_floats)._replace(errors=errors)
+        return result if before is None else self._corrected(before, described, result, is_decoded)
 
-    def _corrected(self, before: Transformed, described: Sequence[Any], result: Transformed) -> Transformed:
+    def _corrected(
+        self, before: Transformed, described: Sequence[Any], result: Transformed, is_decoded: bool
+    ) -> Transformed:
         records, inputs, errors = result.records, result.records.inputs, result.errors
         for index, error in result.unencodable.items():
             if described[inputs[index]]:
                 errors.setdefault(inputs[index], error)
-        is_decoded = self.is_built_in and _SERIALIZED.issuperset(map(type, before.records.values))
         rows = ChangedRows(
             taken(before.records.topics, inputs),
             [() if index in errors else described[index] for index in inputs] if errors else taken(described, inputs),
-            list(map(eq, taken(before.keys, inputs), result.keys)),
+            [True] * records.size
+            if result.keys is before.keys
+            else list(map(eq, taken(before.keys, inputs), result.keys)),
             taken(before.values, inputs),
             result.values,
             records.values,
@@ -162,9 +168,13 @@ def _row_headers(records: RecordLists, errors: Errors) -> Sequence[Any]:
     return [() if index in errors else next(rest) for index in range(records.size)]
 
 
-def _encoded(records: RecordLists) -> Transformed:
+def _encoded(records: RecordLists, before: Transformed | None = None, *, is_finite: bool = False) -> Transformed:
     errors: Errors = {}
-    return Transformed(records, all_encoded(records.keys, errors), all_encoded(records.values, errors), {}, errors)
+    if before is not None and records.keys is before.records.keys and not before.unencodable:
+        keys = before.keys
+    else:
+        keys = all_encoded(records.keys, errors)
+    return Transformed(records, keys, all_encoded(records.values, errors, is_finite=is_finite), {}, errors)
 
 
 def _bisecting(step: Step, records: RecordLists, errors: Errors) -> RecordLists:
@@ -210,6 +220,8 @@ def _one_by_one(
 def _detached(value: Any) -> Any:
     """Copy a function's result, because the function may use the same object again for the next record."""
     if type(value) is dict:
+        if _IMMUTABLE.issuperset(map(type, value.values())):
+            return value.copy()
         return {name: item if type(item) in _IMMUTABLE else _detached(item) for name, item in value.items()}
     if type(value) is list:
         return list(map(_detached, value))

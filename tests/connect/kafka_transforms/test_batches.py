@@ -2,11 +2,14 @@
 
 import asyncio
 import json
+from datetime import UTC, datetime
 from itertools import groupby
+from random import Random
 
 import pytest
 
 from ottla.connect import Bad, Batch, Record, Sink, Source
+from ottla.connect.kafka_transforms.time_format import TimeFormat
 from ottla.connect.model import Position, Records
 from ottla.connect.tasks import row_headers
 from ottla.connect.tasks.sink import transformed as in_sinks
@@ -113,3 +116,15 @@ def test_a_sink_transforms_little_beyond_a_failure(error, raised):
     with pytest.raises(raised):
         in_sinks.SinkTransforms(Sink(), chain([fail])).apply(Batch([Record("t")] * 100))
     assert len(seen) == 1
+
+
+@pytest.mark.parametrize(
+    ("pattern", "codes"),
+    [("yyyy-MM-dd HH:mm:ss", "%Y-%m-%d %H:%M:%S"), ("ddMMyyyy mm.HHZ", "%d%m%Y %M.%H%z"), ("HH:mm", "%H:%M")],
+)
+def test_times_are_written_and_read_as_by_the_standard_library(pattern, codes, seed):
+    times_s, format_ = Random(seed).sample(range(-(10**10), 10**11), 20), TimeFormat(pattern)
+    texts = [datetime.fromtimestamp(time_s, UTC).strftime(codes) for time_s in times_s]
+    assert [format_.write(time_s * 1000 + 999) for time_s in times_s] == texts
+    times = (datetime.strptime(text, codes).replace(tzinfo=UTC) for text in texts)
+    assert format_.read_all(texts) == [time.timestamp() * 1000 for time in times]

@@ -1,5 +1,7 @@
 """The sinks for databases behind transforms, and with the records of other programs."""
 
+from random import Random
+
 import pytest
 
 from ottla.connect.model import Bad, DestinationError
@@ -165,3 +167,15 @@ async def test_a_partial_row_is_not_inserted_behind_a_router(copy):
     with pytest.raises(Bad, match="it lacks name"):
         await write(copy, router, record(2, {"id": 2}, {"id": "integer", "name": "text"}))
     assert await copy.rows() == [(1, "a")]
+
+
+async def test_rows_with_different_null_fields_keep_the_order_of_each_key(copy, seed):
+    random, columns = Random(seed), {"id": "integer", "a": "integer", "b": "text", "secret": "text"}
+    await copy.sql("CREATE TABLE things (id integer PRIMARY KEY, a integer, b text, secret text)")
+    records, expected = [], {}
+    for number in range(150):
+        key, a, b = random.randrange(30), random.choice([None, number]), random.choice([None, f"b{number}"])
+        expected[key] = None if random.random() < 0.2 else (key, a, b, "")
+        records.append(record(key, expected[key] and {"id": key, "a": a, "b": b, "secret": "s"}, columns))
+    await write(copy, kafka("MaskField$Value", fields="secret"), *records)
+    assert set(await copy.rows()) == set(expected.values()) - {None}

@@ -1,0 +1,137 @@
+"""The sinks that keep rows by their keys apply Debezium's events. tests/connect/debezium uses the real Debezium."""
+
+from datetime import date, timedelta
+from decimal import Decimal
+
+import pytest
+
+from ottla.connect import Bad, Batch
+from ottla.connect.model import DestinationError
+from ottla.connect.typed_sink import BadRecords
+from tests.connect.connectors.tables.copies import copy, lite, pg, record
+from tests.connect.connectors.tables.transformed import kafka, write
+from tests.connect.lake import captured, lake
+
+__all__ = ["copy", "lake", "lite", "pg"]
+
+EVENTS = {"format": "debezium", "create": True, "add_columns": True}
+INTEGER, UNKNOWN = {"type": "int32"}, {"type": "int64", "name": "org.example.Fortnights"}
+YEAR = {"type": "int32", "name": "io.debezium.time.Year"}
+TIME = {"type": "int64", "name": "io.debezium.time.MicroTime"}
+GEOMETRY = {"type": "struct", "name": "io.debezium.data.geometry.Geometry"}
+
+
+def decimal(scale, precision=None):
+    parameters = {"scale": str(scale)} | ({"connect.decimal.precision": str(precision)} if precision else {})
+    return {"type": "bytes", "name": "org.apache.kafka.connect.data.Decimal", "parameters": parameters}
+
+
+def struct(**fields):
+    return {"type": "struct", "fields": [kind | {"field": name} for name, kind in fields.items()]}
+
+
+def event(op, number, value=None, kind=INTEGER, table="things", column="v"):
+    """Return the key and value of an event from MySQL. Without ``op`` it is a tombstone."""
+    after = {"id": number, column: value} if op in ("r", "c", "u") else None
+    payload = {"op": op, "after": after, "source": {"connector": "mysql", "db": "shop", "table": table}}
+    key = {"schema": struct(id=INTEGER), "payload": {"id": number}}
+    return key, op and {"schema": struct(after=struct(id=INTEGER, **{column: kind})), "payload": payload}
+
+
+def records(*events, **options):
+    return [record(key, value, **options) for key, value in events]
+
+
+async def to_lake(lake, *events, headers=()):
+    await lake.sink(format="debezium").write(Batch(lake.record(value, key, headers) for key, value in events))
+
+
+@pytest.mark.parametrize(
+    ("kind", "sent", "in_sqlite", "in_postgres"),
+    [
+        (YEAR, 2006, 2006, 2006),
+        (YEAR, 1900, 0, 0),
+        (TIME, -1, "-00:00:00.000001", timedelta(microseconds=-1)),
+        (TIME, 30 * 3600 * 10**6, "30:00:00", timedelta(hours=30)),
+        (decimal(0), "AP//////////", str(2**64 - 1), 2**64 - 1),
+        (GEOMETRY, {"wkb": "AQcAAAAAAAAA", "srid": 4326}, *[bytes.fromhex("0107000020e610000000000000")] * 2),
+    ],
+)
+async def test_mysqls_types(copy, kind, sent, in_sqlite, in_postgres):
+    await copy.write(*records(event("c", 1, None, kind), event("c", 2, sent, kind)), **EVENTS)
+    assert await copy.rows() == [(1, None), (2, in_sqlite if copy.is_sqlite else in_postgres)]
+
+
+async def test_an_existing_time_column_takes_mysqls_times_of_day(pg):
+    await pg.sql("CREATE TABLE things (id integer PRIMARY KEY, v time)")
+    await pg.write(*records(event("c", 1, 10**6, TIME)), **EVENTS)
+    with pytest.raises(Bad, match="interval"):
+        await pg.write(*records(event("c", 1, -1, TIME)), **EVENTS)
+    assert await pg.rows("v::text") == [("00:00:01",)]
+
+
+@pytest.mark.parametrize("transforms", [[], kafka("RegexRouter", regex="(.*)", replacement="routed_$1")])
+@pytest.mark.parametrize("table", ["things", "{topic}"])
+async def test_an_unknown_type_blames_only_its_topic(lite, transforms, table):
+    both = *records(event("c", 1, 1)), *records(event("c", 2, 1, UNKNOWN), topic="u")
+    with pytest.raises(DestinationError, match="the column v") as raised:
+        await write(lite, transforms, *both, format="debezium", table=table)
+    assert raised.value.blamed_topic == "u"
+
+
+async def test_events_name_their_tables(copy):
+    settings = EVENTS | {"table": "{schema}_{table}"}
+    assert (await copy.write(*records(event(None, 9)), **settings)).sink.skipped_records == 1
+    await copy.write(*records(*(event("r", number, table="Aa") for number in (1, 2, 3))), **settings)
+    await copy.write(*records(event(None, 3)), **settings)  # compaction has removed its event
+    await copy.write(*records(event("c", 1, table="b"), event("d", 1, table="Aa"), event(None, 1)), **settings)
+    assert (await copy.rows("id", '"shop_Aa"'), await copy.rows("id", "shop_b")) == ([(2,)], [(1,)])
+    with pytest.raises(Bad, match="may belong to"):
+        await copy.write(*records(event(None, 1)), **settings)
+
+
+async def test_iceberg_upserts_the_rows_of_events(lake):
+    price = decimal(2, 8)
+    await to_lake(lake, event(None, 9), *(event("r", number, "BM4=", price) for number in (1, 2, 3)))
+    await to_lake(lake, event("u", 1, None, price), event("d", 2), event(None, 3), event("c", 4, "/w==", price))
+    assert lake.types() == {"id": "long", "v": "decimal(8, 2)"}
+    assert lake.rows("id", "v") == [(1, None), (4, Decimal("-0.01"))]
+
+
+@pytest.mark.slow
+async def test_iceberg_loses_no_value_without_a_new_snapshot(lake):
+    text = {"type": "string"}
+    await to_lake(lake, event(None, 9))
+    await to_lake(lake, event("c", 1, 5), event("c", 2, "long", text, column="w"))
+    await to_lake(lake, event("u", 2, "__debezium_unavailable_value", text, column="w"))
+    assert lake.rows("id", "v", "w") == [(1, 5, None), (2, None, "long")]
+    await to_lake(lake, event("c", 3, "five", text))
+    assert lake.rows("id", "v")[0] == (1, 5)
+    assert "five" in str(lake.table().scan().to_arrow().to_pylist())
+
+
+@pytest.mark.slow
+async def test_iceberg_follows_the_events_of_postgres_source(lake):
+    columns = {"id": "text", "day": "date"}
+
+    def created(name):
+        return {"id": name}, {"op": "c", "source": {}, "after": {"id": name, "day": 1}}
+
+    await to_lake(lake, created("a"), created("b"), headers=captured(columns))
+    await to_lake(lake, ({"id": "a"}, None), headers=captured(columns))
+    assert lake.rows("id", "day") == [("b", date(1970, 1, 2))]
+    await to_lake(lake, ({}, {"op": "t"}), headers=(*captured(columns, generation=2), ("ottla.truncate", b"")))
+    await to_lake(lake, created("c"), headers=captured(columns, generation=2))
+    assert lake.ids() == ["c"]
+
+
+async def test_iceberg_names_only_the_bad_events_and_guesses_no_type(lake):
+    with pytest.raises(BadRecords) as raised:
+        await to_lake(lake, event("t", 1), event("c", 1, 1), event("c", 2, [1]))
+    assert [bad.record.offset for bad in raised.value.bad] == [0, 2]
+    with pytest.raises(BadRecords):
+        await to_lake(lake, event("t", 1))
+    for unreadable in (event("c", 1, 1, UNKNOWN), [part["payload"] for part in event("c", 1, 1)]):
+        with pytest.raises(DestinationError, match="the column") as raised:
+            await to_lake(lake, unreadable)
+        assert raised.value.blamed_topic == "t"
