@@ -3,8 +3,25 @@
 See docs/guides/connect.md.
 """
 
+from .checkpoints import Checkpoint, CheckpointUpdate, Strategy
 from .connector import Sink, Source
+from .errors import CheckpointConflict
 from .model import Bad, Batch, CaughtUp, DestinationError, Position, Record, Waiting
 from .secrets import Secret
 
-__all__ = ["Bad", "Batch", "CaughtUp", "DestinationError", "Position", "Record", "Secret", "Sink", "Source", "Waiting"]
+__all__ = [
+    "Bad",
+    "Batch",
+    "CaughtUp",
+    "Checkpoint",
+    "CheckpointConflict",
+    "CheckpointUpdate",
+    "DestinationError",
+    "Position",
+    "Record",
+    "Secret",
+    "Sink",
+    "Source",
+    "Strategy",
+    "Waiting",
+]

@@ -90,6 +90,7 @@ class Configured(NamedTuple):
     topics_regex: str = ""
     unresolved: Connector | None = None
     errors_tolerance: str | None = None
+    transform_settings: object = None  # by which the checkpoints of two sinks differ
 
 
 def read_file(path: Path) -> list[Configured]:
@@ -177,7 +178,10 @@ def check_connector(name: str, given: Mapping[str, Any]) -> Configured:
             connector.errors_tolerance = tolerance
         return connector
 
-    return Configured(name, kind, make, topics, _transforms(given), use_schema, regex, unresolved, tolerance)
+    names, settings = _transform_settings(given)
+    transforms = [find_object(each) if ":" in each else chosen_transforms([each], settings)[0] for each in names]
+    described = (names, settings) if names else None
+    return Configured(name, kind, make, topics, transforms, use_schema, regex, unresolved, tolerance, described)
 
 
 def _topics(kind: type[Connector], given: Mapping[str, Any], regex: str) -> list[str]:
@@ -206,12 +210,12 @@ def _use_schema(kind: type[Connector], given: Mapping[str, Any]) -> bool:
     return wanted
 
 
-def _transforms(given: Mapping[str, Any]) -> list[Callable[[Any], Any]]:
-    """Return the setting ``transforms`` as callables. Each entry is ``module:name``, or a Kafka transform's alias."""
+def _transform_settings(given: Mapping[str, Any]) -> tuple[list[str], dict[str, str]]:
+    """Return the entries of ``transforms``, each ``module:name`` or an alias, and the settings of the aliases."""
     names = given.get("transforms", [])
     names = [part.strip() for part in names.split(",") if part.strip()] if isinstance(names, str) else names
     settings = {key: str(value) for key, value in given.items() if key.startswith(TRANSFORM_PREFIXES)}
-    return [find_object(each) if ":" in each else chosen_transforms([each], settings)[0] for each in names]
+    return list(names), settings
 
 
 def installed_connectors() -> dict[str, str]:

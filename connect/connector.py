@@ -11,7 +11,8 @@ from ottla.client import Client
 from ottla.client.captured_tables import CapturedTable
 
 from .capture.topics import CaptureTopics
-from .model import Batch, Items, Record
+from .checkpoints import Checkpoint, Strategy
+from .model import Bad, Batch, Items, Record
 
 
 class Connector:
@@ -142,21 +143,25 @@ class Sink(Connector):
     batch_records = 5_000
     batch_bytes = 4_000_000
     batch_s = 0.2
+    check_every_s = 5.0
 
     topic_ids = cast("Mapping[str, str]", MappingProxyType({}))
-    """The id of each topic by its name. It is set before ``offsets`` and ``write`` are called for the topic."""
+    """The id of each topic by its name. It is set before the sink is called for the topic."""
 
-    # How the destination tracks its position. These decide where the task resumes, and when it must stop.
+    checkpoint_strategy = cast("Strategy | None", None)
+    """How the sink avoids repeated records. Without one, ``offsets`` and the flags of release 0.4.0 apply."""
+    follows_recreated_topics = False
+    """Whether a sink with stored checkpoints adds a recreated topic to its destination. Otherwise it stops."""
+
+    # The flags of release 0.4.0. Only ``tasks/sink/released.py`` reads them.
     checks_topic_ids = False
-    """Whether ``offsets`` leaves out what was stored for another topic id, so that a recreated topic is read from its
-    beginning.
-    """
+    """Without a strategy: whether ``offsets`` leaves out what was stored for another topic id."""
     identifies_by_offset = False
-    """Whether the destination recognizes repeated records by their offsets. A recreated topic then stops the sink."""
+    """Without a strategy: whether the destination recognizes repeated records by their offsets."""
     refills_destination = False
-    """Whether a partition that the sink has written starts from its beginning if ``offsets`` no longer has it."""
+    """Without a strategy: whether a partition starts from its beginning if ``offsets`` no longer has it."""
     merges_partitions = True
-    """Whether transforms may route several partitions into one. Otherwise that stops the sink."""
+    """Without a strategy: whether transforms may route several partitions into one. Otherwise that stops the sink."""
 
     # What records mean to the destination. These decide what ``write`` gets, and how dead letters are retried.
     applies_truncate = False
@@ -187,12 +192,33 @@ class Sink(Connector):
     async def write(self, batch: Batch) -> Mapping[tuple[str, int], int] | None:
         """Store all records of a batch. After an error they may be retried in parts, to find the bad ones.
 
+        A batch with only ``checkpoints`` and no records must be stored, too.
         If the destination already has later records, this may return the offset after them for each partition.
         """
         raise NotImplementedError
 
+    async def load_checkpoints(self, partitions: Sequence[tuple[str, int]]) -> Iterable[Checkpoint]:
+        """Return the stored checkpoints of at least these partitions of one topic, whichever sink has written them.
+
+        Called for ``Strategy.STORED_CHECKPOINT``, at each assignment and then periodically, but never during a write.
+        """
+        raise NotImplementedError
+
+    def destination_identity(self) -> object:
+        """Return the settings that say where records go, as a JSON value. None stands for all that are no secrets.
+
+        A sink with another name, but the same identity and transforms, counts as this one after a renaming.
+        """
+        return None
+
+    async def check_destination(self, dead: Sequence[Bad] = ()) -> None:
+        """Do periodic work between writes, every ``check_every_s``, and raise the errors that ``write`` would raise.
+
+        ``dead`` has the records that an earlier call has refused, and whose dead letters are now stored.
+        """
+
     async def offsets(self, partitions: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:
-        """Return the offsets stored in the destination, if the sink stores ``Batch.ends`` together with the records."""
+        """Without a strategy: return the offsets that the sink has stored from ``Batch.ends``."""
         return {}
 
     def describe(self, batch: Batch) -> Iterable[str]:

@@ -3,11 +3,15 @@
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any, NamedTuple, overload
 
 import msgspec
 
 from ottla.client import ConsumerRecord, RecordColumns
+
+from .checkpoints import CheckpointUpdate
+from .errors import DestinationError as DestinationError
 
 Headers = tuple[tuple[str, bytes | None], ...]
 Columns = RecordColumns[bytes, bytes]
@@ -119,6 +123,9 @@ class Batch(Sequence[Record]):
     each field. Without transforms, it is much faster than iterating, since no object is created for each record.
     """
 
+    checkpoints: Sequence[CheckpointUpdate] = ()
+    """One update for each input partition, for a sink with ``Strategy.STORED_CHECKPOINT``."""
+
     def __init__(self, records: Iterable[Record] = ()) -> None:
         self.read: Batch | None = None
         self.origins: Sequence[Record] = ()  # for each record, the one of ``read`` from which it was derived
@@ -141,13 +148,26 @@ class Batch(Sequence[Record]):
 
     @property
     def ends(self) -> dict[tuple[str, int], int]:
-        """The offset after the last record of each partition.
-
-        A sink that stores these offsets atomically with the records writes exactly once.
-        """
+        """The offset after the last record of each input partition."""
+        if not self and self.checkpoints:
+            return {(new.topic, new.partition): new.offset for _, new in self.checkpoints}
         if self.read is not None:
             return self.read.ends
         return {(columns.topic, columns.partition): columns.offsets[-1] + 1 for columns in self.columns}
+
+    def record_id(self, record: Record) -> str:
+        """Return an id that a record keeps when it is delivered again, and that no other record has.
+
+        It differs for a record at the same offset of a recreated or restored topic. See ``Strategy.RECORD_IDS``.
+        """
+        at = record.coordinates
+        suffixes = self._id_suffixes.get(at[:2]) or ((0, ""),)
+        suffix = next((text for first, text in reversed(suffixes) if first <= at.offset), suffixes[0][1])
+        return f"{at}-{suffix}" if suffix else str(at)
+
+    @cached_property
+    def _id_suffixes(self) -> dict[tuple[str, int], Sequence[tuple[int, str]]]:
+        return {(new.topic, new.partition): new.id_suffixes for _, new in self.checkpoints}
 
     def _materialized(self) -> list[Record]:
         if self._records is None:
@@ -195,20 +215,6 @@ class Bad(Exception):
         self.position: Any = None
         self.pending = ""  # the first step of a source that the record has not passed: "transforms" or "schema"
         self.identity: Sequence[str] | None = ()  # see Sink.identity_fields
-
-
-class DestinationError(Exception):
-    """The error that a sink raises for a fault of the destination, such as a missing column or a write block.
-
-    The sink retries until the fault is repaired. No record becomes a dead letter. ``destination_code`` is the
-    destination's own error code, which becomes a label of the metric ``ottla_connect_failing``.
-    """
-
-    destination_code = ""
-
-    def __init__(self, *args: object, destination_code: str = "") -> None:
-        super().__init__(*args)
-        self.destination_code = destination_code
 
 
 @contextmanager

@@ -15,7 +15,7 @@ from .connector import Sink, Source
 from .secrets import REFERENCE
 from .tasks.dead_letters import dead_letter_topic
 from .tasks.offsets_topic import topic_to_write
-from .tasks.sink.task import stops_at_recreated_topic
+from .tasks.sink.released import uses_offsets_topic
 from .tasks.source.offset_store import ClusterOffsetStore
 from .topic_selection import is_pattern
 from .workers.groups import WorkerGroup
@@ -66,22 +66,13 @@ def connector_needs(each: Configured, offsets: str, transactional_id: str) -> It
     else:
         yield from _topics_of_sink(each)
         yield Need("read", "group", f"connect-{each.name}")
-    if not isinstance(connector, Sink) or _stores_topic_ids(connector):
+    if not isinstance(connector, Sink) or uses_offsets_topic(connector):
         for operation in ("read", "write", "create"):
             yield Need(operation, "topic", offsets, is_optional=isinstance(connector, Sink))
         yield Need("describe-configs", "topic", offsets, is_optional=True)
     if (each.errors_tolerance or connector.errors_tolerance) != "none":
         for optional in ("write", "create", "alter-configs"):  # the last raises the limit for a large dead letter
             yield Need(optional, "topic", dead_letter_topic(each.name), is_optional=True)
-
-
-def _stores_topic_ids(sink: Sink) -> bool:
-    """Whether a sink may store the ids of its topics in the offsets topic. See ``sink_positions.TopicIds``.
-
-    This is assumed for a sink that overrides ``implementation``, as Parquet's does, since the class that will run is
-    not known here.
-    """
-    return stops_at_recreated_topic(sink) or type(sink).implementation is not Sink.implementation
 
 
 def _topics_of_sink(each: Configured) -> Iterator[Need]:

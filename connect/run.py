@@ -166,6 +166,7 @@ def make_task(
         write_dead_letter = partial(write_dead_letter_in_transaction, each.name)
         return SourceTask(connector, offset_store, write_dead_letter, transform, form=form, progress=progress)
     assert isinstance(connector, Sink)
+    connector.connector_name = each.name
     selection = TopicSelection(each.name, each.topics, each.topics_regex, internal)
     copies_empty_tables = connector.copies_empty_tables() and not each.transforms
     subscription = SinkSubscription(client, each.name, selection, copies_empty_tables=copies_empty_tables)
@@ -176,6 +177,6 @@ def make_task(
         subscription,
         offsets=offset_store.group_offsets,
         progress=progress,
-        has_transforms=bool(each.transforms),
+        transforms=each.transform_settings or len(each.transforms),
     )
     return SinkTask(connector, join, partial(write_dead_letters, client, each.name), transform, progress)

@@ -52,9 +52,6 @@ class TypedSink(Sink):
         """Return the ids of the registry schemas that may be needed to decode this batch."""
         raise NotImplementedError
 
-    def reassigned(self) -> None:
-        """Called when the task is assigned partitions, which other tasks may have written in the meantime."""
-
     async def learn_schemas(self, batch: Batch) -> None:
         """Fetch and cache the batch's schemas. A registry failure raises DestinationError: no record is at fault."""
         try:

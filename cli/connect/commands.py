@@ -210,6 +210,12 @@ def connect_app() -> typer.Typer:
         epilog=examples("ottla connect offsets logs", "ottla connect offsets logs --reset"),
     )(_offsets)
     app.command(
+        "resolve",
+        help="Let a connector continue that has stopped because of its position, or move a sink. Shows first what "
+        "will be repeated or skipped.",
+        epilog=examples("ottla connect resolve archive --dry-run", "ottla connect resolve archive --to start"),
+    )(_resolve)
+    app.command(
         "cutover",
         help="Move consumer groups from a Kafka cluster, so that they resume here. A kafka-source has copied the "
         "topics before, and producers and consumers there have stopped. To keep offsets, schemas and ACLs, use "
@@ -276,6 +282,32 @@ def _settings(
     from .run import show_settings
 
     show_settings(use, output)
+
+
+def _resolve(
+    name: Name,
+    to: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--to",
+            metavar="start|end|@TIME|TOPIC:PARTITION:OFFSET",
+            help="Move a sink to this record. TOPIC:PARTITION:OFFSET may be repeated.",
+        ),
+    ] = None,
+    topics: Annotated[
+        list[str] | None, typer.Option("-t", "--topic", help="Only this topic of a sink; may be repeated.")
+    ] = None,
+    adopt: Annotated[
+        bool, typer.Option("--adopt", help="Continue at the destination's position, which a renamed sink has left.")
+    ] = False,
+    dry_run: DryRun = False,
+    group: Group = DEFAULT_GROUP,
+    servers: Servers = DEFAULT_SERVERS,
+    yes: Yes = False,
+) -> None:
+    from .resolve import resolve
+
+    resolve(name, servers, group, to or (), topics or (), adopt=adopt, dry_run=dry_run, yes=yes)
 
 
 def _offsets(

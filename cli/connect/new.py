@@ -52,13 +52,15 @@ def test_{name}(tmp_path: Path) -> None:
 SINK = '''\
 """The sink {name}."""
 
-from ottla.connect import Batch, Sink
+from ottla.connect import Batch, Sink, Strategy
 
 
 class {kind}(Sink):
     """Appends values to a file. Write them elsewhere here."""
 
     file: str
+
+    checkpoint_strategy = Strategy.GROUP_OFFSETS
 
     async def write(self, batch: Batch) -> None:
         """Store all records before this returns. If it raises an error, they are redelivered."""
@@ -91,7 +93,7 @@ def test_{name}(tmp_path: Path) -> None:
         return found
 
     records = [Record("{name}", "one"), Record("{name}", "two")]
-    assert asyncio.run(check_sink(make, records, read)) == {{"one", "two"}}
+    asyncio.run(check_sink(make, records, read, expected={{"one", "two"}}))
 '''
 SETTINGS = """\
 [{name}]

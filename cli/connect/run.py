@@ -14,6 +14,7 @@ from ottla.connect.preview import preview
 from ottla.connect.run import run as run_connectors
 from ottla.connect.secrets import errors_without_secrets, hide, log_to_stderr
 from ottla.connect.settings import SettingDescription, describe_settings
+from ottla.connect.tasks.offsets_topic import is_sink_entry
 from ottla.connect.tasks.source.offset_store import (
     begin_anew,
     forget_positions,
@@ -100,13 +101,13 @@ def reset_offsets(name: str, servers: str, group: str, *, yes: bool) -> None:
     else:
         question = f"Begin {name} anew in the worker group {worker_group.name}?"
     # A sink stores only the ids of its topics here. Its position is that of its group.
-    if positions and all(isinstance(at, dict) and {*at} - {"replaced"} == {"topic_id"} for _, at in positions):
+    if positions and all(is_sink_entry(*each) for each in positions):
         effect, start = "accepts its topics as they are", "continues at the offsets of its group"
     else:
         effect, start = "writes again all that its origin still has", "starts from the beginning"
     confirm(f"{question} It then {effect}.", yes)
     with_client(servers, lambda client: reset(client, name, worker_group.name, worker_group.offsets))
-    later = "" if _restart(name, servers, worker_group) else " at its next start. If it runs now, restart it"
+    later = "" if restart_in_workers(name, servers, worker_group) else " at its next start. If it runs now, restart it"
     eprint(f"{done} {name} {start}{later}.")
     if other:
         eprint(
@@ -125,7 +126,7 @@ def move_offsets(name: str, servers: str, old_group: str, group: str, *, yes: bo
             servers, lambda client: move_to_group(client, name, (old.name, old.offsets), (new.name, new.offsets))
         )
     # An idle task does not notice that it is fenced, and keeps what the new one needs, such as a replication slot.
-    is_stopped, is_started = _restart(name, servers, old), _restart(name, servers, new)
+    is_stopped, is_started = restart_in_workers(name, servers, old), restart_in_workers(name, servers, new)
     later = "" if is_started else " at its next start"
     eprint(f"Moved {counted(count, 'position')}. {name} continues in the worker group {new.name}{later}.")
     if not is_stopped:
@@ -150,7 +151,7 @@ async def _check_may_move(client: Client, name: str, old: WorkerGroup, new: Work
         raise
 
 
-def _restart(name: str, servers: str, group: WorkerGroup) -> bool:
+def restart_in_workers(name: str, servers: str, group: WorkerGroup) -> bool:
     """Restart a connector in a worker group. Returns False if it is not there, or the user lacks permission."""
 
     def restart(configs: Configs) -> ConfigRecords:
@@ -170,10 +171,8 @@ def _found(name: str, servers: str, group: str) -> list[tuple[Any, Any]]:
     if not found:
         hint = (
             f"If it runs in another worker group, name that: {in_group(f'offsets {name}', 'GROUP')}\n"
-            f"The position of a sink is that of its group: ottla group show connect-{name}. postgres-sink, "
-            "sqlite-sink, files-sink for lines, and redis-sink follow a position in their destination instead. To move "
-            "one, which skips or repeats records, stop it, remove that position, and then run: "
-            f"ottla group seek connect-{name}"
+            f"The position of a sink is in its group: ottla group show connect-{name}. To move one, which skips or "
+            f"repeats records, run: ottla connect resolve {name} --to POSITION"
         )
         raise NotFound(f"no source {name} has stored a position in the worker group {group_of(group).name}", hint=hint)
     return found

@@ -14,6 +14,7 @@ Invariants:
 """
 
 import asyncio
+import re
 from collections.abc import Callable
 from typing import Any
 
@@ -32,6 +33,7 @@ MOVED = b'["",{"moved":true}]'
 PAUSE_S = 0.05
 RECORDS_PER_STEP = 2_000
 """Reading yields to the event loop after this many records, since nodes run this code too."""
+_SINK_KEY = re.compile(rb'\["[^"]+",\{("partition":\d+,)?"topic":"[\w.-]+"(,"partition":\d+)?\}\]')
 
 Copies = dict[bytes, dict[int, tuple[int, bytes | None]]]
 """By key and partition, the timestamp and the value of the last record.
@@ -95,6 +97,27 @@ async def read_positions(
     return positions_in(newest(await read_copies(client, name, topic, waits=waits)))
 
 
+async def read_sink_entries(client: Client, name: str, topic: str) -> list[tuple[str, Any, Any]]:
+    """Return the connector, unit and value of a sink's entries, and those of the other sinks in the same topic."""
+    if await topic_to_write(client, name, topic) != topic:
+        return [(name, *each) for each in await read_positions(client, name, topic) if is_sink_entry(*each)]
+    copies: Copies = {}
+
+    def add(some: Copies) -> None:
+        for key in filter(_SINK_KEY.fullmatch, some):
+            copies.setdefault(key, {}).update(some[key])
+
+    await scan_copies(client, "", topic, add)
+    entries = [(msgspec.json.decode(key), position_of(value)) for key, value in newest(copies).items()]
+    return [(owner, unit, value) for (owner, unit), value in entries if is_sink_entry(unit, value)]
+
+
+def is_sink_entry(unit: Any, value: Any) -> bool:
+    """Whether an entry names the history of a sink's topic, and is no position of a source."""
+    is_of_topic = isinstance(unit, dict) and "topic" in unit and isinstance(value, dict)
+    return is_of_topic and ({*value} - {"replaced"} == {"topic_id"} or {"topic_id", "history", "owner"} <= {*value})
+
+
 async def has_positions(client: Client, name: str) -> bool:
     """Return whether a connector of the default worker group has stored source positions."""
     access = await _access(client, name)
@@ -142,10 +165,11 @@ async def read_copies(client: Client, name: str, topic: str, *, waits: bool = Tr
 async def scan_copies(
     client: Client, name: str, topic: str, add: Callable[[Copies], None], *, waits: bool = True
 ) -> None:
-    """Pass what ``read_copies`` returns to ``add`` in pieces. Later entries replace earlier ones."""
+    """Pass what ``read_copies`` returns to ``add`` in pieces, the newest last. "" names all connectors."""
     async with client.consumer(topic, isolation="read_uncommitted") as consumer:
         ends = await consumer.end_offsets()
-    starts = b"[" + msgspec.json.encode(name) + b",", *([MOVED] if topic == own_offsets_topic(name) else [])
+    prefix = b"[" + msgspec.json.encode(name) + b"," if name else b"["
+    starts = prefix, *([MOVED] if topic == own_offsets_topic(name) else [])
     copies: Copies = {}
     async with client.consumer(topic) as consumer:
         while waits and any(  # noqa: ASYNC110

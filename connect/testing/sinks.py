@@ -1,100 +1,31 @@
-"""The test kit for sinks."""
+"""The test kit for sinks: crashes, and the events of the contract in docs/reference/checkpoints.md."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+import warnings
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence, Sized
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 from ottla.client import ConfigError
-from ottla.client.spi.records import TopicPartitionKey
+from ottla.client.spi.origins import TopicOrigin
 
+from ..checkpoints import Strategy
 from ..connector import Sink
-from ..model import Bad, Batch, Record
+from ..model import Batch, Origin, Record
 from ..tasks.calls import call
 from ..tasks.encoding import encoded
-from ..tasks.sink.task import SinkTask, stops_at_recreated_topic
+from ..tasks.sink.decision import Commit
+from ..tasks.sink.released import uses_offsets_topic
+from ..tasks.sink.resolution import accepting
+from .memory_cluster import MemoryCluster, MemoryInputs
 from .sources import INTERRUPTIONS_MAX, STEP_S
 
 ATTEMPTS = 2
 """How often a sink is started while its destination refuses."""
-OLD_ID, NEW_ID = "AAAAAAAAAAAAAAAAAAAAAg", "AAAAAAAAAAAAAAAAAAAAAw"
-"""The ids of the topics of a sink, before and after they are created again."""
-
-
-@dataclass
-class _Cluster:
-    """The state of the cluster, which survives when a sink is killed."""
-
-    topic_id: str = OLD_ID
-    committed: dict[TopicPartitionKey, int] = field(default_factory=dict)
-    suspects: list[Record] = field(default_factory=list)
-    dead_letters: dict[tuple[TopicPartitionKey, int | None], str] = field(default_factory=dict)  # the reasons
-
-
-class _Killed(ConfigError):
-    """Stops a sink after a simulated crash, before it stores anything more."""
-
-
-class _MemoryInputs:
-    """In-memory ``SinkInputs`` and ``TrackedInputs``. ``is_cut`` simulates a crash: nothing more is stored."""
-
-    def __init__(self, records: Sequence[Record], cluster: _Cluster, size: int, writes: int | None = None) -> None:
-        self._records = list(records)
-        self._cluster = cluster
-        self._size = size
-        self._writes = writes  # after which the sink is killed
-        self.is_cut = False
-
-    async def begin(self, sink: Sink) -> None:
-        """Resume as a starting sink does: at the offsets stored in the destination, or else at the committed ones."""
-        cluster = self._cluster
-        partitions = {_topic_partition(record): 0 for record in self._records}
-        sink.topic_ids = {topic: cluster.topic_id for topic, _ in partitions}
-        stored = await call(sink.offsets, list(partitions))
-        passed = [each for each in cluster.suspects if (each.offset or 0) < stored.get(_topic_partition(each), 0)]
-        await self.write_dead_letters([Bad(each, "passed") for each in passed])
-        cluster.suspects = []
-        begins = {**partitions, **cluster.committed, **stored}
-        self._records = [record for record in self._records if (record.offset or 0) >= begins[_topic_partition(record)]]
-
-    def is_behind(self) -> bool:
-        return bool(self._records)
-
-    def wrote(self, ends: Mapping[TopicPartitionKey, int]) -> None:
-        if self._writes is not None:
-            self._writes -= 1
-            if not self._writes:
-                self.is_cut = True
-                raise _Killed("killed after a write")
-
-    async def suspect(self, records: Sequence[Record]) -> None:
-        self._check_alive()
-        self._cluster.suspects = list(records)
-
-    async def write_dead_letters(self, bad: list[Bad]) -> None:
-        self._check_alive()
-        self._cluster.dead_letters |= {(_topic_partition(each.record), each.record.offset): str(each) for each in bad}
-
-    def _check_alive(self) -> None:
-        """Raise _Killed after a simulated crash, so that the task stops writing before its cancellation arrives."""
-        if self.is_cut:
-            raise _Killed("killed")
-
-    async def read(self) -> Batch:
-        while not self._records:  # noqa: ASYNC110
-            await asyncio.sleep(STEP_S)
-        some, self._records = self._records[: self._size], self._records[self._size :]
-        return Batch(some)
-
-    async def commit(self, ends: Mapping[tuple[str, int], int]) -> None:
-        await asyncio.sleep(0)
-        if not self.is_cut:
-            self._cluster.committed |= ends
-
-
-def _topic_partition(record: Record) -> tuple[str, int]:
-    return record.topic, record.partition or 0
+PREFIXES_MAX = 12
+"""Of this many records it is checked that each changes the destination."""
+NEW_ID = "AAAAAAAAAAAAAAAAAAAAAw"
 
 
 async def check_sink(
@@ -104,103 +35,222 @@ async def check_sink(
     *,
     batch: int = 3,
     every: int = 1,
+    expected: Any = None,
     dead_letters: Sequence[Record] = (),
     fault: Callable[[], AbstractAsyncContextManager[object]] | None = None,
     recreated: Sequence[Record] = (),
 ) -> Any:
     """Check that a sink stores all records if it is killed at any await, or at every tenth with ``every=10``.
 
-    ``read`` returns the destination's content, and empties it. Its result must be the same after each run; if the
-    destination may get records twice, let it return a set. ``read`` is also called once before the sink's ``close``,
-    which a killed process never reaches. Returns the result of ``read``. Raises AssertionError.
+    A sink that declares a ``checkpoint_strategy`` is also renamed and rewound, and meets an old task that wakes up, an
+    emptied destination, and a topic that is recreated, restored or failed back.
 
+    ``read`` returns the destination's content, and empties it, including its checkpoints. Its result must be the same
+    after each run; if the destination may get records twice, let it return a set. ``read`` is also called once before
+    the sink's ``close``, which a killed process never reaches. Returns the result of ``read``. Raises AssertionError.
+
+    * ``expected``: that result. Without it, the sink must store something, and a record without effect is a warning.
     * ``dead_letters``: those of ``records`` that must become dead letters. No other may.
     * ``fault``: a context in which the destination refuses all writes. That must cause no dead letter, and lose
       nothing.
     * ``recreated``: the records of the topics after they were created again. All must be written, unless the framework
       stops this kind of sink. A sink with ``checks_topic_ids`` must report no old offsets, even without ``recreated``.
     """
-    numbered = _numbered(records)
-    expected_dead_letters = {(_topic_partition(each), each.offset) for each in dead_letters}
-
-    async def finish(cluster: _Cluster, when: str) -> Any:
-        await _write(make(), _MemoryInputs(numbered, cluster, batch), None)
-        actual = await read()
-        refused = {
-            coordinates: reason
-            for coordinates, reason in cluster.dead_letters.items()
-            if coordinates not in expected_dead_letters
-        }
-        assert not refused, f"{when}: the sink refused records: {refused}"
-        assert expected_dead_letters <= cluster.dead_letters.keys(), (
-            f"{when}: no dead letters for {expected_dead_letters - cluster.dead_letters.keys()}"
-        )
-        return actual
-
-    expected = await finish(_Cluster(), "without a failure")
-    for turn in range(1, INTERRUPTIONS_MAX, every):
-        cluster = _Cluster()
-        is_done = await _write(make(), _MemoryInputs(numbered, cluster, batch), turn)
-        actual = await finish(cluster, f"killed at loop iteration {turn}")
-        assert actual == expected, f"killed at loop iteration {turn}: {actual!r:.500} instead of {expected!r:.500}"
-        if is_done:
-            break
-    for writes in range(1, INTERRUPTIONS_MAX, every):
-        cluster = _Cluster()
-        is_done = await _write(make(), _MemoryInputs(numbered, cluster, batch, writes), None)
-        actual = await finish(cluster, f"killed after write {writes}")
-        assert actual == expected, f"killed after write {writes}: {actual!r:.500} instead of {expected!r:.500}"
-        if is_done:
-            break
+    check = _Check(make, _numbered(records), read, batch, {each.coordinates for each in dead_letters}, expected)
+    if expected is None:
+        check.expected = await check.content(check.records)
+    await check.finish(MemoryCluster(check.records), "without a failure")
+    await _check_crashes(check, every)
     if fault is not None:
-        cluster = _Cluster()
+        cluster = MemoryCluster(check.records)
         async with fault():
             for _ in range(ATTEMPTS):
                 with suppress(Exception):  # the sink is held
-                    await _write(make(), _MemoryInputs(numbered, cluster, batch), None)
-        actual = await finish(cluster, "while the destination refused")
-        assert actual == expected, f"after the destination refused: {actual!r:.500} instead of {expected!r:.500}"
-    await _check_recreated_topics(make, numbered, recreated, read, batch)
+                    await check.inputs(cluster).run()
+        await check.finish(cluster, "while the destination refused")
+    await _check_recreated(check, recreated)
+    if expected is None:
+        await _check_effects(check)
+    if (strategy := make().checkpoint_strategy) is not None:
+        await _check_histories(check)
+        if strategy != Strategy.GROUP_OFFSETS:
+            await _check_exactly_once(check, every, is_stored=strategy == Strategy.STORED_CHECKPOINT)
 
-    async def check_before_close() -> None:  # a process that is killed does not call close
-        actual = await read()
-        assert actual == expected, f"write returned before it had stored: {actual!r:.500} instead of {expected!r:.500}"
+    async def check_before_close() -> None:
+        check.compare(await read(), "write returned before it had stored")
 
-    await _write(make(), _MemoryInputs(numbered, _Cluster(), batch), None, check_before_close)
-    return expected
+    await check.inputs(MemoryCluster(check.records)).run(before_close=check_before_close)
+    return check.expected
 
 
-async def _check_recreated_topics(
-    make: Callable[[], Sink],
-    old: Sequence[Record],
-    new: Sequence[Record],
-    read: Callable[[], Awaitable[Any]],
-    batch: int,
-) -> None:
-    sink = make()
-    if stops_at_recreated_topic(sink):
-        return  # the framework stops it
-    if not new and not sink.checks_topic_ids:
+@dataclass
+class _Check:
+    make: Callable[[], Sink]
+    records: list[Record]
+    read: Callable[[], Awaitable[Any]]
+    batch: int
+    dead: set[Origin]
+    expected: Any
+
+    @property
+    def good(self) -> list[Record]:
+        return [each for each in self.records if each.coordinates not in self.dead]
+
+    def inputs(self, cluster: MemoryCluster, writes: int | None = None) -> MemoryInputs:
+        return MemoryInputs(self.make(), cluster, self.batch, writes)
+
+    async def content(self, records: Sequence[Record], batch: int | None = None) -> Any:
+        await MemoryInputs(self.make(), MemoryCluster(records), batch or self.batch).run()
+        return await self.read()
+
+    def compare(self, actual: Any, when: str) -> None:
+        assert actual == self.expected, f"{when}: {actual!r:.500} instead of {self.expected!r:.500}"
+
+    async def finish(self, cluster: MemoryCluster, when: str) -> None:
+        """Write the rest of the records, and compare the destination and the dead letters."""
+        cluster.records = self.records
+        await self.inputs(cluster).run()
+        actual, dead = await self.read(), cluster.dead_letters
+        refused = {str(origin): reason for origin, reason in dead.items() if origin not in self.dead}
+        assert not refused, f"{when}: the sink refused records: {refused}"
+        assert self.dead <= dead.keys(), f"{when}: no dead letters for {sorted(map(str, self.dead - dead.keys()))}"
+        self.compare(actual, when)
+
+    async def resolving(self, cluster: MemoryCluster) -> None:
+        """Run the sink, and accept its stops as `ottla connect resolve` does."""
+        while True:
+            try:
+                await self.inputs(cluster).run()
+                return
+            except ConfigError:
+                if all(each.stop is None or each.stop.is_accepted for each in cluster.commits.values()):
+                    raise
+                cluster.commits |= accepting(cluster.commits)
+
+    @asynccontextmanager
+    async def begun(self, cluster: MemoryCluster) -> AsyncIterator[Callable[[], Awaitable[None]]]:
+        """Start a task, and yield a function with which it writes its next batch, without committing."""
+        inputs = self.inputs(cluster)
+
+        async def write() -> None:
+            if inputs.is_behind():
+                batch = await inputs.read()
+                with suppress(Exception):  # the content shows whether it was right to refuse
+                    await inputs.positions.write(batch, batch.ends)
+
+        try:
+            await call(inputs.sink.open)
+            await inputs.begin()
+            yield write
+        finally:
+            await call(inputs.sink.close)
+
+
+async def _check_crashes(check: _Check, every: int) -> None:
+    for at_write in (False, True):
+        for step in range(1, INTERRUPTIONS_MAX, every):
+            cluster = MemoryCluster(check.records)
+            is_done = await (check.inputs(cluster, step).run() if at_write else check.inputs(cluster).run(step))
+            await check.finish(cluster, f"killed {'after write' if at_write else 'at loop iteration'} {step}")
+            if is_done:
+                break
+
+
+async def _check_effects(check: _Check) -> None:
+    """Look for records that leave no trace, since the sink's own first run is all that later ones are compared with."""
+    good, contents = check.good[:PREFIXES_MAX], list[Any]()
+    for count in range(1, len(good) + 1):
+        try:
+            contents.append(await check.content(good[:count]))
+        except Exception:  # ``read`` may need what only a later record creates
+            contents.append(object())
+    values = [each.value for each in good]
+    is_empty = [not each for each in contents if isinstance(each, Sized | int | None)]
+    assert not any(values) or is_empty != [True] * len(good) or check.expected, "the sink has stored no record"
+    is_new = [value is not None and value not in values[:index] for index, value in enumerate(values)]
+    lost = [str(good[n].coordinates) for n in range(1, len(good)) if is_new[n] and contents[n] == contents[n - 1]]
+    if not lost and isinstance(check.expected, list | set | tuple) and len(check.expected) < len(check.good):
+        singly = await check.content(check.good, 1)
+        lost = ["some of each batch"] if len(singly) > len(check.expected) else []
+    if lost:
+        text = f"records have not changed the destination: {', '.join(lost)}. If that is right, pass expected."
+        warnings.warn(text, stacklevel=3)
+
+
+async def _check_exactly_once(check: _Check, every: int, *, is_stored: bool) -> None:
+    first = check.records[: check.batch]
+    for event in ("its group was rewound", "its group was removed", "it was renamed"):
+        await check.inputs(cluster := MemoryCluster(check.records)).run()
+        cluster.commits = dict.fromkeys(cluster.commits, Commit(0)) if "rewound" in event else {}
+        cluster.name = "renamed" if "renamed" in event else ""
+        await check.finish(cluster, event)
+    for written in ([], first if not check.dead else []):
+        await check.inputs(cluster := MemoryCluster(written)).run()
+        cluster.records = check.records
+        async with check.begun(cluster) as write:
+            await check.inputs(cluster).run()
+            await write()
+        await check.finish(cluster, "an old task woke up, and its write was not refused as a whole")
+    for turns in range(1, INTERRUPTIONS_MAX, every):
+        async with check.begun(cluster := MemoryCluster(check.records)) as write:
+            writing = asyncio.ensure_future(write())
+            for turn in range(turns):
+                await asyncio.sleep(0 if (turn + 1) % 5 else STEP_S)
+            writing.cancel()
+            await asyncio.wait([writing])
+        await check.finish(cluster, f"killed within a write, at loop iteration {turns}")
+        if not writing.cancelled():
+            break
+    if is_stored:
+        await check.inputs(cluster := MemoryCluster(check.records)).run()
+        await check.read()
+        await check.finish(cluster, "the destination was emptied")
+
+
+async def _check_histories(check: _Check) -> None:
+    """Write half of the records, and then the others at the same offsets of another history."""
+    good = check.good
+    old, new = (_numbered([replace(it) for it in half]) for half in (good[: len(good) // 2], good[len(good) // 2 :]))
+    for event in ("recreated", "restored", "failed back"):
+        await check.inputs(cluster := MemoryCluster(old)).run()
+        replaced = ((0, len(old)),) * (max((each.partition or 0 for each in good), default=0) + 1)
+        origin = TopicOrigin("cluster", cluster.topic_id)
+        if event == "failed back":
+            origin = TopicOrigin("standby", NEW_ID, generation=2, replaced=replaced)
+        else:
+            cluster.topic_id = NEW_ID
+        cluster.records, cluster.commits = new, {}
+        cluster.origins = {} if event == "recreated" else {each.topic: origin for each in new}
+        await check.resolving(cluster)
+        await check.inputs(cluster).run()
+        actual = await check.read()
+        # The content may include offsets or record ids, which differ now.
+        if not (isinstance(actual, list | set | Mapping) and len(actual) == len(check.expected) == len(good)):
+            check.compare(actual, f"the topic was {event}, and new records got the same offsets")
+
+
+async def _check_recreated(check: _Check, new: Sequence[Record]) -> None:
+    sink = check.make()
+    if (sink.checkpoint_strategy is None and uses_offsets_topic(sink)) or not (new or sink.checks_topic_ids):
         return
-    await _write(sink, _MemoryInputs(old, _Cluster(), batch), None)
-    sink, partitions = make(), list({_topic_partition(record) for record in old})
-    sink.topic_ids = {topic: NEW_ID for topic, _ in partitions}
+    await check.inputs(cluster := MemoryCluster(check.records)).run()
+    partitions = list(Batch(check.records).ends)
+    sink.connector_name, sink.topic_ids = sink.connector_name or "sink", {topic: NEW_ID for topic, _ in partitions}
     try:
         await call(sink.open)
         stale = {partition: offset for partition, offset in (await call(sink.offsets, partitions)).items() if offset}
     finally:
         await call(sink.close)
-    await _write(make(), _MemoryInputs(_numbered([replace(each) for each in new]), _Cluster(NEW_ID), batch), None)
-    actual = await read()
+    cluster.records, cluster.commits, cluster.topic_id = _numbered([replace(each) for each in new]), {}, NEW_ID
+    if not stale:
+        await check.resolving(cluster)
+    actual = await check.read()
     assert not stale, f"the topic was created again, and offsets returns those of the old one: {stale}"
     if new:
-        await _write(
-            make(), _MemoryInputs(_numbered([replace(each) for each in (*old, *new)]), _Cluster(), batch), None
-        )
-        expected = await read()
+        expected = await check.content(_numbered([replace(each) for each in (*check.records, *new)]))
         assert actual == expected, (
             f"the topic was created again: {actual!r:.500} instead of {expected!r:.500}. If the destination recognizes "
-            "records by their offsets, set identifies_by_offset."
+            "records by their offsets, use Batch.record_id, or set identifies_by_offset."
         )
 
 
@@ -208,40 +258,7 @@ def _numbered(records: Sequence[Record]) -> list[Record]:
     ends: dict[tuple[str, int], int] = {}
     for record in records:
         record.partition = record.partition or 0
-        record.offset = ends.get(_topic_partition(record), 0)
-        ends[_topic_partition(record)] = record.offset + 1
+        record.offset = ends.get((record.topic, record.partition), 0)
+        ends[record.topic, record.partition] = record.offset + 1
         record.key, record.value = encoded(record.key), encoded(record.value)
     return list(records)
-
-
-async def _write(
-    sink: Sink,
-    inputs: _MemoryInputs,
-    interrupt_at: int | None,
-    before_close: Callable[[], Awaitable[None]] | None = None,
-) -> bool:
-    """Run a sink until it has written all records. Returns False if it was killed before that."""
-
-    @asynccontextmanager
-    async def join(opened: Sink) -> AsyncIterator[_MemoryInputs]:
-        await inputs.begin(opened)
-        yield inputs
-
-    task = SinkTask(sink, join, inputs.write_dead_letters)
-    running = asyncio.create_task(task.run())
-    turns = 0
-    while not running.done() and turns != interrupt_at and not task.is_idle:
-        await asyncio.sleep(0 if turns % 5 else STEP_S)
-        turns += 1
-    is_done = task.is_idle
-    inputs.is_cut = not is_done
-    try:
-        if is_done and before_close is not None:
-            await before_close()
-    finally:
-        running.cancel()
-        await asyncio.wait([running])
-    error = None if running.cancelled() else running.exception()
-    if error is not None and not isinstance(error, _Killed):
-        raise error
-    return is_done

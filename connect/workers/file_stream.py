@@ -9,6 +9,7 @@ from typing import Any
 
 from ottla.common.system import sync_file
 
+from ..checkpoints import Strategy
 from ..connector import Sink, Source
 from ..model import Batch, Record
 
@@ -46,6 +47,8 @@ class FileStreamSink(Sink):
     """Appends the values of records to one file, each on a line."""
 
     file: str
+
+    checkpoint_strategy = Strategy.GROUP_OFFSETS
 
     def write(self, batch: Batch) -> None:  # type: ignore[override]
         with Path(self.file).open("ab") as file:

@@ -15,6 +15,7 @@ from ottla.connect import Batch, Record
 from ottla.connect.connectors.iceberg import IcebergSink
 from ottla.connect.connectors.iceberg.catalog import CatalogAccess, open_catalog
 from ottla.connect.settings import configured
+from tests.connect.driven import Driven
 
 
 class EmptyRegistry:
@@ -47,7 +48,7 @@ class Lake:
         sink._registry, sink._now_s = EmptyRegistry(), lambda: time.time() + self.ahead_s
         sink.connector_name, sink.topic_ids = "lake", {"t": "first"}
         self.sinks.append(sink)
-        return sink
+        return Driven(sink)
 
     def record(self, value, key=None, headers=(), partition=0, topic="t"):
         """Return the next record of a partition."""

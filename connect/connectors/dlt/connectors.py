@@ -12,6 +12,7 @@ from typing import Any, Literal
 from ottla.client import ConfigError
 from ottla.common.extras import missing_extra
 
+from ...checkpoints import Strategy
 from ...connector import Sink, Source
 from ...model import Bad, Batch, CaughtUp, Origin, Record
 from ...tasks.progress import SLOW_S
@@ -78,6 +79,11 @@ class DltSink(Sink):
     """A batch that is not written after this many seconds has failed."""
     tombstones: Literal["skip", "refuse"] = "skip"
     """A record without a value cannot delete its row. It is skipped, counted and logged, or it is a dead letter."""
+
+    checkpoint_strategy = Strategy.GROUP_OFFSETS
+
+    def destination_identity(self) -> object:
+        return self.destination, self.dataset
 
     async def open(self) -> None:
         self._command = _program("target")

@@ -3,19 +3,22 @@
 import fcntl
 import logging
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Literal
 from urllib.parse import quote
 
 import msgspec
+from msgspec.structs import replace
 
 from ottla.client import ConfigError
 from ottla.common.system import sync_file
 
+from ...checkpoints import Checkpoint, CheckpointUpdate, Strategy
 from ...connector import Sink
 from ...model import Batch
+from ...outputs import foreign_output
 from ..parquet.folder import DirectoryFolder
 from ..parquet.options import NAME, Headers, Keys, ParquetOptions, Values, refuse_settings
 from ..rows import line_of
@@ -25,6 +28,11 @@ STATE = ".ottla-connect.json"
 
 The size belongs to the file of that name. The offset belongs to the input partition that has this file name, whose
 records are in other files if a transform routes them.
+"""
+CHECKPOINTS = ".ottla-checkpoints"
+"""The entry of the state with the checkpoints of each input partition. Earlier releases take it for an empty file's.
+
+They advance only the offset above, which therefore is that of the checkpoint in slot 0.
 """
 NO_OFFSET = "-"
 """Stands for the topic id in the state of a file for which only a size is stored, and no offset."""
@@ -68,7 +76,8 @@ class FileSink(Sink):
     headers: Headers = "text"
     """For Parquet: what the values in the column ``_headers`` are."""
 
-    checks_topic_ids = refills_destination = only_appends = True
+    checkpoint_strategy = Strategy.STORED_CHECKPOINT
+    follows_recreated_topics = only_appends = True
 
     def check_settings(self) -> None:
         if self.format != "parquet":
@@ -88,7 +97,6 @@ class FileSink(Sink):
     def open(self) -> None:  # type: ignore[override]
         self._directory = Path(self.directory)
         self._complete: dict[str, list[Any]] = {}
-        self._ends: dict[tuple[str, int], int] = {}  # as this process has last read or written them
         with self._locked():
             if self._reconcile(list(self._complete)):
                 self._note()
@@ -123,61 +131,51 @@ class FileSink(Sink):
     def _name(self, topic: str, partition: int) -> str:
         return f"{quote(topic, safe='')}-{partition}.{self.suffix}"
 
-    def offsets(self, partitions: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:  # type: ignore[override]
-        topic_partitions = list(partitions)
-        with self._locked():
-            found = self._stored(topic_partitions)
-        self._ends |= {topic_partition: found.get(topic_partition, 0) for topic_partition in topic_partitions}
-        return found
+    def destination_identity(self) -> object:
+        return self.suffix
 
-    def _stored(self, partitions: Iterable[tuple[str, int]]) -> dict[tuple[str, int], int]:
-        names = {topic_partition: self._name(*topic_partition) for topic_partition in partitions}
-        found = {}
-        for topic_partition, name in names.items():
-            if name in self._complete and self._complete[name][2:] in ([], [self.topic_ids.get(topic_partition[0])]):
-                found[topic_partition] = self._complete[name][1]
-        return found
-
-    def foreign_positions(self, topic: str) -> dict[str, dict[int, int]]:
-        found: dict[str, dict[int, int]] = {}
+    def load_checkpoints(self, partitions: Sequence[tuple[str, int]]) -> list[Checkpoint]:  # type: ignore[override]
         with self._locked():
-            for name, (_, end, *ids) in self._complete.items():
-                number = name.removesuffix(f".{self.suffix}").rpartition("-")[2]
-                is_foreign = ids not in ([], [NO_OFFSET], [None], [self.topic_ids[topic]])
-                if is_foreign and number.isdecimal() and name == self._name(topic, int(number)):
-                    found.setdefault(ids[0], {})[int(number)] = end
-        return found
+            return [each for key in partitions for each in self._stored(*key).values()]
 
-    def adopt_positions(self, topic: str, former_id: str, offsets: Mapping[int, int]) -> None:
-        with self._locked():
-            for partition, end in offsets.items():
-                if (state := self._complete.get(self._name(topic, partition), []))[2:] == [former_id]:
-                    state[1:] = end, self.topic_ids[topic]
-            self._note()
+    def _checkpoints(self) -> dict[str, list[str]]:
+        texts: dict[str, list[str]] = self._complete.setdefault(CHECKPOINTS, [0, 0, NO_OFFSET, {}])[3]
+        return texts
+
+    def _stored(self, topic: str, partition: int) -> dict[int, Checkpoint]:
+        """Return the checkpoints of an input partition by slot."""
+        name = self._name(topic, partition)
+        found = {each.slot: each for each in map(Checkpoint.parse, self._checkpoints().get(name, ()))}
+        _, offset, *ids = self._complete.get(name, [0, 0, NO_OFFSET])
+        topic_id, first = ids[0] if ids else self.topic_ids[topic], found.pop(0, None)
+        if first is not None and first.topic_id == topic_id:
+            found[0] = replace(first, offset=offset)
+        elif topic_id not in (NO_OFFSET, None):
+            found[0] = Checkpoint(topic, partition, offset, topic_id)
+        return found
 
     def write(self, batch: Batch) -> None:  # type: ignore[override]
+        lines: dict[str, list[bytes]] = {}
+        for record in batch:
+            lines.setdefault(self._name(record.topic, record.partition or 0), []).append(line_of(record))
+        updates = {self._name(each.new.topic, each.new.partition): each for each in batch.checkpoints}
         with self._locked():
-            stored = self._stored(batch.ends)  # the previous owner of a partition may have written after ``offsets``
-            ahead = {
-                topic_partition: end
-                for topic_partition, end in stored.items()
-                if end > self._ends.get(topic_partition, end)
-            }
-            lines: dict[str, list[bytes]] = {}
-            for record in batch:
-                if not ahead or record.coordinates.offset >= ahead.get(record.coordinates[:2], 0):
-                    lines.setdefault(self._name(record.topic, record.partition or 0), []).append(line_of(record))
-            ends = {
-                topic_partition: max(end, ahead.get(topic_partition, 0)) for topic_partition, end in batch.ends.items()
-            }
-            if self._reconcile(lines.keys() | {self._name(*topic_partition) for topic_partition in ends}):
+            if self._reconcile(lines.keys() | updates.keys()):
                 self._note()  # so that these files are truncated after a crash, too
+            for name, update in updates.items():
+                self._advance(name, update, appends=name in lines)
             for name, some in lines.items():
                 self._complete[name][0] = self._append(self._directory / name, b"".join(some))
-            for topic_partition, end in ends.items():
-                self._complete[self._name(*topic_partition)][1:] = end, self.topic_ids.get(topic_partition[0])
             self._note()
-            self._ends |= batch.ends
+
+    def _advance(self, name: str, update: CheckpointUpdate, *, appends: bool) -> None:
+        new, stored = update.new, self._stored(update.new.topic, update.new.partition)
+        update.check(stored.get(new.slot))
+        if update.expected is None and stored and appends and self._complete[name][0] and not new.is_adopted:
+            raise foreign_output(name, new)
+        self._checkpoints()[name] = [str(each) for each in (stored | {new.slot: new}).values()]
+        if not new.slot:
+            self._complete[name][1:] = new.offset, new.topic_id
 
     def _append(self, path: Path, data: bytes) -> int:
         with path.open("ab") as file:

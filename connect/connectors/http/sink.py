@@ -14,6 +14,7 @@ from aiohttp import ClientResponse
 
 from ottla.client import ConfigError
 
+from ...checkpoints import Strategy
 from ...connector import Sink
 from ...model import Bad, Batch, DestinationError, Record
 from ...secrets import Secret
@@ -65,7 +66,11 @@ class HttpSink(Sink):
     concurrency: int = 20
     """The maximum number of requests in flight."""
 
-    identifies_by_offset = True  # in Idempotency-Key
+    checkpoint_strategy = Strategy.RECORD_IDS
+
+    def destination_identity(self) -> object:
+        parts = urlsplit(self.url)  # without its login
+        return self.method, parts.netloc.rpartition("@")[2], parts.path, parts.query
 
     async def open(self) -> None:
         check_url(self.url)
@@ -87,21 +92,22 @@ class HttpSink(Sink):
             await self._session.close()
 
     async def write(self, batch: Batch) -> None:
-        chains: defaultdict[object, list[Record]] = defaultdict(list)
+        chains: defaultdict[object, list[tuple[str, Record]]] = defaultdict(list)
         for record in batch:
-            chains[record.topic, record.partition if record.key is None else record.key].append(record)
+            chain = chains[record.topic, record.partition if record.key is None else record.key]
+            chain.append((batch.record_id(record), record))
         done = await asyncio.gather(*map(self._send_all, chains.values()), return_exceptions=True)
         if errors := [error for error in done if error is not None]:
             raise next((error for error in errors if isinstance(error, DestinationError)), errors[0])
-        self._sent.difference_update(map(_digest, batch))
+        self._sent.difference_update(_digest(record_id) for chain in chains.values() for record_id, _ in chain)
         if self._pause.until_s <= time.monotonic():
             PAUSES.pop((self.connector_name, self.url), None)
 
-    async def _send_all(self, records: list[Record]) -> None:
-        for record in records:
-            if (digest := _digest(record)) not in self._sent:
+    async def _send_all(self, records: list[tuple[str, Record]]) -> None:
+        for record_id, record in records:
+            if (digest := _digest(record_id)) not in self._sent:
                 async with self._limit:
-                    await self._send(record)
+                    await self._send(record, record_id)
                 self._sent.add(digest)
 
     def _request(self, record: Record) -> tuple[str, str]:
@@ -118,9 +124,9 @@ class HttpSink(Sink):
                     raise Bad(record, f"the {name} {text!r:.200} would address another resource")
         return "DELETE" if record.value is None and "{key}" in self.url else self.method, url
 
-    async def _send(self, record: Record) -> None:
+    async def _send(self, record: Record, record_id: str) -> None:
         method, text = self._request(record)
-        url, headers = exact_url(text), self._headers | {"Idempotency-Key": _identity(record)}
+        url, headers = exact_url(text), self._headers | {"Idempotency-Key": record_id}
         for _ in range(ATTEMPTS):
             while (left_s := self._pause.until_s - time.monotonic()) > 0:
                 if left_s > SHORT_PAUSE_S:
@@ -159,10 +165,6 @@ class HttpSink(Sink):
             yield f"{method} {url} {(record.value or b'').decode('utf-8', 'backslashreplace')}"
 
 
-def _identity(record: Record) -> str:
-    return str(record.coordinates)
-
-
-def _digest(record: Record) -> str:
-    """Return a fixed-length hash of ``_identity(record)``, which may contain a long topic name."""
-    return blake2b(_identity(record).encode(), digest_size=12).hexdigest()
+def _digest(record_id: str) -> str:
+    """Return a fixed-length hash of a record's id, which may contain a long topic name."""
+    return blake2b(record_id.encode(), digest_size=12).hexdigest()

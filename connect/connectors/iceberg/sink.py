@@ -41,6 +41,7 @@ from ottla.client.table_headers import KEY, TABLE, TRUNCATE, header
 
 from ... import clock
 from ...capture.registry import TableRegistry
+from ...checkpoints import LOST, Checkpoint, CheckpointUpdate, Strategy, written_offset
 from ...model import Bad, Batch, Columns, DestinationError, Record, blaming
 from ...tasks.calls import call
 from ...tasks.sink.copy_ends import CopyEnds, awaited_copies
@@ -64,7 +65,6 @@ from .state import (
     TablePosition,
     as_text,
     name_of,
-    position_by_name,
     stored_columns,
     stored_position,
 )
@@ -91,7 +91,8 @@ _CONFLICTS = (
 class IcebergWriter(TypedSink):
     """The implementation of IcebergSink: writes each topic into its Iceberg table."""
 
-    checks_topic_ids = refills_destination = applies_truncate = previews_each_topic = True
+    checkpoint_strategy = Strategy.STORED_CHECKPOINT
+    applies_truncate = previews_each_topic = True
 
     def __init__(self, settings: IcebergSettings, now_s: Callable[[], float] = clock.now_s) -> None:
         given_types(settings.conversion_options().columns)
@@ -100,7 +101,6 @@ class IcebergWriter(TypedSink):
         self.batch_bytes = settings.megabytes * 1_000_000
         self.only_appends = settings.mode == "append"
         self._catalog: Catalog | None = None
-        self._seen: dict[TopicPartitionKey, int] = {}  # the offsets that the tables had
         self._warn_at_s: dict[tuple[str, str], float] = {}
         self._swept_s: dict[str, float] = {}
         self._batches: Counter[str] = Counter()
@@ -116,10 +116,6 @@ class IcebergWriter(TypedSink):
         registry = TableRegistry(client, f"{self.connector_name} adds and drops columns only at a table's next record")
         self._captured = CopyEnds(client, self.connector_name)
         self._idle_tables = IdleTables(registry, self.follow_definition)
-
-    def reassigned(self) -> None:
-        if self._watching is None and self._idle_tables is not None and not self.only_appends:
-            self._watching = asyncio.create_task(self._watch(self._idle_tables))
 
     async def close(self) -> None:
         watching, self._watching = self._watching, None
@@ -195,13 +191,10 @@ class IcebergWriter(TypedSink):
         def load() -> tuple[Table | None, TablePosition]:
             table = self._load(topic)
             with destination_errors(f"the table {self._name(topic)} cannot be loaded"):
-                return table, self._position(table, topic)
+                return table, stored_position(table, topic)
 
         loaded: tuple[Table | None, TablePosition] = await call(load)
         return loaded
-
-    def _position(self, table: Table | None, topic: str) -> TablePosition:
-        return stored_position(table, topic, self.topic_ids.get(topic, ""))
 
     def schema_ids(self, batch: Batch) -> set[int]:
         ids: set[int] = set()
@@ -212,88 +205,79 @@ class IcebergWriter(TypedSink):
     def identity_fields(self, record: Record) -> Sequence[str] | None:
         return () if header(record.headers, KEY) else tuple(self._settings.keys)
 
-    async def offsets(self, partitions: Iterable[TopicPartitionKey]) -> Mapping[TopicPartitionKey, int]:
-        wanted, stored = set(partitions), dict[TopicPartitionKey, int]()
-        for topic in sorted({topic for topic, _ in wanted}):
-            with blaming(topic):
-                offsets = (await self._current(topic))[1].offsets
-            stored |= {(topic, partition): end for partition, end in offsets.items() if (topic, partition) in wanted}
-        self._seen |= dict.fromkeys(wanted, 0) | stored
-        return stored
+    def destination_identity(self) -> object:
+        return "iceberg"  # a table has the checkpoints of one sink
 
-    async def foreign_positions(self, topic: str) -> dict[str, dict[int, int]]:
-        with blaming(topic):
-            position: TablePosition = await call(lambda: position_by_name(self._load(topic), topic))
-        is_foreign = position.offsets and position.topic_id != self.topic_ids[topic]
-        return {position.topic_id: position.offsets} if is_foreign else {}
-
-    async def adopt_positions(self, topic: str, former_id: str, offsets: Mapping[int, int]) -> None:
+    async def load_checkpoints(self, partitions: Sequence[TopicPartitionKey]) -> Iterable[Checkpoint]:
+        if self._watching is None and self._idle_tables is not None and not self.only_appends:
+            self._watching = asyncio.create_task(self._watch(self._idle_tables))
         async with self._committing:
-            await call(self._adopt, topic, former_id, offsets)
-
-    def _adopt(self, topic: str, former_id: str, offsets: Mapping[int, int]) -> None:
-        for _ in range(ATTEMPTS):
-            table = self._load(topic)
-            if table is None or (position := position_by_name(table, topic)).topic_id != former_id:
-                return
-            with destination_errors(f"the table {self._name(topic)} cannot be written"), suppress(*_CONFLICTS):
-                commit_position(table, replace(position, topic_id=self.topic_ids[topic], offsets=dict(offsets)))
-                return
-        raise DestinationError(f"{ATTEMPTS} commits to the table {self._name(topic)} have failed")
+            with blaming(partitions[0][0]):
+                return (await self._current(partitions[0][0]))[1].checkpoints().values()
 
     # --- batches ------------------------------------------------------------------------------------------------------
 
     async def write(self, batch: Batch) -> Mapping[TopicPartitionKey, int]:
         await self.learn_schemas(batch)
         reasons: dict[tuple[str, int, int], str] = {}
-        ends: defaultdict[str, dict[int, int]] = defaultdict(dict)
-        for (topic, partition), end in batch.ends.items():
-            ends[topic][partition] = end
-        self._batches.update(ends.keys())
+        updates: defaultdict[str, list[CheckpointUpdate]] = defaultdict(list)
+        for update in batch.checkpoints:
+            updates[update.new.topic].append(update)
+        self._batches.update(updates.keys())
+        records, ends = _by_topic(batch), dict[TopicPartitionKey, int]()
         async with self._committing:
-            for topic, partitions in _by_topic(batch).items():
+            for topic, some in updates.items():
                 with blaming(topic):
-                    bad = await self._write_topic(partitions, ends[topic])
+                    bad = await self._write_topic(records.get(topic, []), some, ends)
                 reasons |= {(topic, *coordinates): reason for coordinates, reason in bad.items()}
         if reasons:
             refused = ((record, reasons.get(record.coordinates[:3])) for record in batch)
             raise BadRecords([Bad(record, reason) for record, reason in refused if reason])
-        return {key: max(end, self._seen.get(key, 0)) for key, end in batch.ends.items()}
+        return ends
 
-    async def _write_topic(self, partitions: list[Columns], ends: dict[int, int]) -> dict[tuple[int, int], str]:
-        """Commit those records of one topic that its table does not have yet.
+    async def _write_topic(
+        self, partitions: list[Columns], updates: Sequence[CheckpointUpdate], ends: dict[TopicPartitionKey, int]
+    ) -> dict[tuple[int, int], str]:
+        """Commit those records of one topic that its table does not have yet, and put its offsets into ``ends``.
 
         If any are bad, nothing is committed, and their reasons are returned by (partition, offset).
         """
-        topic, conflict = partitions[0].topic, ""
+        topic, conflict = updates[0].new.topic, ""
+        if second := next((new for _, new in updates if new.slot), None):
+            hint = f"Give each sink its own. If you have renamed this one: ottla connect resolve {second.owner} --adopt"
+            raise ConfigError(f"another sink writes the table {self._name(topic)}.", hint=hint)
         for attempt in range(ATTEMPTS):
             table, position = await self._current(topic)
-            self._observe(position, ends)
-            if not (unwritten := list(_after(partitions, position))):
+            stored = position.checkpoints()
+            done = {each.new.partition: written_offset(each, stored.get(each.new.partition)) for each in updates}
+            new = [replace(each, offset=max(each.offset, done[each.partition])) for _, each in updates]
+            unwritten, after = list(_after(partitions, done)), position.with_checkpoints(new)
+            ends |= {(topic, each.partition): each.offset if unwritten or table else LOST for each in new}
+            if after.checkpoints() == stored or not (unwritten or table):
                 return {}
             if _is_paused(table):
                 raise DestinationError(f"the table {self._name(topic)} is paused by its property {PAUSED}")
-            converted = await self._convert(table, position, unwritten)
-            if converted.bad:
+            if not unwritten:
+                if not (conflict := await call(self._try_commit_position, table, after)):
+                    return {}
+            elif (converted := await self._convert(table, position, unwritten)).bad:
                 return converted.bad
-            offsets = {partition: max(end, position.offsets.get(partition, 0)) for partition, end in ends.items()}
-            converted.position = replace(converted.position, offsets=position.offsets | offsets)
-            if not (conflict := await call(self._try_commit, table, converted)):
-                self._observe(converted.position, ends)
-                if converted.replaces_all or isinstance(table, TableCopy):
-                    await self._publish_if_complete(topic)
-                return {}
+            else:
+                converted.position = converted.position.with_checkpoints(new)
+                if not (conflict := await call(self._try_commit, table, converted)):
+                    if converted.replaces_all or isinstance(table, TableCopy):
+                        await self._publish_if_complete(topic)
+                    return {}
             await asyncio.sleep(random.uniform(0, PAUSE_S * attempt**2))
         raise DestinationError(f"{ATTEMPTS} commits to the table {self._name(topic)} have failed: {conflict}")
 
-    def _observe(self, position: TablePosition, partitions: Iterable[int]) -> None:
-        """Remember the offsets stored in a table. If they have fallen, raise DestinationError to restart the task."""
-        for partition in partitions:
-            stored = position.offsets.get(partition, 0)
-            if stored < self._seen.get((position.topic, partition), 0):
-                name = self._name(position.topic)
-                raise DestinationError(f"the table {name} was rolled back or dropped. The sink resumes at its offsets")
-            self._seen[position.topic, partition] = stored
+    def _try_commit_position(self, table: Table, position: TablePosition) -> str:
+        with destination_errors(f"the table {self._name(position.topic)} cannot be written"):
+            try:
+                commit_position(table, position)
+            except _CONFLICTS as error:
+                return f"{type(error).__name__}: {error}"
+        return ""
 
     async def _convert(self, table: Table | None, position: TablePosition, partitions: list[Columns]) -> TopicRows:
         converted = TopicRows(stored_columns(table), position, may_rewrite=_may_rewrite(table))
@@ -314,7 +298,7 @@ class IcebergWriter(TypedSink):
     async def _publish_if_complete(self, topic: str) -> None:
         """Publish a table's staging branch if it has the source's whole new copy. The next call retries a conflict."""
         table, position = await self._current(topic)
-        if not isinstance(table, TableCopy) or _is_paused(table):
+        if not isinstance(table, TableCopy) or _is_paused(table) or position.topic_id != self.topic_ids.get(topic):
             return
         if position.copy is not None:  # otherwise a TRUNCATE has ended the copy
             assert self._captured is not None
@@ -330,28 +314,13 @@ class IcebergWriter(TypedSink):
 
     # --- tables without new records -----------------------------------------------------------------------------------
 
-    async def check_destination(self) -> None:
-        """Raise DestinationError if a table was rolled back or dropped, even while no records arrive for it."""
-        partitions = defaultdict[str, list[int]](list)
-        for topic, partition in self._seen:
-            partitions[topic].append(partition)
-        for topic in sorted(partitions.keys() & self.topic_ids.keys()):
-            async with self._committing:
-                try:
-                    with blaming(topic):
-                        self._observe((await self._current(topic))[1], partitions[topic])
-                except Exception:
-                    # The task reads the offsets again, but only those of the partitions that it still has.
-                    self._seen = {key: end for key, end in self._seen.items() if key[0] != topic}
-                    raise
-
     def copies_empty_tables(self) -> bool:
         return self._settings.values == "fields"
 
     async def copy_empty_table(self, table: CapturedTable) -> None:
         async with self._committing:
             stored = await call(self._load, table.topic)
-            if not position_by_name(stored, table.topic).offsets:  # their id is checked at the assignment
+            if not stored_position(stored, table.topic).offsets:  # their id is checked at the assignment
                 await self._define(stored, table)
 
     async def follow_definition(self, table: CapturedTable, written_ms: int) -> None:
@@ -376,7 +345,7 @@ class IcebergWriter(TypedSink):
         announcement: Columns = Columns(table.topic, 0, [0], [max(before.declared_ms, 0)], [None], [b"{}"], [headers])
         # A definition has no generation, so the stored position would skip it as superseded.
         converted = await self._convert(stored, TablePosition(table.topic, table.topic_id), [announcement])
-        position = stored_position(stored, table.topic, table.topic_id)
+        position = stored_position(stored, table.topic)
         empty = TopicRows(converted.state, position, converted.rows.slice(0, 0))
         if empty.state != before and (conflict := await call(self._try_commit, stored, empty)):
             raise DestinationError(f"the table {self._name(table.topic)} cannot be defined: {conflict}")
@@ -486,7 +455,7 @@ class IcebergWriter(TypedSink):
         try:
             with destination_errors("maintenance has failed, and will be repeated"), suppress(*_CONFLICTS):
                 # The catalog may have answered with a later commit of another writer.
-                if self._position(table, position.topic) != position or table.schema() != plan.schema:
+                if stored_position(table, position.topic) != position or table.schema() != plan.schema:
                     return
                 files = DataFiles(table, plan._replace(sources=plan.state.names, replaced=[]))
                 maintenance.compact(files)
@@ -532,7 +501,7 @@ class IcebergWriter(TypedSink):
         lines: list[str] = []
         for topic, partitions in _by_topic(batch).items():
             table = await call(self._load, topic) if self._catalog else None
-            converted = await self._convert(table, self._position(table, topic), partitions)
+            converted = await self._convert(table, stored_position(table, topic), partitions)
             plan = plan_schema(table, converted.state, converted.rows.schema, for_spark=self._settings.spark_compatible)
             _, unused = partition_spec(plan, () if table else self._settings.partition_by)
             how = f"upserted by {', '.join(plan.state.key)}" if plan.state.key else "appended"
@@ -561,9 +530,9 @@ def _by_topic(batch: Batch) -> dict[str, list[Columns]]:
     return topics
 
 
-def _after(partitions: Sequence[Columns], position: TablePosition) -> Iterator[Columns]:
+def _after(partitions: Sequence[Columns], offsets: Mapping[int, int]) -> Iterator[Columns]:
     for records in partitions:
-        begin = bisect_left(records.offsets, position.offsets.get(records.partition, 0))
+        begin = bisect_left(records.offsets, offsets[records.partition])
         if begin < len(records.offsets):
             yield records.part(slice(begin, None)) if begin else records
 

@@ -7,6 +7,8 @@ sink. The copy is used only if the sequence numbers show that the table still ha
 The definition of the columns is only in a table property, since it belongs to the schema, which a rollback keeps.
 """
 
+from collections.abc import Sequence
+
 import msgspec
 from msgspec.structs import replace
 from pyiceberg.manifest import ManifestContent
@@ -23,6 +25,7 @@ from ottla.client.spi.tables import (
     given_types,
 )
 
+from ...checkpoints import Checkpoint
 from .manifests import live_entries
 
 POSITION, SEQUENCE, DEFINITION, CREATED = "ottla.position", "ottla.sequence", "ottla.definition", "ottla.created"
@@ -42,6 +45,23 @@ class TablePosition(msgspec.Struct, frozen=True, omit_defaults=True):
     """The generations of a captured table: the items of ``Facts.known``."""
     copy: tuple[str, str, str, int] | None = None
     """The source, schema, table and number of the newest generation, if that began with a copy of all rows."""
+    writers: list[tuple[Checkpoint, list[int]]] = []
+    """The rest of the checkpoints, each with the partitions that share it. Earlier releases drop this field."""
+
+    def checkpoints(self) -> dict[int, Checkpoint]:
+        known = {number: checkpoint for checkpoint, numbers in self.writers for number in numbers}
+        released = Checkpoint(self.topic, 0, 0, self.topic_id)
+        return {n: replace(known.get(n, released), partition=n, offset=end) for n, end in self.offsets.items()}
+
+    def with_checkpoints(self, new: Sequence[Checkpoint]) -> "TablePosition":
+        checkpoints, writers = (
+            self.checkpoints() | {each.partition: each for each in new},
+            dict[Checkpoint, list[int]](),
+        )
+        for number, each in checkpoints.items():
+            writers.setdefault(replace(each, partition=0, offset=0), []).append(number)
+        offsets = {number: each.offset for number, each in checkpoints.items()}
+        return replace(self, topic_id=new[0].topic_id, offsets=offsets, writers=list(writers.items()))
 
 
 class Sequences(msgspec.Struct, frozen=True):
@@ -109,8 +129,8 @@ def ancestors(table: Table, snapshot_id: int | None) -> list[Snapshot]:
     return line
 
 
-def position_by_name(table: Table | None, topic: str) -> TablePosition:
-    """Like ``stored_position``, but ignore the topic's id. Raises ConfigError if the topic's name differs."""
+def stored_position(table: Table | None, topic: str) -> TablePosition:
+    """Return the position in a table. Raises ConfigError if it is that of a topic with another name."""
     if table is None or (text := _position_text(table)) is None:
         return TablePosition(topic, "")
     position = msgspec.json.decode(text, type=TablePosition)
@@ -120,18 +140,6 @@ def position_by_name(table: Table | None, topic: str) -> TablePosition:
             hint="Change the setting table, or use a sink for each, so that each topic has its own.",
         )
     return position
-
-
-def stored_position(table: Table | None, topic: str, topic_id: str) -> TablePosition:
-    """Return the topic offsets stored in a table. Raises ConfigError if they are for another topic name or id."""
-    position = position_by_name(table, topic)
-    if table is not None and position.offsets and topic_id not in ("", position.topic_id):
-        raise ConfigError(
-            f"the topic {topic} was deleted and created again, or is in another cluster. The table {name_of(table)} "
-            "has offsets of the old one, so new records would count as written.",
-            hint=REFILL,
-        )
-    return replace(position, topic_id=topic_id)
 
 
 def _own_position(snapshot: Snapshot) -> str | None:

@@ -1,14 +1,18 @@
-"""The folder of a Parquet sink in an object store."""
+"""The folder of a sink in an object store."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any
 
 import obstore
-from obstore.exceptions import AlreadyExistsError
+from obstore.exceptions import AlreadyExistsError, PreconditionError
 
 from ottla.log.remote.bucket_store import LIBRARY_ERRORS, Bucket
+from ottla.log.remote.store import AccessDenied
 
 from ...model import DestinationError
+from ..parquet.folder import MayNotList
 
 
 def store_failure(what: str, bucket: Bucket, error: Exception) -> DestinationError:
@@ -17,24 +21,21 @@ def store_failure(what: str, bucket: Bucket, error: Exception) -> DestinationErr
     return DestinationError(f"{what}: {failure}", destination_code=failure.code)
 
 
-async def names_in(bucket: Bucket, folder: str) -> list[str]:
-    """Return the names of all objects below a folder. Raises one of LIBRARY_ERRORS."""
-    return [each["path"] async for found in obstore.list(bucket.client(), folder or None) for each in found]
-
-
 class ObjectFolder:
     """A ``Folder`` in an object store such as S3. Conditional writes keep it from overwriting an object."""
 
     def __init__(self, bucket: Bucket, name_bytes_max: int) -> None:
         self._bucket, self.name_bytes_max = bucket, name_bytes_max
 
-    async def create(self, name: str, data: bytes) -> bool:
+    async def create(self, name: str, data: bytes, attributes: dict[str, str] | None = None) -> bool:
         with self._failing(f"{name} cannot be written"):
-            with suppress(FileNotFoundError):  # some stores ignore the condition of a write
+            # Look first, since some stores ignore the condition of a write. If the lookup fails, the write decides.
+            with suppress(*LIBRARY_ERRORS):
                 await obstore.head_async(self._bucket.client(), name)
                 return False
             try:
-                await obstore.put_async(self._bucket.client(len(data)), name, data, mode="create", use_multipart=False)
+                client = self._bucket.client(len(data))
+                await obstore.put_async(client, name, data, attributes=attributes, mode="create", use_multipart=False)
             except AlreadyExistsError:
                 return False
             return True
@@ -51,7 +52,56 @@ class ObjectFolder:
 
     async def names(self, folder: str) -> list[str]:
         with self._failing(f"{folder or 'the folder'} cannot be listed"):
-            return await names_in(self._bucket, folder)
+            with self._unless_denied():
+                pages = obstore.list(self._bucket.client(), folder or None)
+                return [each["path"] async for page in pages for each in page]
+            raise MayNotList(f"{folder or 'the folder'} may not be listed", destination_code="AccessDenied")
+
+    async def attributes(self, name: str) -> dict[str, str]:
+        with self._failing(f"{name} cannot be read"):
+            return dict((await obstore.get_async(self._bucket.client(), name, options={"head": True})).attributes)
+
+    async def is_missing(self, name: str) -> bool:
+        with self._failing(f"{name} cannot be read"), self._unless_denied():
+            try:
+                await obstore.head_async(self._bucket.client(), name)
+            except FileNotFoundError:
+                return True
+        return False
+
+    async def read_versioned(self, name: str) -> tuple[bytes | None, object]:
+        with self._failing(f"{name} cannot be read"), suppress(FileNotFoundError):
+            with self._unless_denied():
+                return await self._get(name)
+            # S3 denies a missing object to a login that may not list. An empty one tells the two causes apart.
+            await self.create(name, b"")
+            return await self._get(name)
+        return None, None
+
+    async def _get(self, name: str) -> tuple[bytes | None, object]:
+        found = await obstore.get_async(self._bucket.client(), name)
+        version = {"e_tag": found.meta["e_tag"], "version": found.meta["version"]}
+        return bytes(await found.bytes_async()) or None, version
+
+    async def replace(self, name: str, data: bytes, version: Any) -> object:
+        put = partial(obstore.put_async, self._bucket.client(), name, data, use_multipart=False)
+        with self._failing(f"{name} cannot be written"):
+            try:
+                return await put(mode=version or "create")
+            except (AlreadyExistsError, PreconditionError):
+                return None
+            except LIBRARY_ERRORS as error:
+                if self._bucket.failure(error).code not in ("NotImplemented", "501"):
+                    raise
+            return await put()  # the store has no conditional updates, so only the names of objects fence
+
+    @contextmanager
+    def _unless_denied(self) -> Iterator[None]:
+        try:
+            yield
+        except LIBRARY_ERRORS as error:
+            if not isinstance(self._bucket.failure(error), AccessDenied):
+                raise
 
     @contextmanager
     def _failing(self, what: str) -> Iterator[None]:

@@ -3,29 +3,25 @@
 import base64
 import gzip
 import logging
-import re
-from bisect import bisect_left
-from collections.abc import AsyncIterator, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Literal
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 import msgspec
-import obstore
-from obstore.exceptions import AlreadyExistsError
 
 from ottla.client import ConfigError
 from ottla.client.spi.records import TopicPartitionKey
 from ottla.log.remote.access import BadAccess
-from ottla.log.remote.bucket_store import EXAMPLES, LIBRARY_ERRORS, Bucket, kind_of
-from ottla.log.remote.store import AccessDenied
+from ottla.log.remote.bucket_store import EXAMPLES, Bucket, kind_of
 
+from ...checkpoints import Checkpoint, Strategy
 from ...connector import Sink
 from ...model import Bad, Batch, Columns, DestinationError, Record
 from ...secrets import Secret
 from ..credentials import parse_credentials
-from ..days import TIMES_MS, end_of_day
+from ..days import TIMES_MS
+from ..parquet.chains import CoveredRange, FileChains, Output
 from ..parquet.options import (
     COLUMN_SETTINGS,
     NAME,
@@ -34,11 +30,10 @@ from ..parquet.options import (
     ParquetOptions,
     Values,
     file_name,
-    names_from_last,
     refuse_settings,
 )
 from ..rows import line_of
-from .folder import ObjectFolder, names_in, store_failure
+from .folder import ObjectFolder
 
 log = logging.getLogger("ottla.connect")
 
@@ -68,7 +63,9 @@ END = "ottla-end"
 AZURE_END = "ottla_end"
 """Azure takes only C# identifiers as names of metadata."""
 ORIGIN = "ottlapartition"
-"""The metadata with the topic and partition. A name such as ``{topic}{partition}`` is ambiguous."""
+"""The metadata with the topic and partition after the transforms."""
+RANGE = "ottlarange"
+"""The metadata with the ``CoveredRange``, which earlier releases did not write."""
 NAME_BYTES_MAX = 1024
 
 
@@ -114,8 +111,8 @@ class ObjectSink(Sink):
     headers: Headers = "text"
     """For Parquet: what the values in the column ``_headers`` are."""
 
-    identifies_by_offset = only_appends = True
-    merges_partitions = False
+    checkpoint_strategy = Strategy.STORED_CHECKPOINT
+    only_appends = True
 
     def check_settings(self) -> None:
         if self.format == "parquet":
@@ -154,57 +151,18 @@ class ObjectSink(Sink):
             raise ConfigError(f"name and the folder in url make names of more than {NAME_BYTES_MAX} bytes.")
         self.batch_s, self.batch_records, self.batch_bytes = self.every_s, self.records, self.megabytes * 1_000_000
         self._end_name = AZURE_END if self.url.lower().startswith("az:") else END
-        self._ends: dict[TopicPartitionKey, int] = {}
+        self._folder = ObjectFolder(self._bucket, self._name_bytes_max)
+        self._chains = FileChains(self._folder, self.name, self._read_range, is_contiguous=False)
+
+    def destination_identity(self) -> object:
+        return self.name
+
+    async def load_checkpoints(self, partitions: Sequence[TopicPartitionKey]) -> Iterable[Checkpoint]:
+        return await self._chains.load(partitions)
 
     async def write(self, batch: Batch) -> Mapping[TopicPartitionKey, int]:
-        written: dict[TopicPartitionKey, int] = {}
-        prepared = [(columns, self._lines(batch, columns)) for columns in batch.columns]  # Bad comes before any write
-        for (topic, partition, offsets, times_ms, *_), lines in prepared:
-            topic_partition, origin = (topic, partition), _origin(topic, partition)
-            if batch.read is not None and topic_partition not in self._ends and offsets[0]:
-                self._ends[topic_partition] = await self._end_before(topic_partition, origin, offsets[0], times_ms[0])
-            while (begin := bisect_left(offsets, self._ends.get(topic_partition, 0))) < len(offsets):
-                end = end_of_day(offsets, times_ms, begin) if "{date}" in self.name else len(offsets)
-                name = self._name(topic, partition, offsets[begin], times_ms[begin])
-                data = b"\n".join(lines[begin:end]) + b"\n"
-                self._ends[topic_partition] = await self._put(name, data, origin, offsets[end - 1] + 1)
-            written[topic_partition] = self._ends[topic_partition]
-        # Transforms may spread a partition over several names, and the end of one implies nothing about the others.
-        return written if batch.read is None else batch.ends
-
-    async def _end_before(self, topic_partition: TopicPartitionKey, origin: str, offset: int, time_ms: int) -> int:
-        """Return the end of the last object that begins before ``offset``, or 0.
-
-        With transforms, the committed offset can be within an object that was written before a crash.
-        """
-        name = self._name(*topic_partition, offset, time_ms)
-        lowest, highest = (self._name(*topic_partition, each, time_ms) for each in (0, 10**19 - 1))
-        same = [low if low == high else None for low, high in zip(lowest, highest, strict=True)]
-        pattern = re.compile("".join(re.escape(each) if each else "[0-9]" for each in same))
-        folder, last = lowest[: same.index(None)].rpartition("/")[0], ""
-        try:
-            async for page in obstore.list(self._bucket.client(), folder or None):
-                paths = (each["path"] for each in page)
-                last = max([last, *(path for path in paths if path < name and pattern.fullmatch(path))])
-            end = await self._end_of(last, origin) if last else 0
-        except LIBRARY_ERRORS as error:
-            if not isinstance(failure := self._bucket.failure(error), AccessDenied):
-                raise store_failure(f"the object before {name} cannot be looked up", self._bucket, error) from error
-            text = "%s may not list or read the objects before %s, so after crashes records may be written twice: %s"
-            log.warning(text, self.connector_name, name, failure)
-            return 0
-        if end > offset:
-            log.info("%s: %s already has the offsets %d to %d.", self.connector_name, last, offset, end - 1)
-        return end
-
-    async def files_from_last(self, topic: str, partition: int) -> AsyncIterator[tuple[str, int]]:
-        try:
-            for name in await names_from_last(self.name, topic, partition, partial(names_in, self._bucket)):
-                yield name, await self._end_of(name, _origin(topic, partition))
-        except LIBRARY_ERRORS as error:
-            if isinstance(failure := self._bucket.failure(error), AccessDenied):
-                raise PermissionError(str(failure)) from error
-            raise store_failure(f"the objects of {topic} cannot be looked up", self._bucket, error) from error
+        outputs = [Output(each, partial(self._create, each, self._lines(batch, each))) for each in batch.columns]
+        return await self._chains.write(batch, outputs)
 
     def _lines(self, batch: Batch, columns: Columns) -> list[bytes]:
         """Return one partition's records as lines. Raises Bad if a record's line or object name would be invalid."""
@@ -234,41 +192,27 @@ class ObjectSink(Sink):
             fields |= _text("value_text", record.value)
         return msgspec.json.encode(fields)
 
-    async def _put(self, name: str, data: bytes, origin: str, end: int) -> int:
-        """Write an object unless it exists. Returns the offset after the last record of whichever object is stored."""
-        # Look first, since some stores ignore the condition of a write. If the object is missing, or the lookup is
-        # refused, the conditional write decides.
-        with suppress(*LIBRARY_ERRORS):
-            return await self._end_of(name, origin)
-        try:
-            await obstore.put_async(
-                self._bucket.client(len(data)),
-                name,
-                gzip.compress(data, mtime=0) if name.endswith(".gz") else data,
-                attributes={"Content-Type": "application/x-ndjson", self._end_name: str(end), ORIGIN: origin},
-                mode="create",
-                use_multipart=False,
-            )
-        except AlreadyExistsError:  # written before a crash, or by a process that had this partition
-            try:
-                return await self._end_of(name, origin)
-            except FileNotFoundError as error:  # S3 also reports a conflict with a write that then fails
-                raise DestinationError(f"{name} conflicts with another write, and does not exist yet") from error
-            except LIBRARY_ERRORS as error:
-                raise store_failure(f"{name} exists, and cannot be read", self._bucket, error) from error
-        except LIBRARY_ERRORS as error:  # a store never refuses an object for one of its lines
-            raise store_failure(f"{name} cannot be written", self._bucket, error) from error
-        return end
+    async def _create(
+        self, records: Columns, lines: list[bytes], name: str, part: slice, covered: CoveredRange
+    ) -> bool:
+        data = b"\n".join(lines[part]) + b"\n"
+        attributes = {
+            "Content-Type": "application/x-ndjson",
+            self._end_name: str(covered.end),
+            ORIGIN: f"{quote(records.topic, safe='')}/{records.partition}",
+            RANGE: quote(msgspec.json.encode(covered)),
+        }
+        return await self._folder.create(
+            name, gzip.compress(data, mtime=0) if name.endswith(".gz") else data, attributes
+        )
 
-    async def _end_of(self, name: str, origin: str) -> int:
-        """Return the end offset in an object's metadata. Raises DestinationError if the object has another origin."""
-        found = await obstore.get_async(self._bucket.client(), name, options={"head": True})
-        known = found.attributes.get(self._end_name, "")
-        if not known.isdecimal():
+    async def _read_range(self, name: str) -> CoveredRange:
+        found = await self._folder.attributes(name)
+        if RANGE in found:
+            return msgspec.json.decode(unquote(found[RANGE]), type=CoveredRange)
+        if not found.get(self._end_name, "").isdecimal():
             raise DestinationError(f"{name} is the object of another program")
-        if (other := found.attributes.get(ORIGIN, origin)) != origin:
-            raise DestinationError(f"{name} has records of {other}, not of {origin}. Separate the parts of name")
-        return int(known)
+        return CoveredRange("", "", 0, int(found[self._end_name]))
 
     def _name(self, topic: str, partition: int, offset: int, time_ms: int) -> str:
         return file_name(self.name, topic, partition, offset, time_ms)
@@ -277,10 +221,6 @@ class ObjectSink(Sink):
         for record in batch:
             name = self._name(record.topic, record.partition or 0, record.offset or 0, record.timestamp_ms or 0)
             yield f"{name} {self._line(record).decode('utf-8', 'backslashreplace').rstrip()}"
-
-
-def _origin(topic: str, partition: int) -> str:
-    return f"{quote(topic, safe='')}/{partition}"
 
 
 def _text(name: str, data: bytes | None) -> dict[str, Any]:

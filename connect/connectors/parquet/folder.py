@@ -1,5 +1,6 @@
 """Where a Parquet sink keeps its files: a directory, or a folder of an object store."""
 
+import fcntl
 import os
 import time
 from collections.abc import Callable
@@ -18,8 +19,12 @@ ABANDONED_S = 3600.0
 """A temporary file of this age is removed. If its writer was only paused, that write fails, and is repeated."""
 
 
+class MayNotList(DestinationError):
+    """The login may not list a folder."""
+
+
 class Folder(Protocol):
-    """Immutable files, whose names are relative paths. All methods raise DestinationError."""
+    """Files whose names are relative paths. All methods raise DestinationError."""
 
     name_bytes_max: int
 
@@ -31,6 +36,15 @@ class Folder(Protocol):
 
     async def names(self, folder: str) -> list[str]:
         """Return the names of all files below a folder. A missing folder counts as empty."""
+
+    async def is_missing(self, name: str) -> bool:
+        """Whether a file is known not to exist."""
+
+    async def read_versioned(self, name: str) -> tuple[bytes | None, object]:
+        """Return the content and the version of a small file, or twice None if it is missing."""
+
+    async def replace(self, name: str, data: bytes, version: object) -> object:
+        """Replace a file atomically and durably if it has this version. Returns its new version, or else None."""
 
 
 class DirectoryFolder:
@@ -50,6 +64,16 @@ class DirectoryFolder:
 
     async def names(self, folder: str) -> list[str]:
         return list(await self._in_thread(self._names, folder))
+
+    async def is_missing(self, name: str) -> bool:
+        return not await self._in_thread(Path.exists, name)
+
+    async def read_versioned(self, name: str) -> tuple[bytes | None, object]:
+        data: bytes | None = await self._in_thread(_content, name)
+        return data, data
+
+    async def replace(self, name: str, data: bytes, version: object) -> object:
+        return data if await self._in_thread(_replace, name, data, version) else None
 
     async def _in_thread(self, method: Callable[..., Any], name: str, *arguments: Any) -> Any:
         try:
@@ -101,6 +125,27 @@ class DirectoryFolder:
         return [
             Path(parent, name).relative_to(self._directory).as_posix() for parent, _, names in found for name in names
         ]
+
+
+def _content(path: Path) -> bytes | None:
+    with suppress(FileNotFoundError):
+        return path.read_bytes()
+    return None
+
+
+def _replace(path: Path, data: bytes, expected: object) -> bool:
+    make_directory(path.parent)
+    with path.with_suffix(".lock").open("ab") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if _content(path) != expected:
+            return False
+        with (new := path.with_suffix(".new")).open("wb") as file:
+            file.write(data)
+            file.flush()
+            sync_file(file.fileno())
+        new.replace(path)
+    sync_path(path.parent)
+    return True
 
 
 def make_directory(path: Path) -> None:

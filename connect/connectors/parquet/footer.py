@@ -5,6 +5,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from ...model import DestinationError
+from .chains import CoveredRange
 from .folder import Folder
 
 RANGE_KEY = b"ottla.range"
@@ -12,15 +13,6 @@ RANGE_KEY = b"ottla.range"
 MAGIC = b"PAR1"
 # | ... | footer | length of the footer: u32, little endian | PAR1 |
 TRAILER_BYTES = 8
-
-
-class CoveredRange(msgspec.Struct, frozen=True):
-    """The partition from which the records of a file were read, and the offset after the last one."""
-
-    topic: str
-    topic_id: str
-    partition: int
-    end: int
 
 
 def encode_file(rows: pa.RecordBatch, covered: CoveredRange) -> bytes:

@@ -1,6 +1,7 @@
 """The settings of a Parquet sink, and the names of its files."""
 
 import re
+import zlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Any, Literal, NamedTuple
@@ -17,7 +18,7 @@ Headers = Literal["text", "bytes"]
 
 NAME = "{topic}/{partition}/{offset}.parquet"
 OWN_FOLDER = "_ottla"
-"""The folder for schema objects and temporary files. pyarrow and Spark ignore names that begin with an underscore."""
+"""The folder for checkpoints, schemas and temporary files. pyarrow and Spark ignore names that begin with ``_``."""
 COLUMN_SETTINGS = ("columns", "values", "keys", "headers")
 PART_BYTES_MAX = 255
 """The limit of file systems for each part of a path."""
@@ -98,15 +99,21 @@ def file_name(template: str, topic: str, partition: int, offset: int, time_ms: i
     return name
 
 
-async def names_from_last(
+def checkpoint_name(template: str, key: str) -> str:
+    """Return the name of a checkpoint's file. Sinks with other templates may share the folder."""
+    name = f"{OWN_FOLDER}/checkpoints/{zlib.crc32(template.encode()):08x}/{key}.checkpoint"
+    return f"{root}/{name}" if (root := _fixed_folder(template)) else name
+
+
+async def last_file(
     template: str, topic: str, partition: int, names_in: Callable[[str], Awaitable[list[str]]]
-) -> list[str]:
-    """Return the names of a partition's files by descending offsets. ``names_in`` lists a folder."""
+) -> tuple[str, int] | None:
+    """Return the name of a partition's last file, and the number in it. ``names_in`` lists a folder."""
     filled = _filled(template, topic, partition)
     patterns = {"{offset}": "([0-9]{19})", "{date}": "[0-9]{4}-[0-9]{2}-[0-9]{2}"}
     pattern = re.compile("".join(patterns.get(part) or re.escape(part) for part in _VARIABLE.split(filled)))
     matches = filter(None, map(pattern.fullmatch, await names_in(_fixed_folder(filled))))
-    return [match[0] for match in sorted(matches, key=lambda match: match[1], reverse=True)]
+    return max(((match[0], int(match[1])) for match in matches), key=lambda found: found[1], default=None)
 
 
 def _filled(template: str, topic: str, partition: int) -> str:

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 
 from ottla.client.captured_tables import CapturedTable
 
+from ...checkpoints import Checkpoint
 from ...model import Bad, Batch
 from ...secrets import Secret
 from ..tables.destination import TableName
@@ -91,20 +92,10 @@ class PostgresSink(TableSink):
         if hasattr(self, "_database"):
             await self._database.close()
 
-    async def offsets(self, partitions: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:
+    async def load_checkpoints(self, partitions: Sequence[tuple[str, int]]) -> Iterable[Checkpoint]:
         async with self._lock:
             with self._timeout():
-                return await self._writer.offsets(partitions)
-
-    async def foreign_positions(self, topic: str) -> dict[str, dict[int, int]]:
-        async with self._lock:
-            with self._timeout():
-                return await self._writer.foreign_positions(topic)
-
-    async def adopt_positions(self, topic: str, former_id: str, offsets: Mapping[int, int]) -> None:
-        async with self._lock:
-            with self._timeout():
-                await self._writer.adopt_positions(topic, former_id, offsets)
+                return await self._writer.load_checkpoints(partitions[0][0])
 
     async def copy_empty_table(self, table: CapturedTable) -> None:
         async with self._lock:

@@ -1,21 +1,17 @@
-"""The source and the sink for Redis streams. The sink writes exactly once."""
+"""The source for Redis streams, and the connection that it shares with the sink."""
 
 import logging
-import re
 import zlib
 from collections import Counter
-from collections.abc import AsyncIterator, Iterable, Mapping
-from functools import cached_property
-from itertools import chain
+from collections.abc import AsyncIterator
 from typing import Any
 
 from redis.asyncio import Redis
-from redis.exceptions import ResponseError
 
 from ottla.client import ConfigError
 
-from ...connector import Sink, Source
-from ...model import Bad, Batch, CaughtUp, DestinationError, Items, Record, up_to
+from ...connector import Source
+from ...model import Bad, CaughtUp, Items, Record, up_to
 from ...secrets import Secret
 
 log = logging.getLogger("ottla.connect")
@@ -169,139 +165,3 @@ def _checksum(flat: list[bytes]) -> int:
 
 def _id(text: bytes | str) -> tuple[int, ...]:
     return tuple(map(int, (text.decode() if isinstance(text, bytes) else text).split("-")))
-
-
-# --- sink -------------------------------------------------------------------------------------------------------------
-
-OFFSET_MAX = 10**12
-"""A larger entry id is no offset. Redis has generated it from the time in milliseconds, for another program."""
-OLDER = "equal or smaller"
-"""Part of the error with which Redis rejects an entry if the stream has it, or a later one."""
-RESERVED = re.compile(r"(header\.)*(key|value)")
-"""Names of headers that get the prefix ``header.``, so that no two names become the same."""
-LOST = "the stream {} has lost entries up to the id {}. Check Redis's persistence, and that its policy is noeviction."
-EVICTED = "The stream %s vanished during a write, and lacks the offsets below %d. Set maxmemory-policy to noeviction."
-FOREIGN = "another program writes to the stream {}."
-
-
-class RedisSink(Sink):
-    """Appends records to streams. Each entry has the fields ``key``, ``value`` and those of the headers.
-
-    The id of an entry is the record's offset plus 1, so that Redis rejects duplicates.
-    """
-
-    url: Secret
-    """Such as ``redis://localhost:6379/0`` or ``rediss://:${urlencode:env:PASSWORD}@db``."""
-    stream: str = "{topic}-{partition}"
-    """A partition's stream. It needs ``{partition}``, and for several topics ``{topic}``. Nothing else may write it."""
-    length: int = 0
-    """The approximate number of entries that Redis keeps in each stream. By default it keeps all."""
-
-    only_appends = refills_destination = True
-    merges_partitions = False
-    check_every_s = 10.0
-    rewind_hint = (
-        "The id of an entry begins with its offset plus 1. Save these entries and remove them with XDEL. Then set each "
-        "stream to the id of its last remaining entry with XSETID, and start the sink again."
-    )
-
-    async def open(self) -> None:
-        if "{partition}" not in self.stream:
-            raise ConfigError("stream needs {partition}: each partition has a stream.")
-        self._redis = connected(self.url)
-        await self._redis.ping()
-
-    async def close(self) -> None:
-        if hasattr(self, "_redis"):
-            await self._redis.aclose()
-
-    def partition_destination(self, topic: str, partition: int) -> str:
-        return self.stream.replace("{partition}", str(partition)).replace("{topic}", topic)
-
-    async def offsets(self, partitions: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:
-        found = {}
-        for topic_partition in partitions:
-            name = self.partition_destination(*topic_partition)
-            if await self._redis.exists(name):
-                found[topic_partition] = await self._last(name)
-                if found[topic_partition] > OFFSET_MAX:
-                    raise ConfigError(FOREIGN.format(name), hint="Set stream.")
-            self._ends[name] = found.get(topic_partition, 0)
-        return found
-
-    @cached_property
-    def _ends(self) -> dict[str, int]:
-        """The expected last id of each stream. It outlasts a reconnection."""
-        return {}
-
-    async def check_destination(self) -> None:
-        await self._check_ends(self._ends)
-
-    async def _check_ends(self, streams: Iterable[str]) -> None:
-        """Raise DestinationError if a stream has lost its end. Once a later entry is added, the gap would stay."""
-        ends = {name: end for name in streams if (end := self._ends.get(name))}
-        async with self._redis.pipeline(transaction=False) as pipeline:
-            for name in ends:
-                pipeline.xinfo_stream(name)
-            responses = await pipeline.execute(raise_on_error=False)
-        for (name, end), info in zip(ends.items(), responses, strict=True):
-            if isinstance(info, Exception) and "no such key" not in str(info):
-                raise DestinationError(f"Redis refuses to describe the stream {name}: {info}") from info
-            if isinstance(info, Exception) or _last_id(info) < end:
-                self._ends.clear()  # the task restarts, and reads its offsets again
-                raise DestinationError(LOST.format(name, end))
-
-    async def _last(self, stream: str) -> int:
-        return _last_id(await self._redis.xinfo_stream(stream))
-
-    async def write(self, batch: Batch) -> None:
-        names = [self.partition_destination(record.topic, record.partition or 0) for record in batch]
-        trim = ("MAXLEN", "~", self.length) if self.length else ()
-        newest = dict(zip(names, batch, strict=True))
-        async with self._redis.pipeline(transaction=True) as pipeline:
-            for name in newest:  # Redis may evict a stream after the check, to make room for this transaction
-                pipeline.exists(name)
-            for name, record in zip(names, batch, strict=True):  # xadd() takes no repeated fields
-                pipeline.execute_command("XADD", name, *trim, _number(record), *chain.from_iterable(_fields(record)))
-            await self._check_ends(newest)
-            try:
-                responses = await pipeline.execute(raise_on_error=False)
-            except ResponseError as error:  # such as a replica, or maxmemory
-                reason = str(error).rpartition("caused error: ")[2]  # without the command, which varies by attempt
-                raise DestinationError(f"Redis refuses entries: {reason}") from error
-            for response in responses:
-                if isinstance(response, Exception) and not (
-                    isinstance(response, ResponseError) and OLDER in str(response)
-                ):
-                    raise DestinationError(f"Redis refuses entries: {response}") from response
-        existed, added = responses[: len(newest)], responses[len(newest) :]
-        for name, exists in zip(newest, existed, strict=True):
-            if not exists and self._ends.get(name):
-                log.warning(EVICTED, name, self._ends[name])
-        for name in {name for name, response in zip(names, added, strict=True) if isinstance(response, Exception)}:
-            if await self._last(name) > OFFSET_MAX:  # the rejected entries are not duplicates
-                raise DestinationError(FOREIGN.format(name))
-        self._ends.update({name: record.coordinates.offset + 1 for name, record in newest.items()})
-
-    def describe(self, batch: Batch) -> Iterable[str]:
-        for record in batch:
-            name = self.partition_destination(record.topic, record.partition or 0)
-            fields = ", ".join(f"{field!r}: {value!r}" for field, value in _fields(record))
-            yield f"XADD {name} {_number(record)} {{{fields}}}"
-
-
-def _last_id(info: Mapping[str, Any]) -> int:
-    return int(info["last-generated-id"].partition(b"-")[0])
-
-
-def _number(record: Record) -> str:
-    return f"{record.coordinates.offset + 1}-{record.coordinates.part}"
-
-
-def _fields(record: Record) -> list[tuple[str, Any]]:
-    fields = [(f"header.{name}" if RESERVED.fullmatch(name) else name, value or b"") for name, value in record.headers]
-    if record.key is not None:
-        fields.append(("key", record.key))
-    if record.value is not None or not fields:
-        fields.append(("value", record.value or b""))
-    return fields

@@ -12,6 +12,7 @@ from yarl import URL
 
 from ottla.client import Client
 
+from ...checkpoints import Strategy
 from ...connector import Sink
 from ...model import Bad, Batch, DestinationError, Record
 from ...secrets import Secret
@@ -57,8 +58,11 @@ class SearchSink(Sink):
     authorization: Secret = Secret("")
     """The header ``Authorization``, such as ``Basic ${env:SEARCH_LOGIN}`` or ``ApiKey ${env:SEARCH_KEY}``."""
 
-    identifies_by_offset = True
+    checkpoint_strategy = Strategy.RECORD_IDS
     _client: Client | None = None
+
+    def destination_identity(self) -> object:
+        return str(URL(self.url).with_user(None)).rstrip("/"), self.index
 
     def attach(self, client: Client) -> None:
         self._client = client
@@ -76,20 +80,22 @@ class SearchSink(Sink):
     async def write(self, batch: Batch) -> None:
         records = list(batch)
         if batch.read is not None:  # the parts of a record have one version, so only the last of a document is sent
-            records = list({(each.topic, _identity(each), each.coordinates[:3]): each for each in batch}.values())
-        conflicts = await self._bulk([(record, (record.offset or 0) + 1) for record in records])
+            records = list(
+                {(each.topic, _identity(batch, each), each.coordinates[:3]): each for each in batch}.values()
+            )
+        conflicts = await self._bulk(batch, [(record, (record.offset or 0) + 1) for record in records])
         if conflicts:  # only the last record of a document matters
-            last = {(each.topic, _identity(each)): each for each in records}
-            conflicts = [each for each in conflicts if last[each[0].topic, _identity(each[0])] is each[0]]
+            last = {(each.topic, _identity(batch, each)): each for each in records}
+            conflicts = [each for each in conflicts if last[each[0].topic, _identity(batch, each[0])] is each[0]]
         newer = await self._newer(conflicts, batch.read or batch)
         if newer:
             log.warning(MOVED, self.connector_name, len(newer))
-            if await self._bulk(newer):
+            if await self._bulk(batch, newer):
                 raise ConnectionError("another program writes the same documents")
 
-    async def _bulk(self, records: Sequence[Versioned]) -> list[Versioned]:
+    async def _bulk(self, batch: Batch, records: Sequence[Versioned]) -> list[Versioned]:
         """Write (record, version) pairs in one request. Returns the conflicts, as (record, version in the index)."""
-        lines = [line for record, version in records for line in self._lines(record, version)]
+        lines = [line for record, version in records for line in self._lines(batch, record, version)]
         url, kind = f"{self._base}/_bulk", {"Content-Type": "application/x-ndjson"}
         body, timeout = b"\n".join([*lines, b""]), ClientTimeout(60)
         async with self._session.post(url, data=body, headers=kind, timeout=timeout, allow_redirects=False) as response:
@@ -149,13 +155,13 @@ class SearchSink(Sink):
             or keys.get((*record.coordinates[:2], version - 1)) != keys[record.coordinates[:3]]
         ]
 
-    def _lines(self, record: Record, version: int) -> Iterator[bytes]:
+    def _lines(self, batch: Batch, record: Record, version: int) -> Iterator[bytes]:
         """Yield the lines of a bulk request for a record."""
-        if not 0 < len(_identity(record).encode()) <= ID_BYTES:  # the server would refuse the whole request
+        if not 0 < len(_identity(batch, record).encode()) <= ID_BYTES:  # the server would refuse the whole request
             raise Bad(record, f"the key is empty or has more than {ID_BYTES} bytes, so it cannot name a document")
         about = {
             "_index": self._target(record.topic),
-            "_id": _identity(record),
+            "_id": _identity(batch, record),
             "version": version,
             "version_type": "external_gte",
         }
@@ -171,7 +177,8 @@ class SearchSink(Sink):
     def describe(self, batch: Batch) -> Iterable[str]:
         for record in batch:
             yield " ".join(
-                line.decode("utf-8", "backslashreplace") for line in self._lines(record, (record.offset or 0) + 1)
+                line.decode("utf-8", "backslashreplace")
+                for line in self._lines(batch, record, (record.offset or 0) + 1)
             )
 
 
@@ -191,9 +198,9 @@ async def _keys_between(
     return found
 
 
-def _identity(record: Record) -> str:
+def _identity(batch: Batch, record: Record) -> str:
     if record.key is None:
-        return str(record.coordinates)
+        return batch.record_id(record)
     return str(record.key, "utf-8", "backslashreplace")
 
 

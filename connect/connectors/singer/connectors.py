@@ -5,8 +5,10 @@ import shlex
 from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import Any, Literal
 
+from ...checkpoints import Strategy
 from ...connector import Sink, Source
 from ...model import Batch, CaughtUp, Record
+from ...secrets import hide
 from ...tasks.progress import SLOW_S
 from .protocol import file_of, messages, note_tombstones, read_tap, run_target, settings_of, stream_declarer
 
@@ -76,6 +78,11 @@ class SingerTarget(Sink):
     """A batch that is not written after this many seconds has failed."""
     tombstones: Literal["skip", "refuse"] = "skip"
     """A record without a value cannot delete its row. It is skipped, counted and logged, or it is a dead letter."""
+
+    checkpoint_strategy = Strategy.GROUP_OFFSETS
+
+    def destination_identity(self) -> object:
+        return hide(self.command), hide(self.config)
 
     async def open(self) -> None:
         self._config = settings_of(self.config)

@@ -3,7 +3,7 @@
 import re
 import secrets
 import sqlite3
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from functools import cache
 from itertools import product
@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 from ottla.client.captured_tables import CapturedTable
 
+from ...checkpoints import Checkpoint
 from ...model import Bad, Batch
 from ..tables.column_types import (
     JSONS,
@@ -518,22 +519,20 @@ class SqliteSink(TableSink):
         if hasattr(self, "_database"):
             self._database.close()
 
-    def offsets(self, partitions: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:  # type: ignore[override]
-        return _finished(self._writer.offsets(partitions))
-
-    def foreign_positions(self, topic: str) -> dict[str, dict[int, int]]:
-        return _finished(self._writer.foreign_positions(topic))
-
-    def adopt_positions(self, topic: str, former_id: str, offsets: Mapping[int, int]) -> None:
-        _finished(self._writer.adopt_positions(topic, former_id, offsets))
+    def load_checkpoints(self, partitions: Sequence[tuple[str, int]]) -> list[Checkpoint]:  # type: ignore[override]
+        self._check_file()
+        return _finished(self._writer.load_checkpoints(partitions[0][0]))
 
     def copy_empty_table(self, table: CapturedTable) -> None:  # type: ignore[override]
         _finished(self._writer.copy_empty_table(table))
 
     def write(self, batch: Batch) -> None:  # type: ignore[override]
+        self._check_file()
+        _finished(self._writer.write(batch))
+
+    def _check_file(self) -> None:
         if not Path(self.file).exists() or Path(self.file).stat().st_ino != self._inode:
             raise TableError(f"{self.file} was removed or replaced.", hint="The sink restarts from its positions.")
-        _finished(self._writer.write(batch))
 
     def staged_copy(self, name: TableName, ids: Mapping[str, str]) -> StagedCopy | None:  # type: ignore[override]
         return _finished(self._writer.staged_copy(name, ids))

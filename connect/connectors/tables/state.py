@@ -1,10 +1,11 @@
 """The state that a sink stores in the destination database, in the transactions that write its rows.
 
 The columns of ``ottla_connect_offsets (sink, topic, number, next)`` never change, because a sink's user may have no
-right to alter it or to create another table. It has two kinds of rows:
+right to alter it or to create another table. It has three kinds of rows:
 
 * **Positions.** ``sink`` is a JSON list of the connector's name, its setting ``table`` and the topic's id, ``number`` a
   partition, and ``next`` an offset. In rows of earlier releases ``sink`` is the setting alone; the sink adopts them.
+* **The rest of each checkpoint,** as JSON in ``topic``. ``number`` is CHECKPOINT, and ``next`` the partition.
 * **Facts about a table.** ``sink`` is a JSON list with the table's name, and ``number`` a negative ``Fact``.
 
 ``ottla_connect_pending`` has the changes that wait for a later record. It is created for the first such change.
@@ -17,9 +18,12 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 
 import msgspec
+from msgspec.structs import replace
 
-from ottla.client.spi.records import TopicPartitionKey, filter_records
+from ottla.client.spi.records import filter_records
 
+from ...checkpoints import Checkpoint, CheckpointUpdate
+from ...errors import CheckpointConflict
 from .destination import Database, KeyChange, TableError, TableName
 from .records import RecordRun
 
@@ -28,9 +32,7 @@ OFFSETS_COLUMNS = "sink text, topic text, number int, next bigint NOT NULL, PRIM
 PENDING_COLUMNS = "destination text, id text, row_key text, reason text, change text, PRIMARY KEY (destination, id)"
 PENDING_ROWS_MAX, PENDING_BYTES_MAX = 100_000, 64 << 20
 AT_ONCE = 100
-REWIND_STATEMENT = (
-    f"UPDATE {OFFSETS} SET next = {{new}} WHERE topic = '{{topic}}' AND number = {{number}} AND next = {{old}};"
-)
+CHECKPOINT = -100
 _STORE = (
     f"INSERT INTO {OFFSETS} VALUES (?, ?, ?, ?) ON CONFLICT (sink, topic, number) DO UPDATE SET next = excluded.next"
 )
@@ -136,7 +138,6 @@ class StoredOffsets:
 
     def __init__(self, connector: str, setting: str) -> None:
         self.owner = connector, setting
-        self.seen: dict[tuple[str, str, int], int] = {}  # what the destination had, by topic id, topic and partition
 
     def _sink(self, topic_id: str) -> str:
         return _listed(*self.owner, topic_id)
@@ -150,45 +151,49 @@ class StoredOffsets:
         await database.query(adopt, self._sink(topic_id), self.owner[1], topic)
         return dict(await database.query(select, self._sink(topic_id), topic))
 
-    async def foreign(self, database: Database, topic: str, topic_id: str) -> dict[str, dict[int, int]]:
-        """Return, by topic id, the offsets of earlier topics with this name. Empty if ``topic_id`` has offsets."""
-        prefix = self._sink("").removesuffix('""]')
-        found: dict[str, dict[int, int]] = {}
-        for sink, partition, end in await database.query(
+    async def checkpoints(self, database: Database, topic: str) -> list[Checkpoint]:
+        """Return the checkpoints of a topic. Earlier releases have left one for each id that the topic has had."""
+        select = f"SELECT topic FROM {OFFSETS} WHERE sink = ? AND number = {CHECKPOINT}"
+        described = (Checkpoint.parse(text) for (text,) in await database.query(select, self._about(topic)))
+        known, prefix = {(each.topic_id, each.partition): each for each in described}, self._sink("")[: -len('""]')]
+        found = []
+        for sink, number, end in await database.query(
             f"SELECT sink, number, next FROM {OFFSETS} WHERE topic = ?", topic
         ):
             if sink.startswith(prefix):
-                found.setdefault(msgspec.json.decode(sink)[-1], {})[partition] = end
-        return {} if topic_id in found else found
+                released = Checkpoint(topic, number, end, msgspec.json.decode(sink)[-1], owner=self.owner[0])
+                found.append(replace(known.get((released.topic_id, number), released), offset=end))
+        return found
 
-    async def adopt(
-        self, database: Database, topic: str, topic_id: str, former_id: str, offsets: Mapping[int, int]
-    ) -> None:
-        """Move a topic's positions from ``former_id`` to ``topic_id``, and set them to ``offsets``.
+    def _about(self, topic: str) -> str:
+        return _listed(*self.owner, topic, "checkpoint")
 
-        The old rows must not stay, since a failback gives the topic its former id again.
-        """
-        statement = f"UPDATE {OFFSETS} SET sink = ?, next = ? WHERE sink = ? AND topic = ? AND number = ?"
-        for partition, end in sorted(offsets.items()):
-            await database.query(statement, self._sink(topic_id), end, self._sink(former_id), topic, partition)
+    async def forget(self, database: Database, topic: str) -> None:
+        """Set the offsets of a topic to 0, because its table was dropped."""
+        for topic_id in {each.topic_id for each in await self.checkpoints(database, topic)}:
+            rewind = f"UPDATE {OFFSETS} SET next = 0 WHERE sink = ? AND topic = ?"
+            await database.query(rewind, self._sink(topic_id), topic)
 
-    async def rewind(self, database: Database, topic: str, topic_id: str) -> None:
-        await database.query(f"UPDATE {OFFSETS} SET next = 0 WHERE sink = ? AND topic = ?", self._sink(topic_id), topic)
-
-    async def store(self, database: Database, ends: Mapping[TopicPartitionKey, int], ids: Mapping[str, str]) -> None:
-        """Store how far each partition is written. Raises TableError if something else has moved a position."""
-        for topic in sorted({topic for topic, _ in ends}):
-            topic_id = ids.get(topic, "")
-            stored = await self.load(database, topic, topic_id)
-            for partition, end in sorted((number, end) for (each, number), end in ends.items() if each == topic):
-                if stored.get(partition, 0) < self.seen.get((topic_id, topic, partition), 0):
-                    raise TableError(
-                        f"the position of {topic}-{partition} in {OFFSETS} has moved back.",
-                        hint="The sink restarts from there.",
-                    )
-                statement = f"{_STORE} WHERE {OFFSETS}.next < excluded.next RETURNING 1"
-                if not await database.query(statement, self._sink(topic_id), topic, partition, end):
-                    raise TableError(f"another process has written {topic}-{partition} up to {end} already.")
+    async def store(self, database: Database, updates: Sequence[CheckpointUpdate]) -> None:
+        """Replace the expected checkpoints by the new ones. Raises CheckpointConflict."""
+        for expected, new in sorted(updates, key=lambda update: update.new.key):
+            about, text = self._about(new.topic), str(replace(new, offset=0))
+            values: list[object] = [self._sink(new.topic_id), new.offset, new.topic, new.partition]
+            statement = f"INSERT INTO {OFFSETS} (sink, next, topic, number) VALUES (?, ?, ?, ?) ON CONFLICT DO NOTHING"
+            if expected is not None:
+                statement = (
+                    f"UPDATE {OFFSETS} SET sink = ?, next = ? WHERE topic = ? AND number = ? AND sink = ? AND next = ?"
+                )
+                values += self._sink(expected.topic_id), expected.offset
+                if expected.history:
+                    statement += f" AND EXISTS (SELECT 1 FROM {OFFSETS} WHERE sink = ? AND topic = ?)"
+                    values += about, str(replace(expected, offset=0))
+            if not await database.query(f"{statement} RETURNING 1", *values):
+                raise CheckpointConflict(f"the position of {new.topic}-{new.partition} in {OFFSETS} has changed")
+            if expected is None or replace(expected, offset=new.offset) != new:
+                describe = f"UPDATE {OFFSETS} SET topic = ? WHERE sink = ? AND next = ? RETURNING 1"
+                if not await database.query(describe, text, about, new.partition):
+                    await database.query(_STORE, about, text, CHECKPOINT, new.partition)
 
     async def tables(self, database: Database, topic: str) -> list[TableName]:
         """Return the tables to which this sink has written records of a topic, or for which it has staged some."""

@@ -25,9 +25,9 @@ import msgspec
 
 from ottla.client import Client, ConfigError
 from ottla.client.captured_tables import CapturedTable
-from ottla.client.spi.records import TopicPartitionKey
 from ottla.client.table_headers import KEY
 
+from ...checkpoints import Checkpoint, CheckpointUpdate, Strategy
 from ...connector import Sink
 from ...model import Bad, Batch, Columns, Record, blaming
 from ...tasks.calls import call
@@ -56,7 +56,6 @@ from .state import (
     OFFSETS,
     OFFSETS_COLUMNS,
     PENDING,
-    REWIND_STATEMENT,
     Fact,
     Facts,
     PendingChanges,
@@ -99,8 +98,8 @@ class TableSink(Sink):
     decimals: Literal["auto", "precise", "string", "double"] = "auto"
     """Debezium's ``decimal.handling.mode``, for change events that have neither a schema nor Ottla's headers."""
 
-    checks_topic_ids = refills_destination = applies_truncate = writes_rows = True
-    rewind_statement = REWIND_STATEMENT
+    checkpoint_strategy = Strategy.STORED_CHECKPOINT
+    follows_recreated_topics = applies_truncate = writes_rows = True
     known_keys = cast("Mapping[str, tuple[str, ...]]", {})
     """The columns by which the rows of each topic were last identified."""
     check_every_s = 0.5
@@ -111,11 +110,14 @@ class TableSink(Sink):
     def attach(self, client: Client) -> None:
         self.copy_ends = CopyEnds(client, self.connector_name)
 
+    def destination_identity(self) -> object:
+        return self.table
+
     def waiting_for(self) -> str:
         return awaited_copies(sorted(map(str, list(self._writer.staged)))) if hasattr(self, "_writer") else ""
 
     async def check_destination(self, dead: Sequence[Bad] = ()) -> None:
-        """Publish each staged snapshot that has arrived completely. See ChecksDestination."""
+        """Publish each staged snapshot that has arrived completely."""
         for name, topics in list(self._writer.staged.items()):
             assert self.copy_ends is not None
             try:
@@ -219,31 +221,28 @@ class DatabaseWriter:
         is_restored = table is not None and facts.get(Fact.OFFSETS_ID, *about) != self.offsets_id
         return bool(known) and known != (table and table.id) and not is_restored
 
-    async def offsets(self, partitions: Iterable[TopicPartitionKey]) -> dict[TopicPartitionKey, int]:
-        """Return the stored offsets. A topic starts from its beginning if one of its tables was dropped."""
-        wanted, offsets = set(partitions), dict[TopicPartitionKey, int]()
-        for topic in sorted({topic for topic, _ in wanted}):
-            topic_id = self.sink.topic_ids.get(topic, "")
-            async with self.database.transaction():
-                for name in await self.positions.tables(self.database, topic):
-                    with blaming(topic, TableError):
-                        await self._resume(name, topic, topic_id)
-                stored = await self.positions.load(self.database, topic, topic_id)
-                if not stored and await self.positions.foreign(self.database, topic, topic_id):
-                    self.warn(f"{topic} was created again. Records of the old one that it had not read are lost")
-            for partition in (number for each, number in wanted if each == topic):
-                self.positions.seen[topic_id, topic, partition] = stored.get(partition, 0)
-                if partition in stored:
-                    offsets[topic, partition] = stored[partition]
-        return offsets
+    async def load_checkpoints(self, topic: str) -> list[Checkpoint]:
+        """Return the checkpoints of a topic. It starts from its beginning if one of its tables was dropped."""
+        async with self.database.transaction():
+            self.offsets_id = await self.database.own_table(OFFSETS, OFFSETS_COLUMNS) or 0  # a restore changes it
+            for name in await self.positions.tables(self.database, topic):
+                with blaming(topic, TableError):
+                    await self._resume(name, topic)
+            await self.positions.load(self.database, topic, self.sink.topic_ids[topic])
+            return await self.positions.checkpoints(self.database, topic)
 
-    async def _resume(self, name: TableName, topic: str, topic_id: str) -> None:
+    async def _resume(self, name: TableName, topic: str) -> None:
         """Reset a topic's offsets to 0 if its table was dropped, and remember whether the table has staged batches."""
+        facts = await self.facts(name)
+        is_staged = facts.get(Fact.STAGED, *self.positions.owner)
+        if not is_staged and not self.is_replaced(facts, topic, await self.describe(name)):
+            self._note_staged(name, None)  # without the lock, for which the writes of other tasks would wait
+            return
         await self.database.lock(name, is_exclusive=True)
         facts = await self.facts(name)
         if self.is_replaced(facts, topic, await self.describe(name)):
             self.warn(f"{name} was dropped, so {topic} is written again from its beginning")
-            await self.positions.rewind(self.database, topic, topic_id)
+            await self.positions.forget(self.database, topic)
             facts.put(Fact.TABLE_ID, (topic, *self.positions.owner), 0)
             for column in facts.inferred():
                 facts.put(Fact.INFERRED, (column,), 0)
@@ -259,14 +258,6 @@ class DatabaseWriter:
         else:
             self.staged[self._canonical(name)] = awaited.topics
 
-    async def foreign_positions(self, topic: str) -> dict[str, dict[int, int]]:
-        async with self.database.transaction():
-            return await self.positions.foreign(self.database, topic, self.sink.topic_ids[topic])
-
-    async def adopt_positions(self, topic: str, former_id: str, offsets: Mapping[int, int]) -> None:
-        async with self.database.transaction():
-            await self.positions.adopt(self.database, topic, self.sink.topic_ids[topic], former_id, offsets)
-
     async def write(self, batch: Batch) -> None:
         try:
             tables: dict[TableName, list[RecordRun]] = {}
@@ -277,7 +268,7 @@ class DatabaseWriter:
                 for run in runs_of(records):
                     with blaming(_first_topic([run], routes), TableError):
                         tables.setdefault(self._name(run), []).append(run)
-            await self._commit(tables, batch.ends, routes)
+            await self._commit(tables, batch.checkpoints, routes)
         except RecordError as error:
             record = next(
                 written
@@ -285,8 +276,6 @@ class DatabaseWriter:
                 if (written.topic, written.partition or 0, written.offset or 0) == error.coordinates
             )
             raise Bad(record, str(error)) from error
-        for (topic, partition), end in batch.ends.items():
-            self.positions.seen[self.sink.topic_ids.get(topic, ""), topic, partition] = end
 
     async def copy_empty_table(self, captured: CapturedTable) -> None:
         """Create or extend the destination table for an empty source table, unless records were written to it."""
@@ -310,10 +299,10 @@ class DatabaseWriter:
     async def retry_pending(self) -> None:
         """Retry the changes that a conflict has held back, in case another program has resolved it."""
         for name in list(self.pending):
-            await self._commit({name: []}, {}, {})
+            await self._commit({name: []}, (), {})
 
     async def _commit(
-        self, tables: Mapping[TableName, list[RecordRun]], ends: Mapping[TopicPartitionKey, int], routes: ReadRecords
+        self, tables: Mapping[TableName, list[RecordRun]], updates: Sequence[CheckpointUpdate], routes: ReadRecords
     ) -> None:
         is_exclusive = any(self._canonical(name) in self.pending for name in tables)
         while True:
@@ -322,7 +311,7 @@ class DatabaseWriter:
                 async with self.database.transaction():
                     for write in writes:
                         await self.database.lock(write.name, is_exclusive=is_exclusive)
-                    await self.positions.store(self.database, ends, self.sink.topic_ids)
+                    await self.positions.store(self.database, updates)
                     for write in writes:
                         with blaming(_first_topic(tables[write.name], routes), TableError):
                             await write.run(tables[write.name])

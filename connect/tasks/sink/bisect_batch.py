@@ -6,6 +6,7 @@ of the same topic with all the suspect's fields. A tombstone, or a record that l
 
 Where records may be written twice, suspects are tried once more after their witnesses, because the destination may have
 recovered in between. A sink that stores its offsets cannot go back, so a write past a suspect must include a witness.
+Directly before that write, the destination must accept an empty batch, and then refuse the suspects again.
 """
 
 import asyncio
@@ -27,6 +28,8 @@ FAILING_S = 30.0
 """
 UNREACHABLE = ("ConnectionError", "TimeoutError")
 """The name suffixes of connection errors, which no record causes. Not all libraries derive them from OSError."""
+OF_RECORD = {"ValueError", "TypeError", "LookupError", "AttributeError", "DataError", "IntegrityError"}
+"""The errors that a record usually causes. After any other, an outage gets DROP_PAUSE_S to end."""
 
 DROPPED = (errno.ECONNRESET, errno.ECONNABORTED, errno.EPIPE)
 DROPS, DROP_PAUSE_S = 3, 1.0
@@ -58,6 +61,14 @@ def is_dropped(error: Exception) -> bool:
     return is_known or by_name or (isinstance(error, OSError) and error.errno in DROPPED)
 
 
+def _is_outage(error: Exception) -> bool:
+    return isinstance(error, DestinationError | ConfigError) or (is_unreachable(error) and not is_dropped(error))
+
+
+def _is_of_record(error: Exception) -> bool:
+    return any(kind.__name__ in OF_RECORD for kind in type(error).__mro__)
+
+
 WriteBatch = Callable[[Batch], Awaitable[object]]
 """Writes records. It returns False if none of them has reached the destination, because transforms dropped them."""
 
@@ -71,6 +82,8 @@ class FailurePolicy(NamedTuple):
     """Whether records may be written again after later ones."""
     before_write: Callable[[Sequence[Bad], Sequence[Bad]], Awaitable[None]] | None = None
     """Called before a write with the bad records and the suspects that precede it. Its errors are not caught."""
+    probe: WriteBatch | None = None
+    """Writes an empty batch, for a sink that cannot try its suspects again after their witnesses."""
 
 
 async def write_bisecting(write: WriteBatch, batch: Batch, policy: FailurePolicy | None = None) -> WriteResult:
@@ -95,6 +108,7 @@ class _Bisection:
         self._pending: list[Bad] = []  # the suspects, and the bad records after the first one
         self._suspects: list[Bad] = []
         self._unproven: list[Bad] = []  # the suspects without a witness
+        self._doubtful: list[Bad] = []  # the suspects whose errors may be those of an outage
         self._merged_at = -1
         self._error: Exception | None = None
 
@@ -107,6 +121,8 @@ class _Bisection:
                 break
             if self._policy.before_write is not None and (self._bad or self._pending):
                 await self._policy.before_write(self._bad, self._pending)
+            if self._suspects and self._policy.probe and not await self._confirm_suspects(self._policy.probe):
+                break
             done = self._done
             try:
                 is_single = len(part) == 1 and not self._suspects
@@ -160,6 +176,8 @@ class _Bisection:
         suspect = Bad(part[0], f"{type(error).__name__}: {error}")
         for collection in (self._pending, self._suspects, self._unproven):
             collection.append(suspect)
+        if not _is_of_record(error):
+            self._doubtful.append(suspect)
         self._tried += 1
         return self._policy.tolerates
 
@@ -186,8 +204,29 @@ class _Bisection:
         if self._policy.replays and not await self._suspects_fail_again():
             return False
         self._bad += self._pending
-        self._pending, self._suspects = [], []
+        self._pending, self._suspects, self._doubtful = [], [], []
         self._done = self._tried
+        return True
+
+    async def _confirm_suspects(self, probe: WriteBatch) -> bool:
+        """Return whether the destination works, and still refuses the suspects. One that it takes ends the batch."""
+        await asyncio.sleep(DROP_PAUSE_S if self._doubtful else 0)
+        try:
+            await probe(Batch())
+        except Exception as error:
+            if not _is_of_record(error) or repr(error) == repr(self._error):  # a sink may fail at ``batch[0]``
+                return False
+        for suspect in dict.fromkeys((self._suspects[0], *self._doubtful)):
+            try:
+                await self._write(Batch([suspect.record]))
+            except Exception as error:
+                if not _is_outage(error):
+                    continue
+                self._error = error
+            else:
+                self._bad += self._pending[: self._pending.index(suspect)]
+                self._done, self._suspects = (index_of(suspect.record, self._batch) or 0) + 1, []
+            return False
         return True
 
     async def _suspects_fail_again(self) -> bool:
@@ -199,9 +238,7 @@ class _Bisection:
             try:
                 await self._write(Batch([suspect.record]))
             except Exception as error:
-                if isinstance(error, DestinationError | ConfigError) or (
-                    is_unreachable(error) and not is_dropped(error)
-                ):
+                if _is_outage(error):
                     self._error = error
                     return False
             else:

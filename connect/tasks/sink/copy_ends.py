@@ -20,7 +20,7 @@ from ottla.client.spi.cluster import fetch_group_commits
 from ottla.client.spi.origins import origin_of
 
 from ...capture.registry import TableRegistry, partition_ends
-from .positions import finished_offset
+from .decision import Commit, finished_offset
 
 log = logging.getLogger("ottla.connect")
 
@@ -106,7 +106,7 @@ class CopyEnds:
             return True
         commits = await fetch_group_commits(self._client.cluster, f"connect-{self._name}", topic, behind)
         for number in behind:
-            begin = finished_offset(offsets.get(number), commits.get(number))
+            begin = finished_offset(offsets.get(number), Commit.of(*commits.get(number, (None, ""))))
             if begin < ends[number] and await self._may_have_records(topic, number, begin, ends[number]):
                 return False
         return True

@@ -6,24 +6,33 @@ from bisect import bisect_right
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from itertools import accumulate
+from itertools import accumulate, groupby
 
 import msgspec
 
 from ottla.client import CallbackFailed, Client, GroupConsumer, OttlaError, TopicNotFound
-from ottla.client.spi.cluster import hand_records_on, has_backlog, has_unfinished, past_markers, stable_offsets
+from ottla.client.spi.cluster import (
+    finished_offsets,
+    hand_records_on,
+    has_backlog,
+    has_unfinished,
+    past_markers,
+    stable_offsets,
+)
 from ottla.client.spi.records import TopicPartitionKey
 from ottla.client.spi.schemas import JsonRow, Readable, ReadableCodec
 from ottla.client.table_headers import BLOBS, QUOTED, UNSET
 
 from ...connector import Sink
-from ...model import Bad, Batch, Columns, Headers, Record
+from ...errors import CheckpointConflict
+from ...model import Bad, Batch, Columns, Headers, blaming
 from ...typed_sink import TypedSink
 from ..dead_letters import write_dead_letters
 from ..progress import TaskProgress
 from ..source.offset_store import OFFSETS
+from .group_cluster import GroupCluster
 from .held_topics import HeldTopics
-from .positions import SinkPositions, TopicIds
+from .positions import SinkPositions
 from .subscription import SinkSubscription
 from .task import SinkInputs, TopicsChanged
 
@@ -35,6 +44,8 @@ CHECK_INTERVAL_S = 1.0
 """The interval at which new topics are looked for, and the positions of an idle sink are committed."""
 BLOCKED_S = 5.0
 """A sink reports that it is waiting once an open transaction has blocked its reads for this long."""
+VERIFY_S, VERIFY_SHARE = 5.0, 0.02
+"""Stored checkpoints are verified every ``batch_s`` plus VERIFY_S, but for at most this share of the time."""
 READ_BYTES = 16 << 20
 """The bytes that a sink reads at once, unless its batches are larger."""
 
@@ -100,7 +111,7 @@ def _row_headers(headers: Headers, raw_key: bytes | None, key: JsonRow, value: J
     return (*headers, *((name, msgspec.json.encode(fields)) for name, fields in described if fields))
 
 
-class SinkGroupInputs:
+class SinkGroupInputs(SinkInputs):
     """The input of a sink task: a group consumer that validates positions, and pauses topics that fail."""
 
     def __init__(
@@ -109,8 +120,9 @@ class SinkGroupInputs:
         name: str,
         topics: Sequence[str],
         sink: Sink,
-        positions: SinkPositions,
         progress: TaskProgress,
+        offsets: str,
+        transforms: object,
     ) -> None:
         self.consumer = client.consumer(
             list(topics),
@@ -124,7 +136,11 @@ class SinkGroupInputs:
         hand_records_on(self.consumer)
         readable = None if isinstance(sink, TypedSink) else Readable().bound(client.cluster, "value")
         self._reader = BatchReader(self.consumer, sink, readable)
-        self._positions = positions
+        write_passed = partial(_write_dead_letters, client, sink, progress)
+        self._cluster = GroupCluster(client, self.consumer, name, offsets, write_passed)
+        self.positions = SinkPositions(sink, self._cluster, transforms)
+        self._verify_every_s = sink.batch_s + VERIFY_S
+        self._verify_s = progress.now_s() + self._verify_every_s
         self._progress = progress
         self._begun: set[TopicPartitionKey] = set()
         self._joined_by_s = progress.now_s() + 2 * SESSION_S  # a member without partitions gets no callback
@@ -135,24 +151,28 @@ class SinkGroupInputs:
         self._calling_sink = asyncio.Lock()  # an assignment may come during ``maintain``
 
     async def _assigned(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
+        self._begun.difference_update(topic_partitions)
         async with self._calling_sink:
             await self._begin(topic_partitions)
 
-    async def _begin(self, topic_partitions: Collection[TopicPartitionKey], *, again: bool = False) -> None:
+    async def _begin(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         """Seek partitions to the sink's resume offsets. Those of a topic that is on hold after an error are paused."""
         self._begun.difference_update(topic_partitions)
         self._reader.discard(topic_partitions)
         self._pause([each for each in topic_partitions if self.held.is_paused(each[0])])
-        while ready := [each for each in topic_partitions if not self.held.is_paused(each[0])]:
-            try:
-                with self._progress.calling("the positions of the sink"):
-                    await self._positions.begin(self.consumer, ready, again=again)
-            except Exception as error:
-                if getattr(error, "blamed_topic", "") not in dict(ready) or not self.hold(error):
-                    raise
-            else:
-                self._begun.update(ready)
-                return
+        if not (ready := [each for each in topic_partitions if not self.held.is_paused(each[0])]):
+            return
+        with self._progress.calling("the positions of the sink"):
+            for name, topic in (await self._cluster.topics(ready)).items():
+                try:
+                    offsets = await self.positions.begin(name, topic)
+                except Exception as error:
+                    if getattr(error, "blamed_topic", "") != name or not self.hold(error):
+                        raise
+                    continue
+                for number, offset in offsets.items():
+                    await self.consumer.seek(name, number, offset)
+                    self._begun.add((name, number))
 
     def _pause(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         if topic_partitions:
@@ -175,14 +195,32 @@ class SinkGroupInputs:
             for topic in due:
                 await self._retry(topic)
             await check(any(not self.held.is_paused(topic) for topic in due))
+            if self._progress.now_s() >= self._verify_s:
+                await self._verify()
             for topic in self.held.retried():
                 if not self._has_unwritten(topic):
                     self.held.release(topic)
 
+    def _running(self) -> set[TopicPartitionKey]:
+        return self._begun & self.consumer.assignment
+
+    async def _verify(self) -> None:
+        """Notice a destination that was restored or emptied, even while no records arrive."""
+        began_s = self._progress.now_s()
+        for topic, some in groupby(sorted(self._running()), lambda key: key[0]):
+            keys = set(some)
+            try:
+                with self._progress.calling("the checkpoints of the sink"), blaming(topic, CheckpointConflict):
+                    await self.positions.verify(keys)
+            except Exception as error:
+                if keys <= self._running() and not self.hold(error, is_costly=True):  # else another task has them
+                    raise
+        self._verify_s = began_s + max(self._verify_every_s, (self._progress.now_s() - began_s) / VERIFY_SHARE)
+
     async def _retry(self, topic: str) -> None:
         topic_partitions = self._partitions_of(topic)
         try:
-            await self._begin(topic_partitions, again=True)
+            await self._begin(topic_partitions)
         except Exception as error:
             if self.consumer.assignment.issuperset(topic_partitions):
                 raise
@@ -196,7 +234,7 @@ class SinkGroupInputs:
         """Whether this task must still retry records of ``topic`` that the sink has failed to write."""
         unwritten = self.held.unwritten(topic)
         return any(
-            self._positions.first_offsets.get((topic, number), 0) <= unwritten[number]
+            self.positions.first_offset((topic, number)) <= unwritten[number]
             for _, number in self._partitions_of(topic)
             if number in unwritten
         )
@@ -223,12 +261,10 @@ class SinkGroupInputs:
                 await asyncio.sleep(CHECK_INTERVAL_S)
                 raise TopicsChanged from error
             raise
-        firsts = {(columns.topic, columns.partition): columns.offsets[0] for columns in reversed(batch.columns)}
-        await self._positions.claim(self.consumer, firsts)
         return self.held.without_paused(batch)
 
     async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:
-        await self._positions.commit(self.consumer, past_markers(self.consumer, ends))
+        await self.positions.commit(past_markers(self.consumer, ends))
         for topic, _ in ends if self.held else ():
             self.held.release(topic)
 
@@ -240,12 +276,6 @@ class SinkGroupInputs:
             return consumer.member_id is None or self._progress.now_s() < self._joined_by_s
         is_holding = has_unfinished(consumer) if self._reader.is_fetching else self._is_reading  # records in flight
         return bool(self._reader.buffered) or is_holding or has_backlog(consumer)
-
-    def wrote(self, ends: Mapping[TopicPartitionKey, int]) -> None:
-        self._positions.wrote(ends)
-
-    async def suspect(self, records: Sequence[Record]) -> None:
-        await self._positions.suspect(self.consumer, records)
 
     def _report_transactions(self) -> None:
         now_s = self._progress.now_s()
@@ -267,7 +297,7 @@ class SinkGroupInputs:
             self._report_transactions()
             with suppress(OttlaError):  # it is tried again, and the sink's own commits report errors
                 if self._reader.is_fetching:
-                    await self._positions.advance(self.consumer, self._begun & self.consumer.assignment)
+                    await self.positions.advance(finished_offsets(self.consumer, self._running()))
                 if not self._has_new_topic:
                     self._has_new_topic = await subscription.is_outdated()
         await self.consumer.close()
@@ -282,16 +312,12 @@ async def group_inputs(
     offsets: str = OFFSETS,
     progress: TaskProgress | None = None,
     *,
-    has_transforms: bool = False,
+    transforms: object = None,
 ) -> AsyncIterator[SinkInputs]:
     """Join the sink's consumer group, and yield its input. First waits until at least one of its topics exists."""
     progress = progress or TaskProgress(name)
     present = await subscription.renew(sink, progress, CHECK_INTERVAL_S / 4)
-    ids = TopicIds(client, name, sink, offsets, may_route=has_transforms)
-    with progress.calling(f"open transactions in {offsets} to end"):
-        await ids.load()
-    positions = SinkPositions(client, name, sink, ids, partial(_write_dead_letters, client, name, progress))
-    inputs = SinkGroupInputs(client, name, present, sink, positions, progress)
+    inputs = SinkGroupInputs(client, name, present, sink, progress, offsets, transforms)
     async with _rejoining_after_deletion(client, name, present), inputs.consumer:
         watching = asyncio.create_task(inputs.watch(subscription))
         try:
@@ -317,8 +343,10 @@ async def _rejoining_after_deletion(client: Client, name: str, topics: Sequence[
         raise TopicsChanged from error
 
 
-async def _write_dead_letters(client: Client, name: str, progress: TaskProgress, bad: list[Bad]) -> None:
-    await write_dead_letters(client, name, bad)
+async def _write_dead_letters(client: Client, sink: Sink, progress: TaskProgress, bad: list[Bad]) -> None:
+    for each in bad:
+        each.identity = sink.identity_fields(each.record)
+    await write_dead_letters(client, sink.connector_name, bad)
     for each in bad:
         progress.dead_letter(each)
 

@@ -1,563 +1,217 @@
-"""The position of a sink: where it begins in each partition, and whether that position still belongs to the topic.
+"""The positions of a sink task: it loads checkpoints, applies ``decision``, and passes new ones with each write.
 
-A sink has its group's committed offset, which names the topic's id, and perhaps a second offset in its destination. The
-committed offset may be ahead, since it also passes transaction markers, dead letters and dropped records. Its
-``CommitMetadata`` relates the two offsets. A commit is deleted with its topic, so a sink that depends on offsets also
-stores its topics' ids in the offsets topic. A restored or promoted topic has a new id, but continues the positions of
-its origin: see ``inherited_positions``.
+A commit is deleted with its topic, and loses its metadata in a seek. So where a destination stores bare offsets or
+record ids, the offsets topic has a checkpoint that says to which history they belong. Its own offset has no meaning.
 
-Invariant: a sink never begins after a record that is neither written nor a dead letter, unless its group was moved.
+Invariant: a task stores a changed checkpoint, and then commits, before it writes the first record of a partition.
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple, Protocol
 
-import msgspec
+from msgspec.structs import replace
 
-from ottla.client import Client, ConfigError, GroupConsumer, OttlaError, Producer, TopicNotFound
-from ottla.client.spi.cluster import (
-    commit_with_metadata,
-    fetch_commits,
-    fetch_topic_commits,
-    finished_offsets,
-    topic_id_of,
-)
-from ottla.client.spi.origins import TopicOrigin, final_origin, origin_of
+from ottla.client import ConfigError
 from ottla.client.spi.records import TopicPartitionKey
 
+from ...checkpoints import LOST, Checkpoint, CheckpointUpdate, Strategy
 from ...connector import Sink
-from ...model import Bad, Record
-from ...typed_sink import TypedSink
+from ...model import Batch, Record, blaming
+from ...settings import settings_of
 from ..calls import call
-from ..encoding import position_value, unit_key
-from ..offsets_topic import move_positions, read_positions, topic_to_write
-from ..source.offset_store import OFFSETS, prepare_offsets
-from .destination_names import omits_topic
-from .inherited_positions import (
-    AdoptsPositions,
-    ForkConflict,
-    SinkCommit,
-    adopted_offsets,
-    find_conflict,
-    find_replaced,
-    former_id,
-    refusal,
-    replaced_conflict,
-)
-from .task import stops_at_recreated_topic, stores_offsets
-
-OTHER_DESTINATION = (
-    "Give the sink another destination. Or remove the sink's offsets from the destination: it then writes the topic "
-    "from its start, which may overwrite what is there."
-)
+from . import decision as rules
+from .decision import STOPS, Commit, Decision, Log, Rule, digest
+from .released import ReleasedSink, traits_of, uses_offsets_topic
+from .resolution import explained, warnings
 
 log = logging.getLogger("ottla.connect")
 
-PASSED = "the sink could not write it, but wrote later records, and was interrupted before it stored the cause"
+CAUSES_MAX = 4
 
 
-class CommitMetadata(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The metadata of a sink's commit."""
+class InputTopic(NamedTuple):
+    """A topic with the logs of the partitions that begin, and the group's commits in all its partitions."""
 
-    written: int | None = None
-    """The offset that the destination had stored at this commit. While it has at least that, it lacks no record
-    before the committed offset.
-    """
-    suspects_end: int | None = None
-    """The records from the committed offset up to this offset have failed, and are not dead letters yet. If a task
-    finds after a crash that the destination is past them, they were skipped, and it makes them dead letters.
-    """
-    partitions: int | None = None
-    """The topic's partition count. The sink must read partitions that were added later from offset 0."""
+    topic_id: str
+    partitions: int
+    logs: Mapping[int, Log]
+    commits: Mapping[int, Commit]
 
 
-class PartitionOffsets(NamedTuple):
-    """The known offsets of a partition when it is assigned to a sink."""
+class SinkCluster(Protocol):
+    """What the positions of a task need from the cluster."""
 
-    start: int
-    end: int
-    committed: int | None = None
-    stored: int | None = None  # in the destination
-    note: CommitMetadata = CommitMetadata()
+    async def commit(self, commits: Mapping[TopicPartitionKey, tuple[int, str]]) -> None:
+        """Commit offsets with their metadata, for those partitions that the task still has."""
 
+    async def log_end(self, key: TopicPartitionKey) -> int:
+        """Fetch the end offset of a partition again."""
 
-def first_offset(
-    name: str, topic_partition: TopicPartitionKey, known: PartitionOffsets, *, refills: bool = False
-) -> int:
-    """Return the offset at which a sink begins in a partition.
+    async def check_is_final(self, topic: str, topic_id: str) -> None:
+        """Raise ConfigError while a topic is mirrored or restored, since its fork offsets may still change."""
 
-    The destination's offset takes precedence, unless the group's offset is ahead of it only by records that need no
-    write. Raises ConfigError if the log lacks the chosen offset. ``refills`` is ``Sink.refills_destination``.
-    """
-    start, end, committed, stored, note = known
-    topic, number = topic_partition
-    partition, group = f"{topic}-{number}", f"connect-{name}"
-    if stored is not None and stored > end:
-        raise ConfigError(
-            f"the destination is at offset {stored} of {partition}, which ends at {end}. The topic was created again, "
-            "or has lost records.",
-            hint=OTHER_DESTINATION,
-        )
-    offset = committed if stored is None else stored
-    if stored is not None and committed is not None and committed > stored:
-        if note.written is not None and stored >= note.written:
-            offset = committed
-        elif note.written is None and stored < start <= committed:
-            log.warning("%s skips the deleted offsets %d to %d of %s.", name, stored, start - 1, partition)
-            offset = start
-    if stored is None and note.written is not None:
-        lost = f"{name}: the destination is new, or has lost its position in {partition}"
-        if refills:
-            log.warning("%s. The partition is written from its beginning, offset %d.", lost, start)
-            return start
-        log.warning("%s. The sink goes on at %s, the offset of its group.", lost, committed)
-    if offset is None:
-        return start
-    if offset > end:
-        raise ConfigError(
-            f"the sink is at offset {offset} of {partition}, which ends at {end}. The topic has lost records.",
-            hint=f"To write all that it has now again, run: ottla group seek {group} --to start -t {topic}",
-        )
-    if offset < start:
-        raise ConfigError(
-            f"the offsets {offset} to {start - 1} of {partition} were deleted before the sink had written them.",
-            hint=f"To continue without them, run: ottla group seek {group} --to {topic}:{number}:{start}",
-        )
-    if committed is not None and offset == stored != committed and note == CommitMetadata():
-        log.warning(
-            "%s ignores the offset %d of its group in %s, because the destination is at %d. To move the sink, stop it, "
-            "remove its position from the destination, and then skip or repeat records with: ottla group seek %s",
-            *(name, committed, partition, offset, group),
-        )
-    return offset
+    async def remembered(self, topic: str) -> Sequence[Checkpoint]:
+        """Return what sinks have in the offsets topic. The entries of earlier releases have the partition -1."""
+
+    async def remember(self, checkpoints: Sequence[Checkpoint]) -> None:
+        """Store checkpoints in the offsets topic."""
+
+    async def dead_letter(self, key: TopicPartitionKey, offsets: range) -> None:
+        """Make dead letters of records that an interrupted task has passed without writing them."""
 
 
-def finished_offset(stored: int | None, commit: tuple[int, str] | None) -> int:
-    """Return the offset up to which a destination is complete, from its ``stored`` offset and the group's commit."""
-    if commit is None:
-        return stored or 0
-    written = _note(commit[1]).written
-    is_valid = stored is None if written is None else (stored or 0) >= written
-    return max(stored or 0, commit[0] if is_valid else 0)
-
-
-class TopicIds:
-    """Stores the ids of a sink's topics, to detect that its destination has offsets of a replaced topic."""
-
-    def __init__(
-        self, client: Client, name: str, sink: Sink, offsets: str = OFFSETS, *, may_route: bool = False
-    ) -> None:
-        self._client = client
-        self._name = name
-        self._sink = sink
-        self._offsets = offsets
-        self._may_route = may_route
-        self._is_needed = stops_at_recreated_topic(sink)
-        self._known: dict[str, str] = {}
-        self._accepted: dict[str, object] = {}  # the ``_replacement`` of each topic that has passed the check
-
-    async def load(self) -> None:
-        if not self._is_needed:
-            return
-        try:
-            try:
-                found = await read_positions(self._client, self._name, self._offsets)
-            except TopicNotFound:
-                await prepare_offsets(self._client, self._name, self._offsets)
-                found = []
-        except OttlaError as error:
-            self._ignore_denial(error)
-            return
-        stored = {unit["topic"]: at for unit, at in found if isinstance(at, dict) and "topic_id" in at}
-        self._known = {topic: at["topic_id"] for topic, at in stored.items()}
-        self._accepted = {topic: at.get("replaced") for topic, at in stored.items()}
-
-    def _ignore_denial(self, error: OttlaError) -> None:
-        if "AUTHORIZATION" not in error.code:
-            raise error
-        self._is_needed = False
-        problem = "may not use its offsets topic, so it may not notice a recreated topic or a failback"
-        log.warning("%s %s: %s", self._name, problem, error)
-
-    async def check(self, consumer: GroupConsumer[bytes, bytes], ids: Mapping[str, str]) -> None:
-        """Store the topics' current ids, after checking that the destination's offsets are valid for them.
-
-        Raises ConfigError if a recreation, restore or failback would make new records count as written.
-        """
-        if any(self._known.get(topic, topic_id) != topic_id for topic, topic_id in ids.items()):
-            await self.load()  # another task may have accepted the new id
-            await self._check_others(ids)
-        if omits_topic(self._sink):
-            for topic in sorted(ids.keys() - self._known.keys()):
-                await self._check_first_use(consumer, topic)
-        replacements = await self._check_replacements(consumer, ids)
-        for topic, topic_id in ids.items():
-            replacement = replacements.get(topic)
-            if not self._is_needed or (self._known.get(topic) == topic_id and replacement is None):
-                continue
-            value = {"topic_id": topic_id, **({} if replacement is None else {"replaced": replacement})}
-            try:
-                async with self._client.producer() as producer:
-                    key = unit_key(self._name, {"topic": topic})
-                    await producer.send(await self._prepared(producer), position_value(value), key)
-            except OttlaError as error:
-                self._ignore_denial(error)
-            self._known[topic], self._accepted[topic] = topic_id, replacement
-
-    async def _check_first_use(self, consumer: GroupConsumer[bytes, bytes], topic: str) -> None:
-        """Raise ConfigError if the destination has a position, although this connector has never read the topic."""
-        count = len((await self._client.cluster.topic(topic)).partitions)
-        stored = await call(self._sink.offsets, [(topic, number) for number in range(count)])
-        if not any(stored.values()) or await fetch_topic_commits(consumer, topic, count):
-            return
-        await self.load()  # another task may have stored the topic's id meanwhile, and written those records
-        if topic not in self._known:
-            raise ConfigError(
-                f"{self._name} has not read {topic} yet, but the destination has records. If they are another topic's, "
-                f"the first records of {topic} would count as written.",
-                hint="Give the destination a name with {topic}. If they are this topic's, as after renaming the sink, "
-                "confirm that, and the sink skips what the destination has: "
-                f"ottla group seek connect-{self._name} --to start -t {topic}",
-            )
-
-    async def _check_replacements(
-        self, consumer: GroupConsumer[bytes, bytes], ids: Mapping[str, str]
-    ) -> dict[str, list[int]]:
-        """Check the topics that have had a failback or resync since the last check.
-
-        Returns the id of that event (see ``_replacement``) by topic. Raises ConfigError if the destination may have
-        records that were replaced, so that the sink would skip new ones.
-        """
-        if not self._is_needed or stores_offsets(self._sink):  # for which see ``SinkPositions._check_replaced``
-            return {}
-        new, conflicts = dict[str, list[int]](), dict[str, ForkConflict]()
-        for topic, topic_id in sorted(ids.items()):
-            origin = await origin_of(self._client.cluster, topic_id)
-            if origin is None or not origin.replaced or self._accepted.get(topic) == _replacement(origin):
-                continue
-            new[topic] = _replacement(origin)
-            # With another id, the sink has run in the other cluster meanwhile, and was checked there.
-            if self._known.get(topic, topic_id) == topic_id and (found := await self._find(consumer, topic, origin)):
-                conflicts[topic] = found
-        if conflicts:
-            await self.load()  # another task may have accepted a replacement meanwhile, and written new records
-        if left := [conflict for topic, conflict in conflicts.items() if self._accepted.get(topic) != new[topic]]:
-            raise refusal(left)
-        return new
-
-    async def _find(
-        self, consumer: GroupConsumer[bytes, bytes], topic: str, origin: TopicOrigin
-    ) -> ForkConflict | None:
-        """Return a conflict if the destination may have records that a failback or resync has replaced, else None."""
-        commits = await fetch_topic_commits(consumer, topic, len(origin.replaced))
-        # The mirror has moved later commits back, so one beyond the first replaced offset is that of new records.
-        reached = {number: offset for number, (offset, metadata) in commits.items() if metadata}
-        ranges = {
-            number: range(first, end)
-            for number, (first, end) in enumerate(origin.replaced)
-            if reached.get(number, 0) <= first < end
-        }
-        offsets, has_run = {number: offset for number, (offset, _) in commits.items()}, topic in self._known
-        return await find_replaced(
-            self._client, self._sink, self._name, topic, ranges, offsets, may_route=self._may_route, has_run=has_run
-        )
-
-    async def _prepared(self, producer: Producer[bytes, bytes]) -> str:
-        """Return the offsets topic in which to store the topic ids.
-
-        If the connector needs an offsets topic of its own, this creates it and moves the connector's positions there.
-        """
-        if await topic_to_write(self._client, self._name, self._offsets) == self._offsets:
-            return self._offsets
-        topic = await prepare_offsets(self._client, self._name, self._offsets)
-        await move_positions(self._client, self._name, producer)
-        return topic
-
-    async def _check_others(self, ids: Mapping[str, str]) -> None:
-        """Raise ConfigError if a topic has a new id, and the destination's offsets are not valid in the new topic."""
-        conflicts = {}
-        for topic, topic_id in sorted(ids.items()):
-            if not self._is_needed or (known := self._known.get(topic, topic_id)) == topic_id:
-                continue
-            origin = await final_origin(self._client.cluster, topic, topic_id)
-            if origin is None or origin.topic_id != known:
-                await self._check_unused(topic)
-                continue
-            count = len((await self._client.cluster.topic(topic)).partitions)
-            if conflict := await find_conflict(self._sink, self._name, topic, count, origin, may_route=self._may_route):
-                conflicts[topic] = conflict
-        if conflicts:
-            await self.load()  # another task may have accepted a new id meanwhile, and written new records
-        if left := [conflict for topic, conflict in conflicts.items() if self._known.get(topic) != ids[topic]]:
-            raise refusal(left)
-
-    async def _check_unused(self, topic: str) -> None:
-        """Raise ConfigError if the destination may still have offsets of a deleted topic with this name."""
-        if self._sink.identifies_by_offset:
-            hint = (
-                "Give the sink another destination, or move the old records out of this one: they may be the last "
-                f"copy. Then let it write the topic again: ottla connect offsets {self._name} --reset"
-            )
-        else:
-            topic_partitions = [
-                (topic, each.partition) for each in (await self._client.cluster.topic(topic)).partitions
-            ]
-            stored = await call(self._sink.offsets, topic_partitions)
-            if not any(stored.get(topic_partition) for topic_partition in topic_partitions):
-                return
-            hint = OTHER_DESTINATION
-        raise ConfigError(
-            f"the topic {topic} was deleted and created again, and the destination has offsets of the old one, so new "
-            "records would count as written.",
-            hint=hint,
-        )
+@dataclass(slots=True)
+class _Position:
+    decision: Decision
+    current: Checkpoint
+    stored: Checkpoint | None  # as the destination has it
+    warnings: list[str]
+    committed: int = -1
 
 
 class SinkPositions:
-    """Finds and commits the positions of one member of a sink's group.
+    """The positions of one task of a sink. ``transforms`` has the settings of its transforms."""
 
-    ``write_dead_letters`` stores and counts dead letters.
-    """
+    def __init__(self, sink: Sink, cluster: SinkCluster, transforms: object = None) -> None:
+        self._sink, self._cluster, self._traits = sink, cluster, traits_of(sink)
+        self._store = sink if sink.checkpoint_strategy else ReleasedSink(sink)
+        self.is_stored = self._traits.strategy is Strategy.STORED_CHECKPOINT
+        if (identity := sink.destination_identity()) is None:
+            settings = {name: getattr(sink, name, None) for name in settings_of(type(sink))}
+            plain = str | int | float | list | tuple | dict
+            identity = {name: it for name, it in settings.items() if isinstance(it, plain)}
+        self._owner = sink.connector_name, digest(identity), digest(transforms) if transforms else ""
+        self._positions: dict[TopicPartitionKey, _Position] = {}
+        self.first_counts: dict[str, int] = {}  # the partitions that each topic had when the sink began to read it
 
-    def __init__(
-        self,
-        client: Client,
-        name: str,
-        sink: Sink,
-        ids: TopicIds,
-        write_dead_letters: Callable[[list[Bad]], Awaitable[None]],
-    ) -> None:
-        self._client = client
-        self._name = name
-        self._sink = sink
-        self._ids = ids
-        self._write_dead_letters = write_dead_letters
-        self._committed: dict[TopicPartitionKey, int] = {}  # by this member, since the partition was assigned to it
-        self._written: dict[TopicPartitionKey, int] = {}
-        self.first_offsets: dict[TopicPartitionKey, int] = {}  # at which each partition has last begun
-        self._partitions: dict[str, int] = {}
-        self._incomplete: set[str] = set()  # the topics that were reported
+    async def begin(self, name: str, topic: InputTopic) -> dict[int, int]:
+        """Return the offset at which each partition of a topic begins. Raises ConfigError if the sink must stop."""
+        sink, origin = self._sink, next(iter(topic.logs.values())).origin
+        if sink.topic_ids.get(name, topic.topic_id) != topic.topic_id:
+            text = "%s: %s was created again. Records of the old one that it had not read are lost."
+            log.warning(text, sink.connector_name, name)
+        sink.topic_ids = {**sink.topic_ids, name: topic.topic_id}
+        counts = (commit.partitions for commit in topic.commits.values() if commit.partitions)
+        self.first_counts[name] = min([topic.partitions, *counts])
+        found = await self._load([(name, number) for number in topic.logs]) if self.is_stored else {}
+        remembers = uses_offsets_topic(sink) or any(not each.topic_id for some in found.values() for each in some)
+        known = await self._cluster.remembered(name) if remembers else ()
+        history = rules.history_of(origin.generation, *sum(origin.replaced, ())) if origin else "0"
+        begun: dict[TopicPartitionKey, _Position] = {}
+        for number, partition in sorted(topic.logs.items()):
+            own = Checkpoint(name, number, 0, topic.topic_id, history, *self._owner)
+            partition = partition._replace(is_added=number >= self.first_counts[name])
+            commit = topic.commits.get(number, Commit())
+            begun[name, number] = await self._decide(own, partition, commit, found.get((name, number), ()), known)
+        with blaming(name, ConfigError):
+            await self._stop_if_needed(topic, begun)
+        for warning in dict.fromkeys(each for position in begun.values() for each in position.warnings):
+            log.warning("%s: %s", sink.connector_name, warning)
+        self._positions |= begun
+        await self._store_changes(topic, begun)
+        if remembers and (new := {replace(it.current, offset=0) for it in begun.values()} - {*known}):
+            await self._cluster.remember(sorted(new, key=str))
+        await self.commit({key: position.decision.offset for key, position in begun.items()})
+        return {number: position.decision.offset for (_, number), position in begun.items()}
 
-    async def begin(
-        self,
-        consumer: GroupConsumer[bytes, bytes],
-        topic_partitions: Collection[TopicPartitionKey],
-        *,
-        again: bool = False,
-    ) -> None:
-        """Validate the sink's stored positions, and seek each partition to where the sink resumes.
+    async def _load(self, keys: Sequence[TopicPartitionKey]) -> dict[TopicPartitionKey, list[Checkpoint]]:
+        found: dict[TopicPartitionKey, list[Checkpoint]] = {key: [] for key in keys}
+        for each in await call(self._store.load_checkpoints, keys):
+            found.get((each.topic, each.partition), []).append(each)
+        return found
 
-        ``again`` means that the partitions were already assigned to this consumer. Raises ConfigError.
-        """
-        sink = self._sink
-        ids = {topic: topic_id_of(consumer, topic, partition) for topic, partition in topic_partitions}
-        for topic in sorted(topic for topic in ids if sink.topic_ids.get(topic, ids[topic]) != ids[topic]):
-            log.warning(
-                "%s: %s was created again. Records of the old one that it had not read are lost.", self._name, topic
+    async def _decide(
+        self, own: Checkpoint, partition: Log, commit: Commit, found: Sequence[Checkpoint], known: Sequence[Checkpoint]
+    ) -> _Position:
+        traits, loaded = self._traits, rules.choose(own, partition, commit, found)
+        stored = rules.with_history(traits, own, partition, commit, loaded, known)
+        if stored is not None and stored.topic_id != own.topic_id:
+            await self._cluster.check_is_final(own.topic, own.topic_id)
+        if max(commit.offset or 0, stored.offset if stored else 0) > partition.end:  # an old task may still write
+            partition = partition._replace(
+                end=max(partition.end, await self._cluster.log_end((own.topic, own.partition)))
             )
-        sink.topic_ids = {**sink.topic_ids, **ids}
-        await self._ids.check(consumer, ids)
-        if isinstance(sink, AdoptsPositions):
-            await self._adopt_all(consumer, sink, ids)
-        if isinstance(sink, TypedSink):
-            sink.reassigned()
-        stored = await call(sink.offsets, list(topic_partitions))
-        commits = await fetch_commits(consumer, topic_partitions)
-        await self._check_replaced(ids, stored, commits)
-        starts: Mapping[TopicPartitionKey, int] = {**await consumer.beginning_offsets()}  # type: ignore[dict-item]
-        ends: Mapping[TopicPartitionKey, int] = {**await consumer.end_offsets()}  # type: ignore[dict-item]
-        counts = {topic: len((await self._client.cluster.topic(topic)).partitions) for topic in ids}
-        for topic, partition in topic_partitions:
-            counts[topic] = max(counts[topic], partition + 1)
-        for topic_partition in topic_partitions:
-            committed, metadata = commits.get(topic_partition, (None, ""))
-            known = PartitionOffsets(
-                starts[topic_partition], ends[topic_partition], committed, stored.get(topic_partition), _note(metadata)
-            )
-            if committed is None and known.stored is None and known.start > 0:
-                known = await self._without_commit(consumer, topic_partition, known, counts[topic_partition[0]])
-            offset = first_offset(self._name, topic_partition, known, refills=sink.refills_destination)
-            self._warn_if_incomplete(topic_partition[0], known, offset)
-            until = known.note.suspects_end
-            if until is not None and committed is not None and (known.stored or 0) > committed:
-                await self._dead_letter_passed_suspects(
-                    topic_partition, max(committed, known.start), min(until, offset)
+        if loaded is None and commit.is_released and any(each.owner for each in found):
+            commit = replace(commit, written=None, partitions=1)  # two sinks shared a position, and the other has it
+        decision = rules.decide(traits, own, partition, commit, stored)
+        if decision.rule is Rule.UNKNOWN_OWNER and stored is not None and stored.topic_id:
+            stored = loaded = None  # it stays for its owner
+        own = replace(own, slot=loaded.slot if loaded else rules.free_slot(found))
+        current = rules.next_checkpoint(traits, own, partition, commit, stored, decision)
+        return _Position(decision, current, loaded, list(warnings(current, partition, commit, stored, decision)))
+
+    async def _stop_if_needed(self, topic: InputTopic, begun: Mapping[TopicPartitionKey, _Position]) -> None:
+        stops = {key: it.decision for key, it in begun.items() if it.decision.rule in STOPS}
+        if stops := {key: stop for key, stop in stops.items() if not stop.is_accepted}:
+            commits = {key: replace(topic.commits.get(key[1], Commit()), stop=stop) for key, stop in stops.items()}
+            await self._cluster.commit({key: it.encoded(topic.logs[key[1]].start) for key, it in commits.items()})
+            causes = " Also, ".join(explained(*each)[0] for each in list(stops.items())[:CAUSES_MAX])
+            hint = "To see what would be repeated or skipped, and to continue, run: ottla connect resolve"
+            raise ConfigError(causes, hint=f"{hint} {self._sink.connector_name}")
+
+    async def _store_changes(self, topic: InputTopic, begun: Mapping[TopicPartitionKey, _Position]) -> None:
+        """Store the checkpoints whose history, owner or offset has changed, even if no record follows."""
+        changed = {}
+        for key, position in begun.items() if self.is_stored else ():
+            commit, stored, current = topic.commits.get(key[1], Commit()), position.stored, position.current
+            if stored and commit.suspects_end and commit.offset is not None and current.offset > commit.offset:
+                first = max(commit.offset, topic.logs[key[1]].start)
+                await self._cluster.dead_letter(key, range(first, min(commit.suspects_end, current.offset)))
+            if self._store is not self._sink:
+                has_changed = stored is not None and stored.offset != current.offset
+            else:
+                has_changed = (
+                    replace(stored, partial_end=0, output_end=None) != current if stored else current.epoch > 0
                 )
-            if again or offset != committed:
-                await consumer.seek(*topic_partition, offset)
-            self.first_offsets[topic_partition] = offset
-            self._committed.pop(topic_partition, None)
-            self._written.pop(topic_partition, None)
-            if known.stored is not None:
-                self._written[topic_partition] = known.stored
-        self._partitions.update(counts)
+            if has_changed:
+                changed[key] = current.offset
+        if changed:
+            await self.write(Batch(), changed)
 
-    async def _check_replaced(
-        self,
-        ids: Mapping[str, str],
-        stored: Mapping[TopicPartitionKey, int],
-        commits: Mapping[TopicPartitionKey, tuple[int, str]],
-    ) -> None:
-        """Raise ConfigError if the destination has records that a mirror has replaced by others."""
-        written = {key: _note(metadata).written for key, (_, metadata) in commits.items()}
-        unconfirmed = sorted(
-            key for key, offset in stored.items() if key[0] in ids and offset != (written.get(key) or 0)
-        )
-        topics = {topic for topic, _ in unconfirmed}
-        origins = {topic: await origin_of(self._client.cluster, ids[topic]) for topic in sorted(topics)}
-        sink = self._sink
-        outcomes = (
-            replaced_conflict(origins[key[0]], *key, stored[key], written.get(key), sink) for key in unconfirmed
-        )
-        if conflicts := [each for each in outcomes if each is not None]:
-            raise refusal(conflicts)
+    def first_offset(self, key: TopicPartitionKey) -> int:
+        """Return the offset at which a partition has last begun."""
+        return self._positions[key].decision.offset if key in self._positions else 0
 
-    async def _adopt_all(
-        self, consumer: GroupConsumer[bytes, bytes], sink: AdoptsPositions, ids: Mapping[str, str]
-    ) -> None:
-        outcomes = [await self._adopt(consumer, sink, topic, ids[topic]) for topic in sorted(ids)]
-        if conflicts := [each for each in outcomes if each is not None]:
-            raise refusal(conflicts)
+    async def write(self, batch: Batch, ends: Mapping[TopicPartitionKey, int]) -> Mapping[TopicPartitionKey, int]:
+        """Write records with the checkpoints of ``ends``. Returns the offsets that ``Sink.write`` has returned."""
+        positions = {key: self._positions[key] for key in ends}
+        batch.checkpoints = [
+            CheckpointUpdate(it.stored, replace(it.current, offset=max(ends[key], it.current.offset)))
+            for key, it in positions.items()
+        ]
+        ahead: Mapping[TopicPartitionKey, int] = await call(self._store.write, batch) or {}
+        for key, it in positions.items() if self.is_stored else ():
+            it.current = replace(it.current, offset=max(ends[key], it.current.offset, ahead.get(key, 0)))
+            it.stored = None if ahead.get(key) == LOST else it.current
+        return ahead
 
-    async def _adopt(
-        self, consumer: GroupConsumer[bytes, bytes], sink: AdoptsPositions, topic: str, topic_id: str
-    ) -> ForkConflict | None:
-        """Transfer the destination's offsets to a restored or promoted topic. Returns a conflict if that is unsafe."""
-        client = self._client
-        if not await call(sink.foreign_positions, topic):
-            return None
-        if (origin := await final_origin(client.cluster, topic, topic_id)) is None:
-            return None
-        stored_commits = await fetch_topic_commits(consumer, topic, len((await client.cluster.topic(topic)).partitions))
-        commits = {
-            number: SinkCommit(offset, not metadata, _note(metadata).written is not None)
-            for number, (offset, metadata) in stored_commits.items()
-        }
-        # Again, since another task may have adopted them, and then replaced the commits that confirmed this.
-        foreign = await call(sink.foreign_positions, topic)
-        if (former := former_id(origin, foreign, commits)) is None:
-            return None
-        outcome = await adopted_offsets(client, self._name, topic, origin, (former, foreign[former]), commits)
-        if isinstance(outcome, ForkConflict):
-            return outcome
-        await call(sink.adopt_positions, topic, former, outcome)
-        log.info("%s continues in %s, which was restored or promoted.", self._name, topic)
-        return None
-
-    def _warn_if_incomplete(self, topic: str, known: PartitionOffsets, offset: int) -> None:
-        """Warn, once per topic, if a sink starts to fill a new destination after the first records were deleted.
-
-        Only captured tables need the warning, but every topic gets it: an empty topic cannot be recognised as a
-        table's.
-        """
-        is_new = known.stored is None and (known.committed is None or known.note.written is not None)
-        if is_new and offset == known.start > 0 and topic not in self._incomplete:
-            self._incomplete.add(topic)
-            log.warning(
-                "%s begins to read %s, whose first records were deleted. If it has a captured table, the first copy is "
-                "gone, and rows that were not written since are missing. For the remedy, run: ottla doctor",
-                *(self._name, topic),
-            )
-
-    async def _without_commit(
-        self,
-        consumer: GroupConsumer[bytes, bytes],
-        topic_partition: TopicPartitionKey,
-        known: PartitionOffsets,
-        count: int,
-    ) -> PartitionOffsets:
-        """Return the offsets of a partition that has no commit, and whose first records were deleted.
-
-        If the partition was added after the sink had begun, the sink has missed those records. The partition then
-        counts as committed at offset 0, so that ``first_offset`` reports the gap.
-        """
-        commits = await fetch_topic_commits(consumer, topic_partition[0], count)
-        notes = [_note(metadata) for _, metadata in commits.values()]
-        if any(note.partitions is not None and note.partitions <= topic_partition[1] for note in notes):
-            return known._replace(committed=0)
-        if notes:  # the records may have been deleted before the sink's first start
-            message = "%s has no position in %s-%d, and begins at offset %d. Earlier records were deleted."
-            log.warning(message, self._name, *topic_partition, known.start)
-        return known
-
-    async def _dead_letter_passed_suspects(self, topic_partition: TopicPartitionKey, begin: int, end: int) -> None:
-        """Make dead letters of the records from ``begin`` up to ``end``, which an interrupted task failed to write."""
-        bad = []
-        async with self._client.consumer(topic_partition[0], partitions=[topic_partition[1]], start=begin) as consumer:
-            async for found in consumer.read_to_end():
-                if found.offset >= end:
-                    break
-                record = Record(found.topic, found.value, found.key, found.headers, found.timestamp_ms)
-                record.partition, record.offset = found.partition, found.offset
-                bad.append(Bad(record, PASSED))
-                bad[-1].identity = self._sink.identity_fields(record)
-        await self._write_dead_letters(bad)
-
-    def wrote(self, ends: Mapping[TopicPartitionKey, int]) -> None:
-        if stores_offsets(self._sink):
-            self._written.update(ends)
+    async def verify(self, keys: Collection[TopicPartitionKey]) -> None:
+        """Raise CheckpointConflict if the destination no longer has the checkpoints of these partitions of a topic."""
+        stored = {key: it for key in keys if self._store is self._sink and (it := self._positions[key].stored)}
+        for key, found in (await self._load(list(stored))).items() if stored else ():
+            same = (each for each in found if (each.slot, each.topic_id) == (stored[key].slot, stored[key].topic_id))
+            CheckpointUpdate(stored[key], stored[key]).check(next(same, None))
 
     async def commit(
-        self,
-        consumer: GroupConsumer[bytes, bytes],
-        offsets: Mapping[TopicPartitionKey, int],
-        suspects_ends: Mapping[TopicPartitionKey, int] | None = None,
+        self, offsets: Mapping[TopicPartitionKey, int], suspects_ends: Mapping[TopicPartitionKey, int] | None = None
     ) -> None:
-        """Commit the offsets of the partitions that are still assigned to the member."""
         commits = {}
-        for topic_partition in offsets.keys() & consumer.assignment:
-            note = CommitMetadata(
-                self._written.get(topic_partition),
-                (suspects_ends or {}).get(topic_partition),
-                self._partitions.get(topic_partition[0]),
-            )
-            metadata = "" if note == CommitMetadata() else msgspec.json.encode(note).decode()
-            commits[topic_partition] = offsets[topic_partition], metadata
-        await commit_with_metadata(consumer, commits)
-        self._committed.update({topic_partition: offset for topic_partition, (offset, _) in commits.items()})
+        for key, offset in offsets.items():
+            it, until = self._positions[key], (suspects_ends or {}).get(key)
+            written = it.stored.offset if it.stored else None
+            commits[key] = Commit(offset, written, until, self.first_counts[key[0]], it.current).encoded()
+        await self._cluster.commit(commits)
+        for key, offset in offsets.items():
+            self._positions[key].committed = offset
 
-    async def suspect(self, consumer: GroupConsumer[bytes, bytes], records: Sequence[Record]) -> None:
-        firsts = {(each.topic, each.partition or 0): each.offset or 0 for each in reversed(records)}
-        ends = {(each.topic, each.partition or 0): (each.offset or 0) + 1 for each in records}
-        await self.commit(consumer, firsts, ends)
+    async def suspect(self, records: Sequence[Record]) -> None:
+        """Commit up to failed records, and note them. If the task dies after passing them, they become dead letters."""
+        firsts = {each.coordinates[:2]: each.coordinates.offset for each in reversed(records)}
+        await self.commit(firsts, {each.coordinates[:2]: each.coordinates.offset + 1 for each in records})
 
-    async def claim(self, consumer: GroupConsumer[bytes, bytes], firsts: Mapping[TopicPartitionKey, int]) -> None:
-        """Commit the offset at which the sink begins in each newly assigned partition, before its first write.
-
-        This replaces the previous owner's commit metadata, and lets a later start notice that records were deleted
-        before the sink wrote them.
-        """
-        if new := {
-            topic_partition: offset
-            for topic_partition, offset in firsts.items()
-            if topic_partition not in self._committed
-        }:
-            await self.commit(consumer, new)
-
-    async def advance(
-        self, consumer: GroupConsumer[bytes, bytes], topic_partitions: Collection[TopicPartitionKey]
-    ) -> None:
-        """Commit the positions of an idle sink, which may have advanced past transaction markers.
-
-        Otherwise, once retention deletes those markers, the next start would report them as lost records.
-        """
-        finished = finished_offsets(consumer, topic_partitions)
-        if new := {
-            topic_partition: offset
-            for topic_partition, offset in finished.items()
-            if offset > self._committed.get(topic_partition, -1)
-        }:
-            await self.commit(consumer, new)
-
-
-def _replacement(origin: TopicOrigin) -> list[int]:
-    """Return an id of a topic's last failback or resync: its generation and replaced offsets, as a JSON list."""
-    return [origin.generation, *(offset for offsets in origin.replaced for offset in offsets)]
-
-
-def _note(metadata: str) -> CommitMetadata:
-    try:
-        return msgspec.json.decode(metadata, type=CommitMetadata)
-    except msgspec.DecodeError:  # it is empty, or that of another program
-        return CommitMetadata()
+    async def advance(self, finished: Mapping[TopicPartitionKey, int]) -> None:
+        """Commit past the transaction markers that an idle sink has read, or their deletion would count as a loss."""
+        if new := {key: offset for key, offset in finished.items() if offset > self._positions[key].committed}:
+            await self.commit(new)

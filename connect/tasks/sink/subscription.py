@@ -10,7 +10,6 @@ from ...connector import Sink
 from ...topic_selection import TopicSelection
 from ..calls import call
 from ..progress import TaskProgress
-from .destination_names import NamesDestinations, check_distinct
 
 
 class SinkSubscription:
@@ -36,9 +35,6 @@ class SinkSubscription:
             if self._topics:
                 break
             await asyncio.sleep(interval_s)
-        if isinstance(sink, NamesDestinations):
-            known = filter(None, map(self._client.cluster.known_topic, self._topics))
-            check_distinct(sink, {topic.name: len(topic.partitions) for topic in known})
         for table in await self._empty_tables():
             with progress.calling("the destination to create a table"):
                 await call(sink.copy_empty_table, table)

@@ -14,8 +14,7 @@ reopened before the next write. An error that no record explains ends ``run``, a
 the error blames one of several topics, only that topic is held (see ``held_topics``). Between batches, and while it
 waits for a batch, the task retries held topics, and lets the sink check its destination.
 
-Delivery is at least once. It is exactly once if the destination recognizes duplicates, or if the sink stores
-``Batch.ends`` together with its records and returns them from ``Sink.offsets`` (see ``sink_positions``).
+Whether a record may be written twice depends on the sink's ``Strategy`` (see ``positions``).
 
 Invariants:
 
@@ -30,9 +29,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
-from typing import Protocol, runtime_checkable
 
-from ottla.client import ConfigError
 from ottla.client.spi.records import TopicPartitionKey
 from ottla.client.table_headers import TRUNCATE, header
 from ottla.common.tasks import cancel_and_wait
@@ -45,75 +42,43 @@ from ..progress import BaseTask, TaskProgress, not_tolerated
 from ..transforms import UNCHANGED, Transform
 from .bisect_batch import FailurePolicy, WriteResult, index_of, is_dropped, write_bisecting
 from .held_topics import HeldTopics
+from .positions import SinkPositions
 from .transformed import SinkTransforms
 
 log = logging.getLogger("ottla.connect")
 
 WriteDeadLetters = Callable[[list[Bad]], Awaitable[None]]
 
-MAINTAIN_S, CHECK_MARGIN_S = 1.0, 5.0
-"""MAINTAIN_S is how often a task that waits for records looks for due retries and checks.
-
-By default, ``check_destination`` is called every ``batch_s`` plus CHECK_MARGIN_S.
-"""
+MAINTAIN_S = 1.0
+"""How often a task that waits for records looks for due retries and checks."""
 
 NO_TRUNCATE = "the table was truncated, and this sink cannot apply that. Remove the earlier rows from the destination"
 
 
-class SinkInputs(Protocol):
-    """The interface through which a sink task reads records and commits offsets."""
+class SinkInputs:
+    """The base class through which a sink task reads records, commits offsets and pauses (*holds*) failing topics."""
+
+    positions: SinkPositions
+    held: HeldTopics
 
     async def read(self) -> Batch:
         """Return the next records of any partitions. Waits for at least one. May raise TopicsChanged."""
-
-    async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:
-        """Commit the offsets up to which the sink has written."""
-
-
-@runtime_checkable
-class TrackedInputs(Protocol):
-    """Optional methods of ``SinkInputs``: report a backlog, and add the destination's offsets to group commits."""
+        raise NotImplementedError
 
     def is_behind(self) -> bool:
         """Whether the topics have records that ``read`` has not returned yet. Also True while that is unknown."""
+        raise NotImplementedError
 
-    def wrote(self, ends: Mapping[TopicPartitionKey, int]) -> None:
-        """Note the offsets that the destination has stored."""
-
-    async def suspect(self, records: Sequence[Record]) -> None:
-        """Commit up to these failed records, and note them in the commit's metadata.
-
-        If the task dies after writing later records, the partition's next owner turns the noted ones into dead letters.
-        """
-
-
-@runtime_checkable
-class HoldingInputs(Protocol):
-    """Optional methods of ``SinkInputs``: pause (*hold*) a failing topic while the others continue."""
-
-    held: HeldTopics
+    async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:
+        """Commit the offsets up to which the sink has written."""
+        await self.positions.commit(ends)
 
     def hold(self, error: Exception, unwritten: Mapping[int, int] | None = None, *, is_costly: bool = False) -> bool:
         """Pause the topic that an error blames. Returns False if the task must fail instead."""
+        return False
 
     async def maintain(self, check: Callable[[bool], Awaitable[None]]) -> None:
         """Retry the held topics that are due, and then call ``check``, with True if any of them was resumed."""
-
-
-@runtime_checkable
-class ChecksDestination(Protocol):
-    """A sink that checks its destination periodically, even without new records, for example to notice a rollback.
-
-    ``check_destination`` is never called during a write. An attribute ``check_every_s`` may set its interval.
-    """
-
-    def check_destination(self) -> object:
-        """Check or update the destination, and raise the errors that ``write`` would raise.
-
-        If an error blames a topic, the sink must leave that topic out of later checks, until ``offsets`` is called for
-        it. BadRecords may name records of earlier batches. The task then stores their dead letters, and calls this
-        method again with them as its argument.
-        """
 
 
 class TopicsChanged(Exception):
@@ -121,16 +86,6 @@ class TopicsChanged(Exception):
 
 
 JoinGroup = Callable[[Sink], AbstractAsyncContextManager[SinkInputs]]
-
-
-def stores_offsets(sink: Sink) -> bool:
-    """Whether a sink keeps its position in the destination."""
-    return getattr(sink.offsets, "__func__", None) is not Sink.offsets
-
-
-def stops_at_recreated_topic(sink: Sink) -> bool:
-    """Whether a sink must stop if its topic is recreated, because it would take the new records as already written."""
-    return sink.identifies_by_offset or (stores_offsets(sink) and not sink.checks_topic_ids)
 
 
 class SinkTask(BaseTask):
@@ -157,11 +112,9 @@ class SinkTask(BaseTask):
         self._is_reading = self._is_stopping = False
         self._is_dropped = self._is_gone = False  # its connection was reset; reconnecting has failed
         # Whether earlier records may be written after later ones. Not if the destination tracks offsets.
-        self._replays = not stores_offsets(sink)
-        self._tracked: TrackedInputs | None = None
-        self._holding: HoldingInputs | None = None
+        self._replays = True
+        self._inputs = SinkInputs()
         self._checked_s = self.progress.now_s()
-        self._routes: dict[TopicPartitionKey, TopicPartitionKey] = {}  # the input partition of each routed one
         # Of the current batch:
         self._ahead: dict[TopicPartitionKey, int] = {}  # the destination's offsets, where they are ahead
         self._suspects: list[Bad] = []  # those that are noted in the group's commit
@@ -170,14 +123,11 @@ class SinkTask(BaseTask):
     @property
     def is_idle(self) -> bool:
         """Whether the task has written everything, and waits for new records."""
-        return self._is_reading and not (self._is_behind() or self._sink.waiting_for())
+        return self._is_reading and not (self._inputs.is_behind() or self._sink.waiting_for())
 
     def _sample(self) -> bool:
         self.progress.wait_for("sink", self._sink.waiting_for())
         return self.is_idle
-
-    def _is_behind(self) -> bool:
-        return self._tracked is not None and self._tracked.is_behind()
 
     async def run(self) -> None:
         """Write batches until cancelled, or until the sink raises. A write in progress is finished first."""
@@ -195,12 +145,11 @@ class SinkTask(BaseTask):
             await call(self._sink.close)
 
     async def _consume(self, inputs: SinkInputs) -> None:
-        self._tracked = inputs if isinstance(inputs, TrackedInputs) else None
-        self._holding = inputs if isinstance(inputs, HoldingInputs) else None
+        self._inputs, self._replays = inputs, not inputs.positions.is_stored
         while True:
-            await self._maintain()
+            await inputs.maintain(self._check_if_due)
             batch = await self._next_batch(inputs)
-            read_s, is_last = self.progress.now_s(), not self._is_behind()
+            read_s, is_last = self.progress.now_s(), not self._inputs.is_behind()
             # A cancellation between the write and its commit would repeat the batch, so both are shielded.
             writing = asyncio.create_task(self._write(inputs, batch))
             try:
@@ -222,26 +171,18 @@ class SinkTask(BaseTask):
             self._is_reading = False
 
     async def _next_batch(self, inputs: SinkInputs) -> Batch:
-        if self._holding is None:
-            return await self._read(inputs)
         reading = asyncio.create_task(self._read(inputs))
         try:
             while not (await asyncio.wait([reading], timeout=MAINTAIN_S))[0]:
-                await self._maintain()
+                await inputs.maintain(self._check_if_due)
             return reading.result()
         finally:
             await cancel_and_wait(reading)
 
-    async def _maintain(self) -> None:
-        if self._holding is not None:
-            await self._holding.maintain(self._check_if_due)
-
     async def _check_if_due(self, has_resumed: bool) -> None:
         sink, now_s = self._sink, self.progress.now_s
-        interval_s = getattr(sink, "check_every_s", sink.batch_s + CHECK_MARGIN_S)
-        if not isinstance(sink, ChecksDestination) or not (has_resumed or now_s() - self._checked_s >= interval_s):
+        if not has_resumed and now_s() - self._checked_s < sink.check_every_s:
             return
-        assert self._holding is not None
         blamed: set[str] = set()
         while True:
             try:
@@ -249,7 +190,7 @@ class SinkTask(BaseTask):
                 break
             except Exception as error:
                 topic = getattr(error, "blamed_topic", "")
-                if not self._holding.hold(error, is_costly=True):
+                if not self._inputs.hold(error, is_costly=True):
                     raise
                 if topic in blamed:
                     break
@@ -276,7 +217,7 @@ class SinkTask(BaseTask):
         """
         if self._is_stopping:  # the rest of a failed batch is redelivered at the next start
             raise ConnectionError("the sink ends")
-        transformed = self._transformed(part)
+        transformed = self._transforms.apply(part)
         if not transformed:
             return False
         try:
@@ -289,39 +230,17 @@ class SinkTask(BaseTask):
             raise
         return True
 
-    def _transformed(self, part: Batch, refused: list[Bad] | None = None) -> Batch:
-        transformed = self._transforms.apply(part, refused)
-        if transformed is not part and not self._sink.merges_partitions:
-            self._check_routes(transformed)
-        return transformed
-
-    def _check_routes(self, records: Sequence[Record]) -> None:
-        """Raise ConfigError if two partitions are routed into one, in which their offsets would collide."""
-        for record in records:
-            target = record.topic, record.partition or 0
-            source = record.coordinates.topic, record.coordinates.partition
-            if (other := self._routes.setdefault(target, source)) != source:
-                raise ConfigError(
-                    "the transforms route {}-{} and {}-{} into {}-{}, ".format(*other, *source, *target)
-                    + "and this sink recognizes repeated records by their offsets.",
-                    hint="Route each topic to a name of its own.",
-                )
-
     async def _write_transformed(self, transformed: Batch) -> None:
         with self.progress.calling("the destination to acknowledge a write"):
             if self._is_dropped:
                 await self._reconnect()
             try:
-                self._ahead.update(await call(self._sink.write, transformed) or {})
+                self._ahead.update(await self._inputs.positions.write(transformed, transformed.ends))
             except Exception as error:
                 self._is_dropped = is_dropped(error)
                 raise
         if self._ahead:
             self._replays = False
-        if self._tracked is not None:
-            # A sink that does not merge partitions has the offsets of a routed one under another name.
-            routed = {source for target, source in self._routes.items() if target != source}
-            self._tracked.wrote({source: end for source, end in transformed.ends.items() if source not in routed})
 
     async def _reconnect(self) -> None:
         """Reconnect after the destination has closed the connection. Raises ConnectionError if it is unreachable."""
@@ -338,13 +257,13 @@ class SinkTask(BaseTask):
     async def _write(self, inputs: SinkInputs, batch: Batch) -> None:
         """Write a batch, skipping paused topics. If an error blames one topic, pause that topic and write the rest."""
         self._dead = set()
-        while batch := (batch if self._holding is None else self._holding.held.without_paused(batch)):
+        while batch := inputs.held.without_paused(batch):
             done, error = await self._write_prefix(inputs, batch)
             if error is None:
                 return
             batch, topic = batch[done:] if done else batch, getattr(error, "blamed_topic", "")
             unwritten = {each.partition: each.offsets[0] for each in batch.columns if each.topic == topic}
-            if not unwritten or self._holding is None or not self._holding.hold(error, unwritten):
+            if not unwritten or not inputs.hold(error, unwritten):
                 raise error
 
     async def _write_prefix(self, inputs: SinkInputs, batch: Batch) -> tuple[int, Exception | None]:
@@ -356,8 +275,9 @@ class SinkTask(BaseTask):
             except Exception as error:
                 return 0, error
         else:
-            before_write = self._before_write if stores_offsets(self._sink) else None
-            policy = FailurePolicy(self._sink.errors_tolerance != "none", self._replays, before_write)
+            policy = FailurePolicy(self._sink.errors_tolerance != "none", self._replays)
+            if inputs.positions.is_stored:
+                policy = policy._replace(before_write=self._before_write, probe=self._write_transformed)
             outcome = await write_bisecting(self._write_part, batch, policy)
         # Dead letters come before the commit: a crash between them repeats a bad record, and does not lose it.
         await self._write_new_dead_letters(outcome.bad)
@@ -390,7 +310,7 @@ class SinkTask(BaseTask):
     async def _write_or_refuse(self, part: Batch) -> Sequence[Bad]:
         """Transform and write all records. If some are bad, write none, and return the bad ones untransformed."""
         refused: list[Bad] = []
-        transformed = self._transformed(part, refused)
+        transformed = self._transforms.apply(part, refused)
         if refused or not transformed:
             return refused
         try:
@@ -406,8 +326,8 @@ class SinkTask(BaseTask):
     async def _before_write(self, bad: Sequence[Bad], suspects: Sequence[Bad]) -> None:
         """Persist the failed records, confirmed or only suspected, before the destination's offset moves past them."""
         await self._write_new_dead_letters(bad)
-        if suspects and suspects != self._suspects and self._tracked is not None:
-            await self._tracked.suspect([suspect.record for suspect in suspects])
+        if suspects and suspects != self._suspects:
+            await self._inputs.positions.suspect([suspect.record for suspect in suspects])
             self._suspects = list(suspects)
 
     async def _write_new_dead_letters(self, bad: Sequence[Bad]) -> None:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 from aiohttp import web
@@ -10,10 +10,12 @@ from aiohttp import web
 from ottla.client import Client, OttlaError, connect
 from ottla.client.spi.cluster import group_if_any
 
-from ...configuration import find_connector
+from ...checkpoints import Strategy
+from ...configuration import BUILT_IN, find_connector
 from ...connector import Sink
 from ...tasks.encoding import position_value, unit_key
 from ...tasks.offsets_topic import topic_to_write
+from ...tasks.sink.released import traits_of
 from ...tasks.source.offset_store import change_positions, positions_if_any
 from ..configs import TargetState
 from ..properties import OF_KAFKA, full_class, is_sink, use_of
@@ -28,8 +30,12 @@ TRIES, PAUSE_S = 50, 0.1
 
 
 def keeps_offsets(use: str) -> bool:
-    """Whether the sink class ``use`` resumes from offsets stored in its destination, not from those of its group."""
-    return find_connector(OF_KAFKA.get(use, use)).offsets is not Sink.offsets  # type: ignore[attr-defined]
+    """Whether the sink class ``use`` resumes from its destination. ``objects-sink`` takes a change as a seek."""
+    sink = cast(Sink, find_connector(OF_KAFKA.get(use, use))())
+    return traits_of(sink).strategy is Strategy.STORED_CHECKPOINT and use not in (
+        "objects-sink",
+        BUILT_IN["objects-sink"],
+    )
 
 
 class OffsetHandlers:
@@ -103,7 +109,11 @@ class OffsetHandlers:
             )
         properties = configs.connectors[name]
         if is_sink(properties) and await separately(keeps_offsets, full_class(use_of(properties))):
-            raise RestError(400, f"{name} finds its offsets in its destination", hint="Change them there.")
+            raise RestError(
+                400,
+                f"{name} finds its offsets in its destination",
+                hint=f"Run: ottla connect resolve {name} --to POSITION",
+            )
         return name
 
 

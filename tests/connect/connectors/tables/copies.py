@@ -11,6 +11,7 @@ from ottla.connect.connectors.sqlite import SqliteSink
 from ottla.connect.model import Batch
 from ottla.connect.settings import configured
 from ottla.connect.tasks.calls import call
+from tests.connect.driven import Driven
 
 PEOPLE = {"id": "integer", "name": "text"}
 
@@ -51,7 +52,7 @@ class Copy:
         except BaseException:
             await call(sink.close)
             raise
-        return sink
+        return Driven(sink)
 
     def batch(self, *records):
         for each in records:

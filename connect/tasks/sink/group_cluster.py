@@ -1,0 +1,101 @@
+"""The cluster as a member of a sink's group sees it: the ``SinkCluster`` of a running task."""
+
+import logging
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+
+import msgspec
+
+from ottla.client import Client, GroupConsumer, OttlaError, TopicNotFound
+from ottla.client.spi.cluster import commit_with_metadata, fetch_topic_commits, topic_id_of
+from ottla.client.spi.origins import final_origin, origin_of
+from ottla.client.spi.records import TopicPartitionKey
+
+from ...checkpoints import Checkpoint
+from ...model import Bad, Record
+from ..encoding import unit_key
+from ..offsets_topic import move_positions, read_sink_entries
+from ..source.offset_store import prepare_offsets
+from .decision import Commit, Log, history_of
+from .positions import InputTopic
+
+log = logging.getLogger("ottla.connect")
+
+PASSED = "the sink could not write it, but wrote later records, and was interrupted before it stored the cause"
+
+
+class GroupCluster:
+    """The ``SinkCluster`` of the sink ``name``. ``offsets`` is the offsets topic of its worker group."""
+
+    def __init__(
+        self,
+        client: Client,
+        consumer: GroupConsumer[bytes, bytes],
+        name: str,
+        offsets: str,
+        write_dead_letters: Callable[[list[Bad]], Awaitable[None]],
+    ) -> None:
+        self._client, self._consumer, self._name, self._offsets = client, consumer, name, offsets
+        self._write_dead_letters = write_dead_letters
+        self._remembered: list[Checkpoint] | None = None  # read at most once for each assignment
+
+    async def topics(self, keys: Collection[TopicPartitionKey]) -> dict[str, InputTopic]:
+        """Describe the topics of assigned partitions."""
+        consumer, cluster, found, self._remembered = self._consumer, self._client.cluster, {}, None
+        starts: Mapping[TopicPartitionKey, int] = {**await consumer.beginning_offsets()}  # type: ignore[dict-item]
+        ends: Mapping[TopicPartitionKey, int] = {**await consumer.end_offsets()}  # type: ignore[dict-item]
+        for topic, last in dict(sorted(keys)).items():
+            topic_id = topic_id_of(consumer, topic, last)
+            origin, count = await origin_of(cluster, topic_id), len((await cluster.topic(topic)).partitions)
+            commits = await fetch_topic_commits(consumer, topic, count := max(count, last + 1))
+            logs = {key[1]: Log(starts[key], ends[key], origin) for key in keys if key[0] == topic}
+            found[topic] = InputTopic(topic_id, count, logs, {n: Commit.of(*each) for n, each in commits.items()})
+        return found
+
+    async def log_end(self, key: TopicPartitionKey) -> int:
+        return (await self._client.admin.describe_topic(key[0])).partitions[key[1]].end_offset or 0
+
+    async def commit(self, commits: Mapping[TopicPartitionKey, tuple[int, str]]) -> None:
+        owned = self._consumer.assignment
+        await commit_with_metadata(self._consumer, {key: each for key, each in commits.items() if key in owned})
+
+    async def check_is_final(self, topic: str, topic_id: str) -> None:
+        await final_origin(self._client.cluster, topic, topic_id)
+
+    async def remembered(self, topic: str) -> Sequence[Checkpoint]:
+        if self._remembered is None:
+            found = []
+            with self._ignoring_denial(), suppress(TopicNotFound):
+                for name, unit, value in await read_sink_entries(self._client, self._name, self._offsets):
+                    history = history_of(*value["replaced"]) if "replaced" in value else ""
+                    released = Checkpoint(unit["topic"], -1, 0, value["topic_id"], history, name)
+                    found.append(msgspec.convert(value, Checkpoint) if "owner" in value else released)
+            self._remembered = found
+        return [each for each in self._remembered if each.topic == topic]
+
+    async def remember(self, checkpoints: Sequence[Checkpoint]) -> None:
+        with self._ignoring_denial():
+            topic = await prepare_offsets(self._client, self._name, self._offsets)
+            async with self._client.producer() as producer:
+                if topic != self._offsets:
+                    await move_positions(self._client, self._name, producer)
+                keys = [unit_key(self._name, {"topic": it.topic, "partition": it.partition}) for it in checkpoints]
+                await producer.send_columns(topic, [str(each).encode() for each in checkpoints], keys)
+
+    @contextmanager
+    def _ignoring_denial(self) -> Iterator[None]:
+        try:
+            yield
+        except OttlaError as error:
+            if "AUTHORIZATION" not in error.code:
+                raise
+            text = "%s may not use its offsets topic, so only its commits say which topics it has written: %s"
+            log.warning(text, self._name, error)
+
+    async def dead_letter(self, key: TopicPartitionKey, offsets: range) -> None:
+        async with self._client.consumer(key[0], partitions=[key[1]], start=offsets.start) as consumer:
+            bad = [
+                Bad(Record(it.topic, it.value, it.key, it.headers, it.timestamp_ms, None, key[1], it.offset), PASSED)
+                async for it in consumer.read_to_end({key[1]: offsets.stop})
+            ]
+        await self._write_dead_letters(bad)

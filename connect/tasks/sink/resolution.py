@@ -1,0 +1,166 @@
+"""Explains the decisions of a sink, and records what an operator decides, for `ottla connect resolve`.
+
+Both travel in the metadata of the group's commits, so the command needs no access to the destination. The sink applies
+a request at its next start. An accepted stop applies only if the sink then comes to the same decision.
+"""
+
+import asyncio
+from collections.abc import Collection, Iterator
+
+from msgspec.structs import replace
+
+from ottla.client import Client, OttlaError
+from ottla.client.captured_tables import current_topic_id
+from ottla.client.spi.cluster import commits_of, group_if_any, set_commits
+from ottla.client.spi.records import TopicPartitionKey
+
+from ...checkpoints import Checkpoint
+from .decision import ALL, STOPS, Commit, Decision, Log, Rule
+
+PAUSE_S, KILLED_S, STOPPING_S = 0.2, 8.0, 60.0
+"""How long the group of a killed task, and of one that finishes its write, may take to become empty."""
+
+_STAYS = "What the destination has stays there."
+_TEXTS = {
+    Rule.OTHER_TOPIC: (
+        "the destination has offsets of another {where}: the topic was deleted and created again, or is in another "
+        "cluster.",
+        f"The sink writes {{where}} from offset {{offset}}, and skips nothing. {_STAYS}",
+    ),
+    Rule.UNKNOWN_OWNER: (
+        "the destination is at offset {reached} of {where}, but that may be the position of another sink, or in an "
+        "earlier topic of this name. If you have only renamed the sink, use --adopt.",
+        "The sink writes {where} from offset {offset}. If the position was its own, it repeats the offsets {range}.",
+    ),
+    Rule.UNKNOWN_HISTORY: (
+        "the destination has records of {where} from another copy than the one from which the topic was restored or "
+        "promoted. It is not known up to where the two have the same records.",
+        "The sink writes {where} from offset {offset}. It skips the records before it, even if the other copy had "
+        f"different ones, and repeats later ones that both have. {_STAYS}",
+    ),
+    Rule.FORKED: (
+        "the destination {has} the offsets {range} of {where}, which were written before a restore, promotion or "
+        "failback. The topic now lacks records among them, or has others at their offsets.",
+        "The sink writes {where} from offset {offset}, and skips nothing. The records that the topic has lost stay in "
+        "the destination. Any at the offsets {range} that it has kept are repeated.",
+    ),
+    Rule.BEYOND_END: (
+        "the sink is at offset {reached} of {where}, which ends before it. The topic has lost records.",
+        f"The sink writes {{where}} from offset {{offset}}, and so repeats the records that were not lost. {_STAYS}",
+    ),
+    Rule.DELETED: (
+        "the offsets {range} of {where} were deleted before the sink had written them.",
+        "The sink skips the offsets {range} of {where}, and repeats nothing.",
+    ),
+}
+_WARNINGS = {
+    Rule.MOVED: "it was moved to offset {offset} of {where}.",
+    Rule.SKIPPED: "it skips from offset {reached} of {where} to {offset}, since its group was moved.",
+    Rule.RECREATED: "{topic} was created again. Records of the old one that it had not read are lost.",
+    Rule.LOST: "the destination is new, or has lost its position in {where}. The sink goes on at {offset}.",
+}
+
+Requests = dict[TopicPartitionKey, Commit]
+
+
+def explained(key: TopicPartitionKey, stop: Decision) -> tuple[str, str]:
+    """Return the cause of a stop, and what the sink does once the stop is accepted."""
+    low, high = sorted((stop.offset, stop.reached))
+    has, offsets = ("may have", f"from {low} on") if high == ALL else ("has", f"{low} to {high - 1}")
+    values = {"where": f"{key[0]}-{key[1]}", "has": has, "range": offsets, "reached": stop.reached}
+    cause, effect = (text.format(offset=stop.offset, **values) for text in _TEXTS[stop.rule])
+    if high == ALL:
+        effect += " Remove those that it recognizes by these offsets first, or new records count as written."
+    elif stop.rule is Rule.FORKED and stop.offset >= stop.reached:
+        effect = f"The sink skips the deleted records before offset {stop.offset} of {values['where']}. {_STAYS}"
+    return cause, effect
+
+
+def warnings(own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint | None, decision: Decision) -> Iterator[str]:
+    """Yield what an operator must know about a sink that continues."""
+    where, rule, offset, before = f"{own.topic}-{own.partition}", decision.rule, decision.offset, commit.checkpoint
+    move = f"ottla connect resolve {own.owner} --to {own.topic}:{own.partition}:"
+    refill = f"ottla connect resolve {own.owner} --to start -t {own.topic}"
+    if rule in STOPS:
+        yield "it continues, although " + " ".join(explained((own.topic, own.partition), decision))
+    elif rule in _WARNINGS:
+        yield _WARNINGS[rule].format(where=where, topic=own.topic, offset=offset, reached=decision.reached)
+    elif stored is not None and stored.output_end is not None and stored.offset > log.start:
+        problem = f"its last file of {where} is missing, and the others end at offset {stored.output_end}."
+        yield f"{problem} Unless it was merged or moved on purpose, run: {move}{max(stored.output_end, log.start)}"
+    elif rule is Rule.CHECKPOINT and commit.is_seek and commit.offset != offset:
+        yield f"the destination has {where} up to offset {offset}. To repeat records, run: {move}{commit.offset}"
+    elif rule is Rule.CHECKPOINT and offset < (commit.written or 0):
+        yield f"the destination has lost the offsets from {offset} of {where} on, so they are written again."
+    elif rule is Rule.CHECKPOINT and commit.written is None and offset > decision.reached + 1:
+        yield f"it continues at offset {offset} of {where}. If files are missing, run: {move}{decision.reached}"
+    elif before is not None and before.destination != own.destination and offset > log.start:
+        yield f"its settings have changed. A new destination lacks the earlier records, until you run: {refill}"
+    elif rule in (Rule.NEW, Rule.GROUP) and (before := stored or before) and before.topic_id != own.topic_id:
+        yield f"{own.topic} was created again, restored or promoted. The destination may have records that it lacks."
+    if rule is Rule.NEW and own.slot:
+        yield f"another sink has written {own.topic} to the destination. This one writes it from its beginning."
+    if rule in (Rule.NEW, Rule.LOST, Rule.RECREATED) and offset == log.start > 0:
+        yield (
+            f"it begins to read {own.topic}, whose first records were deleted. If it has a captured table, the first "
+            "copy is gone, and rows that were not written since are missing. For the remedy, run: ottla doctor"
+        )
+
+
+async def group_commits(client: Client, name: str, only: Collection[str] = ()) -> Requests:
+    """Return a sink's commits in some or all topics. Their stops take account of records that were deleted since."""
+    group = await group_if_any(client.admin, f"connect-{name}")
+    topics = sorted({each.topic for each in group.partitions if not only or each.topic in only}) if group else []
+    logs = {topic: (await client.admin.describe_topic(topic)).partitions for topic in topics}
+    stored = await commits_of(client.cluster, f"connect-{name}", {topic: len(logs[topic]) for topic in topics})
+    found = {key: Commit.of(*commit) for key, commit in sorted(stored.items())}
+    for (topic, number), commit in found.items():
+        if commit.stop is not None:
+            offset = max(commit.stop.offset, logs[topic][number].start_offset or 0)
+            found[topic, number] = replace(commit, stop=replace(commit.stop, offset=offset))
+    return found
+
+
+def accepting(commits: Requests) -> Requests:
+    """Return the commits that accept the stops among ``commits``."""
+    return {key: replace(it, stop=replace(it.stop, is_accepted=True)) for key, it in commits.items() if it.stop}
+
+
+def moving(commit: Commit | None, offset: int, topic_id: str) -> Commit:
+    """Return the commit that makes a sink begin at ``offset``, whatever its destination has."""
+    before = commit or Commit()
+    return Commit(offset, partitions=before.partitions, checkpoint=before.checkpoint, move=topic_id)
+
+
+def explained_move(key: TopicPartitionKey, commit: Commit | None, offset: int) -> str:
+    """Return what a sink repeats or skips if it is moved to ``offset``."""
+    before = commit or Commit()
+    reached = before.checkpoint.offset if before.move and before.checkpoint else before.offset or 0
+    reached = before.stop.reached if before.stop and before.stop.reached != ALL else reached
+    begins = f"it begins at offset {offset} of {key[0]}-{key[1]}"
+    if before.is_seek:
+        return f"{begins}. It skips earlier records that the destination lacks, and repeats later ones that it has."
+    if offset < reached:
+        return f"{begins}, and repeats the offsets {offset} to {reached - 1}."
+    return f"{begins}, and skips " + (f"the offsets {reached} to {offset - 1}." if offset > reached else "nothing.")
+
+
+async def adopting(client: Client, name: str, topics: Collection[str]) -> Requests:
+    """Return the commits that make a sink take the position in its destination for its own."""
+    commits = await group_commits(client, name, topics)
+    ids = {topic: await current_topic_id(client.cluster, topic) for topic in dict(commits.keys())}
+    return {key: replace(commit, stop=None, adopt=ids[key[0]]) for key, commit in commits.items()}
+
+
+async def until_stopped(client: Client, name: str, *, is_stopping: bool) -> None:
+    """Wait until a sink's group has no members. Raises OttlaError if the sink keeps running."""
+    for _ in range(int((STOPPING_S if is_stopping else KILLED_S) / PAUSE_S)):
+        if not (await client.admin.describe_group(f"connect-{name}")).members:
+            return
+        await asyncio.sleep(PAUSE_S)
+    raise OttlaError(f"{name} still runs.", hint="Stop its process, or name its workers with --group. Then try again.")
+
+
+async def request(client: Client, name: str, requests: Requests) -> None:
+    """Store requests for the next start of a stopped sink."""
+    await set_commits(client.cluster, f"connect-{name}", {key: it.encoded() for key, it in requests.items()})
