@@ -10,7 +10,7 @@ from .errors import CheckpointConflict
 LOST = -1
 """The offset of a loaded checkpoint whose records the destination no longer has.
 
-``Sink.write`` returns it for a partition without records whose checkpoint has no place yet, such as a table.
+``Sink.write`` returns it for a partition whose checkpoint it has no place for, as before a table exists.
 """
 EPOCH_OFFSETS = 10**15
 

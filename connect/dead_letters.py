@@ -11,7 +11,6 @@ a source's record failed before or in its transforms or its serialization, a ret
 
 import logging
 import time
-import zlib
 from collections import defaultdict, deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -19,7 +18,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ottla.client import Client, ConfigError, ConsumerRecord, NotAuthorized, OttlaError, TopicNotFound, murmur2
+from ottla.client import Client, ConfigError, ConsumerRecord, NotAuthorized, OttlaError, TopicNotFound
 from ottla.client.spi.cluster import Need, require_all
 from ottla.client.spi.dead_letters import error_headers, retried_offsets, waiting_records
 from ottla.client.table_headers import TABLE, TableHeader, header, parse_table
@@ -29,14 +28,13 @@ from .configuration import Configured
 from .model import Bad, Headers, Record
 from .tasks.dead_letters import IDENTITY, ORDER, OWN_TIME, PENDING, PREFIX, SIZE, TIME, TYPES, dead_letter_topic
 from .tasks.encoding import NoSchema, SchemaForm, encoded, field_values
+from .tasks.sink.grown_topics import HASHES
 from .tasks.transforms import chain
 
 StoredDeadLetter = ConsumerRecord[bytes, bytes]
 ATTEMPTS = 5
 ASSUMED_CONFIG = {"cleanup.policy": "compact", "delete.retention.ms": "86400000"}
 """The topic settings that a retry assumes if the user may not describe the real ones."""
-HASHES = (lambda key: murmur2(key) & 0x7FFFFFFF, zlib.crc32)
-"""The default partitioners: that of Ottla and Java, and that of librdkafka."""
 SAMPLE_KEYS = 20
 """The number of recent keys per partition from which a topic's partitioner is inferred."""
 

@@ -14,6 +14,8 @@ from ottla.log.remote.store import AccessDenied
 from ...model import DestinationError
 from ..parquet.folder import MayNotList
 
+PROBES = 3
+
 
 def store_failure(what: str, bucket: Bucket, error: Exception) -> DestinationError:
     """Convert an error of the object store's library to a DestinationError with the store's error code."""
@@ -26,6 +28,7 @@ class ObjectFolder:
 
     def __init__(self, bucket: Bucket, name_bytes_max: int) -> None:
         self._bucket, self.name_bytes_max = bucket, name_bytes_max
+        self._has_conditions = True  # whether the store can replace an object of a given version
 
     async def create(self, name: str, data: bytes, attributes: dict[str, str] | None = None) -> bool:
         with self._failing(f"{name} cannot be written"):
@@ -69,31 +72,32 @@ class ObjectFolder:
                 return True
         return False
 
+    async def may_replace(self, name: str) -> bool:
+        put = partial(obstore.put_async, self._bucket.client(), name, b"", use_multipart=False)
+        with self._failing(f"{name} cannot be written"), self._unless_denied():
+            for _ in range(PROBES):  # other tasks may try at the same time
+                version: Any = await put()
+                await obstore.head_async(self._bucket.client(), name)
+                with suppress(*LIBRARY_ERRORS):
+                    await put(mode=version)
+                    return True
+            self._has_conditions = False  # so only the names of objects fence other tasks
+            return True
+        return False
+
     async def read_versioned(self, name: str) -> tuple[bytes | None, object]:
-        with self._failing(f"{name} cannot be read"), suppress(FileNotFoundError):
-            with self._unless_denied():
-                return await self._get(name)
-            # S3 denies a missing object to a login that may not list. An empty one tells the two causes apart.
-            await self.create(name, b"")
-            return await self._get(name)
+        # S3 denies a missing object to a login that may not list.
+        with self._failing(f"{name} cannot be read"), suppress(FileNotFoundError), self._unless_denied():
+            found = await obstore.get_async(self._bucket.client(), name)
+            version = {"e_tag": found.meta["e_tag"], "version": found.meta["version"]}
+            return bytes(await found.bytes_async()), version
         return None, None
 
-    async def _get(self, name: str) -> tuple[bytes | None, object]:
-        found = await obstore.get_async(self._bucket.client(), name)
-        version = {"e_tag": found.meta["e_tag"], "version": found.meta["version"]}
-        return bytes(await found.bytes_async()) or None, version
-
     async def replace(self, name: str, data: bytes, version: Any) -> object:
-        put = partial(obstore.put_async, self._bucket.client(), name, data, use_multipart=False)
-        with self._failing(f"{name} cannot be written"):
-            try:
-                return await put(mode=version or "create")
-            except (AlreadyExistsError, PreconditionError):
-                return None
-            except LIBRARY_ERRORS as error:
-                if self._bucket.failure(error).code not in ("NotImplemented", "501"):
-                    raise
-            return await put()  # the store has no conditional updates, so only the names of objects fence
+        mode: Any = "create" if version is None else version if self._has_conditions else "overwrite"
+        with self._failing(f"{name} cannot be written"), suppress(AlreadyExistsError, PreconditionError):
+            return await obstore.put_async(self._bucket.client(), name, data, mode=mode, use_multipart=False)
+        return None
 
     @contextmanager
     def _unless_denied(self) -> Iterator[None]:

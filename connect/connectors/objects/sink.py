@@ -158,7 +158,7 @@ class ObjectSink(Sink):
         return self.name
 
     async def load_checkpoints(self, partitions: Sequence[TopicPartitionKey]) -> Iterable[Checkpoint]:
-        return await self._chains.load(partitions)
+        return await self._chains.load(partitions, self.connector_name)
 
     async def write(self, batch: Batch) -> Mapping[TopicPartitionKey, int]:
         outputs = [Output(each, partial(self._create, each, self._lines(batch, each))) for each in batch.columns]

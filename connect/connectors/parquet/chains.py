@@ -11,6 +11,7 @@ So all attempts use the same name for the same records, and files may be merged 
 is listed only if no checkpoint names it, as at its first file and after an upgrade.
 """
 
+import logging
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -23,13 +24,15 @@ from msgspec.structs import replace
 from ottla.client import ConfigError
 from ottla.client.spi.records import TopicPartitionKey
 
-from ...checkpoints import EPOCH_OFFSETS, Checkpoint, CheckpointUpdate, written_offset
+from ...checkpoints import EPOCH_OFFSETS, LOST, Checkpoint, CheckpointUpdate, written_offset
 from ...errors import CheckpointConflict, DestinationError
 from ...model import Batch, Columns
 from ...outputs import OUTPUTS_MAX, foreign_output, inputs_of, shared_output
 from ..days import end_of_day
 from .folder import Folder, MayNotList
 from .options import checkpoint_name, file_name, last_file
+
+log = logging.getLogger("ottla.connect")
 
 
 class CoveredRange(msgspec.Struct, frozen=True):
@@ -79,8 +82,12 @@ class FileChains:
     ) -> None:
         self._folder, self._template, self._read_range = folder, template, read_range
         self._is_contiguous = is_contiguous
+        self._may_store: bool | None = None  # a login for release 0.4.0 may be unable to replace objects
+        self._unstored: dict[str, _State] = {}
 
     async def _read(self, key: str) -> tuple[_State | None, object]:
+        if not self._may_store:
+            return self._unstored.get(key), None
         data, version = await self._folder.read_versioned(name := checkpoint_name(self._template, key))
         try:
             return None if data is None else msgspec.json.decode(data, type=_State), version
@@ -88,6 +95,9 @@ class FileChains:
             raise DestinationError(f"{name} is damaged. Remove it: the sink then resumes after its files") from error
 
     async def _save(self, state: _State, version: object) -> object:
+        if not self._may_store:
+            self._unstored[state.checkpoint.key] = state
+            return None
         name = checkpoint_name(self._template, state.checkpoint.key)
         if (version := await self._folder.replace(name, msgspec.json.encode(state), version)) is None:
             raise CheckpointConflict(f"{name} has changed")
@@ -100,7 +110,12 @@ class FileChains:
                 return found[0], found[1] // EPOCH_OFFSETS, await self._read_range(found[0])
         return None
 
-    async def load(self, partitions: Sequence[TopicPartitionKey]) -> list[Checkpoint]:
+    async def load(self, partitions: Sequence[TopicPartitionKey], owner: str) -> list[Checkpoint]:
+        if self._may_store is None:
+            self._may_store = await self._folder.may_replace(name := checkpoint_name(self._template, "permissions"))
+            if not self._may_store:
+                log.warning("%s may not read and replace %s, so it stores no checkpoints there.", owner, name)
+        self._unstored.clear()
         found = []
         for topic, partition in partitions:
             for slot in count():
@@ -144,7 +159,7 @@ class FileChains:
             if (last.planned or last).end <= new.offset:
                 del state.chains[chain]
         await self._save(state, version)
-        return state.checkpoint.offset
+        return state.checkpoint.offset if self._may_store else LOST
 
     async def _append(self, state: _State, version: object, output: Output, done: int) -> object:
         """Create the files for those records that a chain lacks. Returns the version of the checkpoint file."""

@@ -40,6 +40,9 @@ class Folder(Protocol):
     async def is_missing(self, name: str) -> bool:
         """Whether a file is known not to exist."""
 
+    async def may_replace(self, name: str) -> bool:
+        """Whether the login may read and replace files. It may leave an empty file ``name``."""
+
     async def read_versioned(self, name: str) -> tuple[bytes | None, object]:
         """Return the content and the version of a small file, or twice None if it is missing."""
 
@@ -67,6 +70,9 @@ class DirectoryFolder:
 
     async def is_missing(self, name: str) -> bool:
         return not await self._in_thread(Path.exists, name)
+
+    async def may_replace(self, name: str) -> bool:
+        return True
 
     async def read_versioned(self, name: str) -> tuple[bytes | None, object]:
         data: bytes | None = await self._in_thread(_content, name)

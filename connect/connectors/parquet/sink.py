@@ -58,7 +58,7 @@ class ParquetSink(TypedSink):
         return self._options.name
 
     async def load_checkpoints(self, partitions: Sequence[TopicPartitionKey]) -> Iterable[Checkpoint]:
-        return await self._chains.load(partitions)
+        return await self._chains.load(partitions, self.connector_name)
 
     def schema_ids(self, batch: Batch) -> set[int]:
         found: set[int] = set()

@@ -274,8 +274,7 @@ def next_checkpoint(
         kept = stored.offset if stored.output_end is None else stored.output_end
         rewinds = decision.offset < kept or decision.offset == log.start == stored.offset
     else:
-        is_foreign = fork is None and stored.offset == LOST
-        rewinds = is_foreign or decision.rule in {Rule.MOVED, Rule.RECREATED, *STOPS} - {Rule.DELETED}
+        rewinds = decision.rule in {Rule.MOVED, Rule.RECREATED, *STOPS} - {Rule.DELETED}
     was_released = bool(stored and not stored.history) or (commit.is_released and log.origin is None)
     stays = bool(before and before.is_adopted and (before.topic_id, before.history) == (own.topic_id, own.history))
     return replace(

@@ -30,9 +30,11 @@ from ...typed_sink import TypedSink
 from ..dead_letters import write_dead_letters
 from ..progress import TaskProgress
 from ..source.offset_store import OFFSETS
+from .decision import ALL
 from .group_cluster import GroupCluster
+from .grown_topics import TimestampMerge, has_moved_keys
 from .held_topics import HeldTopics
-from .positions import SinkPositions
+from .positions import InputTopic, SinkPositions
 from .subscription import SinkSubscription
 from .task import SinkInputs, TopicsChanged
 
@@ -64,10 +66,12 @@ class BatchReader:
         bytes_max = max(READ_BYTES, sink.batch_bytes)
         self._batches = consumer.column_batches(sink.batch_records, sink.batch_s, max_bytes=bytes_max)
         self._bytes_max = sink.batch_bytes
+        self.merge = TimestampMerge(consumer, sink.batch_records, bytes_max)
         self.buffered: Sequence[Columns] = ()  # fetched, but not returned yet
         self.is_fetching = False  # while it is set, no batch is being written or committed
 
     def discard(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
+        self.merge.discard(topic_partitions)
         self.buffered = [each for each in self.buffered if (each.topic, each.partition) not in topic_partitions]
 
     async def read(self) -> Batch:
@@ -78,7 +82,8 @@ class BatchReader:
         while not (found := self._still_owned(self.buffered)):
             self.buffered, self.is_fetching = (), True
             try:
-                fetched = await anext(self._batches)
+                fetched = [] if self.merge else await anext(self._batches)
+                fetched = await self.merge.read(fetched) if self.merge else fetched
             finally:
                 self.is_fetching = False
             self.buffered = [await as_json(columns, self._readable, self._sink) for columns in fetched]
@@ -141,7 +146,7 @@ class SinkGroupInputs(SinkInputs):
         self.positions = SinkPositions(sink, self._cluster, transforms)
         self._verify_every_s = sink.batch_s + VERIFY_S
         self._verify_s = progress.now_s() + self._verify_every_s
-        self._progress = progress
+        self._client, self._sink, self._progress = client, sink, progress
         self._begun: set[TopicPartitionKey] = set()
         self._joined_by_s = progress.now_s() + 2 * SESSION_S  # a member without partitions gets no callback
         self._has_new_topic = self._is_reading = False
@@ -170,9 +175,29 @@ class SinkGroupInputs(SinkInputs):
                     if getattr(error, "blamed_topic", "") != name or not self.hold(error):
                         raise
                     continue
+                if not self._sink.only_appends and topic.partitions > 1:
+                    await self._merge_if_grown(name, topic, offsets)
                 for number, offset in offsets.items():
                     await self.consumer.seek(name, number, offset)
                     self._begun.add((name, number))
+
+    async def _merge_if_grown(self, name: str, topic: InputTopic, offsets: Mapping[int, int]) -> None:
+        """Merge the backlog of a topic by timestamp, if its keys may have changed their partitions."""
+        owned = {
+            number: topic.logs[number].end if number in topic.logs else ALL for _, number in self._partitions_of(name)
+        }
+        first = min((number for number, offset in offsets.items() if offset < topic.logs[number].end), default=None)
+        has_moved = first is not None and await has_moved_keys(
+            self._client, (name, first), offsets[first], topic.partitions
+        )
+        if has_moved or self.positions.first_counts[name] < topic.partitions:
+            self._reader.merge.begin(name, owned)
+        if has_moved and len(owned) < topic.partitions:
+            text = (
+                "%s: keys of %s may have records in several partitions, which other tasks write in any order. If you "
+                "have added partitions, set tasks.max = 1, and run: ottla connect resolve %s --to start -t %s"
+            )
+            log.warning(text, *(self._sink.connector_name, name) * 2)
 
     def _pause(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         if topic_partitions:
@@ -275,7 +300,7 @@ class SinkGroupInputs(SinkInputs):
         if not consumer.assignment:
             return consumer.member_id is None or self._progress.now_s() < self._joined_by_s
         is_holding = has_unfinished(consumer) if self._reader.is_fetching else self._is_reading  # records in flight
-        return bool(self._reader.buffered) or is_holding or has_backlog(consumer)
+        return bool(self._reader.buffered or self._reader.merge) or is_holding or has_backlog(consumer)
 
     def _report_transactions(self) -> None:
         now_s = self._progress.now_s()
@@ -296,7 +321,7 @@ class SinkGroupInputs(SinkInputs):
             await asyncio.sleep(CHECK_INTERVAL_S / 100 if self._has_new_topic else CHECK_INTERVAL_S)
             self._report_transactions()
             with suppress(OttlaError):  # it is tried again, and the sink's own commits report errors
-                if self._reader.is_fetching:
+                if self._reader.is_fetching and not self._reader.merge:
                     await self.positions.advance(finished_offsets(self.consumer, self._running()))
                 if not self._has_new_topic:
                     self._has_new_topic = await subscription.is_outdated()

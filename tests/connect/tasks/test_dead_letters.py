@@ -42,7 +42,7 @@ class Mixed(Source):
 async def test_a_record_that_is_too_large_is_not_cut(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(testing, "MemorySourceOutputs", Outputs)
+    monkeypatch.setattr(testing.sources, "MemorySourceOutputs", Outputs)
     offset_store = testing.MemoryOffsetStore()
     task = SourceTask(
         Mixed(), offset_store, partial(write_dead_letter_in_transaction, "logs"), poll_interval_s=0, quiet_commit_s=0

@@ -23,6 +23,7 @@ from ottla.connect.tasks.source.task import SourceTask
 from ottla.connect.tasks.supervisor import Supervisor
 from ottla.connect.tasks.transforms import UNCHANGED, chain
 from ottla.connect.testing import MemoryOffsetStore, check_sink, check_source
+from ottla.connect.testing.memory_cluster import MemoryCluster, MemoryInputs
 from tests.client.time_limit import limited
 from tests.connect.tasks.background import running
 from tests.helpers.polling import until
@@ -63,15 +64,19 @@ async def test_a_record_without_the_new_column_proves_nothing(later, replays):
     assert replays or not written, "the position in the destination has not passed them"
 
 
+@pytest.mark.parametrize("replays", [False, True])
 @pytest.mark.parametrize("failures", range(1, 12))
-async def test_a_destination_that_recovers_during_the_search_makes_no_dead_letters(failures):
+async def test_a_destination_that_recovers_during_the_search_makes_no_dead_letters(failures, replays, monkeypatch):
+    monkeypatch.setattr("ottla.connect.tasks.sink.bisect_batch.DROP_PAUSE_S", 0)
+
     async def write(part):
         nonlocal failures
         failures -= 1
         if failures >= 0:
             raise RuntimeError("read-only")
 
-    assert (await write_bisecting(write, batch(*[b"x"] * 8), FailurePolicy(replays=True))).bad == []
+    policy = FailurePolicy(replays=replays, probe=None if replays else write)
+    assert (await write_bisecting(write, batch(*[b"x"] * 8), policy)).bad == []
 
 
 @pytest.mark.parametrize(
@@ -147,7 +152,7 @@ class Exact(Listing):
 async def events_of(sink, records, transform=UNCHANGED):
     """Write one batch, and return the values, dead letters and commits in their order."""
 
-    class Inputs:
+    class Inputs(MemoryInputs):
         async def read(self):
             if not left:
                 raise EOFError
@@ -156,16 +161,12 @@ async def events_of(sink, records, transform=UNCHANGED):
         async def commit(self, ends):
             sink.events.append(ends["t", 0])
 
-    @asynccontextmanager
-    async def join(_):
-        yield Inputs()
-
     async def write_dead_letters(bad):
         sink.events += [f"dead {each.record.value.decode()}" for each in bad]
 
     left = [records]
     with pytest.raises(EOFError):
-        await SinkTask(sink, join, write_dead_letters, transform).run()
+        await SinkTask(sink, Inputs(sink, MemoryCluster(records), 1).join, write_dead_letters, transform).run()
     return sink.events
 
 
@@ -382,7 +383,7 @@ async def test_check_source_finds_a_source_that_never_catches_up(monkeypatch):
 
 
 async def test_check_sink_accounts_for_dead_letters_at_all_times(monkeypatch):
-    monkeypatch.setattr(testing, "STEP_S", 0)  # so that the sink is killed at every loop iteration
+    monkeypatch.setattr(testing.memory_cluster, "STEP_S", 0)  # so that the sink is killed at every loop iteration
     sink, records = Exact(), list(batch(b"a", b"bad", b"poison", b"b", b"c"))
     found = await check_sink(lambda: sink, records, sink.take, batch=5, dead_letters=records[1:3])
     assert found == [b"a", b"b", b"c"]
@@ -486,5 +487,5 @@ async def test_the_parts_of_a_record_have_positions_of_their_own():
 async def test_partitions_whose_offsets_would_collide_stop_the_sink():
     sink = Listing()
     sink.merges_partitions = False
-    with pytest.raises(ConfigError, match="route t-0 and u-0 into all-0"):
+    with pytest.raises(ConfigError, match="t-0 and u-0 would both be written to all-0"):
         await events_of(sink, Batch([*batch(b"a"), *batch(b"b", topic="u")]), chain([lambda each: Record("all", b"")]))

@@ -3,16 +3,16 @@
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
-from functools import partial
-from types import SimpleNamespace
 
 import pytest
 
 from ottla.client import RecordColumns
-from ottla.connect import Bad, Batch, Sink
-from ottla.connect.tasks.sink import positions as sink_positions
+from ottla.connect import Bad, Batch, Record, Sink
+from ottla.connect.tasks.sink import group_cluster
+from ottla.connect.tasks.sink.group_cluster import GroupCluster
 from ottla.connect.tasks.sink.group_inputs import BatchReader
 from ottla.connect.tasks.sink.task import SinkTask
+from ottla.connect.testing.memory_cluster import MemoryCluster, MemoryInputs
 from tests.client.time_limit import limited
 
 Place = tuple[str, int]
@@ -42,7 +42,7 @@ class Member:
 
 @pytest.fixture(autouse=True)
 def commit_to_member(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sink_positions, "commit_with_metadata", Member.commit)
+    monkeypatch.setattr(group_cluster, "commit_with_metadata", Member.commit)
 
 
 class Slow(Sink):
@@ -59,9 +59,14 @@ class Slow(Sink):
 
 def begin(sink: Slow, member: Member) -> "asyncio.Task[None]":
     @asynccontextmanager
-    async def join(opened: Sink) -> AsyncIterator[SimpleNamespace]:
-        positions = sink_positions.SinkPositions(None, "slow", opened, None, write_dead_letters)
-        yield SimpleNamespace(read=BatchReader(member, opened).read, commit=partial(positions.commit, member))
+    async def join(opened: Sink) -> AsyncIterator[MemoryInputs]:
+        cluster = MemoryCluster([Record("t", partition=number, offset=1) for number in (0, 1)])
+        async with MemoryInputs(opened, cluster, 1).join(opened) as inputs:
+            inputs.read, cluster.commit = (
+                BatchReader(member, opened).read,
+                GroupCluster(None, member, "", "", None).commit,
+            )
+            yield inputs
 
     async def write_dead_letters(bad: list[Bad]) -> None:
         raise AssertionError(bad)

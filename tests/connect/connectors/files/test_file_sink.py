@@ -7,11 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from ottla.connect import Bad, Batch, Record, testing
+from ottla.connect import Bad, Batch, CheckpointConflict, Record
 from ottla.connect.connectors.files import FileSink, sink as file_sink
 from ottla.connect.connectors.rows import line_of
 from ottla.connect.settings import configured
-from ottla.connect.testing import check_sink
+from ottla.connect.testing import check_sink, memory_cluster
+from tests.connect.driven import Driven
 
 
 async def test_a_killed_sink_loses_and_repeats_nothing(tmp_path: Path) -> None:
@@ -35,7 +36,7 @@ async def test_a_killed_sink_loses_and_repeats_nothing(tmp_path: Path) -> None:
 
 async def test_routed_dropped_and_multiplied_records_are_written_once(tmp_path, monkeypatch):
     def route(record):
-        return [Record(f"day{record.offset % 2}", record.value)] * (record.offset % 3)
+        return [Record(f"day{int(record.value) % 2}", record.value)] * (int(record.value) % 3)
 
     async def read():
         found = {path.name: path.read_text().split() for path in tmp_path.glob("out/*.jsonl")}
@@ -45,15 +46,14 @@ async def test_routed_dropped_and_multiplied_records_are_written_once(tmp_path, 
     def make():
         return configured(FileSink, {"directory": str(tmp_path / "out")})
 
-    monkeypatch.setattr(testing, "SinkTask", partial(testing.SinkTask, transform=route))
-    found = await check_sink(make, [Record("t", number) for number in range(6)], read, every=3)
-    assert found == {"day0-0.jsonl": ["2", "2", "4"], "day1-0.jsonl": ["1", "5", "5"]}
+    monkeypatch.setattr(memory_cluster, "SinkTask", partial(memory_cluster.SinkTask, transform=route))
+    expected = {"day0-0.jsonl": ["2", "2", "4"], "day1-0.jsonl": ["1", "5", "5"]}
+    await check_sink(make, [Record("t", number) for number in range(6)], read, every=3, expected=expected)
 
 
-def opened(directory, *partitions):
-    sink = configured(FileSink, {"directory": str(directory)})
+def opened(directory):
+    sink = Driven(configured(FileSink, {"directory": str(directory)}))
     sink.open()
-    sink.offsets([("t", partition) for partition in partitions])
     return sink
 
 
@@ -61,25 +61,26 @@ def batch(partition, *offsets):
     return Batch(Record("t", b"%d" % offset, partition=partition, offset=offset) for offset in offsets)
 
 
-def test_two_processes_share_a_directory(tmp_path):
-    first, second = opened(tmp_path, 0), opened(tmp_path, 1)
-    first.write(batch(0, 0))
-    second.write(batch(1, 0))
-    assert first.offsets([("t", 0), ("t", 1)]) == {("t", 0): 1, ("t", 1): 1}
-    second.write(batch(1, 1))  # after it has lost the partition
-    first.write(batch(1, 1, 2))
-    assert (tmp_path / "t-1.jsonl").read_text() == "0\n1\n2\n"
+async def test_two_processes_share_a_directory(tmp_path):
+    first, second = opened(tmp_path), opened(tmp_path)
+    await first.write(batch(0, 0))
+    await second.write(batch(1, 0))
+    assert await first.offsets([("t", 0), ("t", 1)]) == {("t", 0): 1, ("t", 1): 1}
+    await second.write(batch(1, 1))  # after it has lost the partition
+    with pytest.raises(CheckpointConflict):
+        await first.write(batch(1, 1, 2))
+    assert (tmp_path / "t-1.jsonl").read_text() == "0\n1\n"
 
 
-def test_a_new_file_follows_one_that_is_gone(tmp_path, monkeypatch):
-    sink, path = opened(tmp_path, 0), tmp_path / "t-0.jsonl"
-    sink.write(batch(0, 0, 1))
+async def test_a_new_file_follows_one_that_is_gone(tmp_path, monkeypatch):
+    sink, path = opened(tmp_path), tmp_path / "t-0.jsonl"
+    await sink.write(batch(0, 0, 1))
     path.unlink()
     append = sink._append
-    monkeypatch.setattr(sink, "_append", lambda *arguments: append(*arguments) / 0)  # a crash after the write
+    monkeypatch.setattr(sink.sink, "_append", lambda *arguments: append(*arguments) / 0)  # a crash after the write
     with pytest.raises(ZeroDivisionError):
-        sink.write(batch(0, 2))
-    opened(tmp_path, 0).write(batch(0, 2))
+        await sink.write(batch(0, 2))
+    await opened(tmp_path).write(batch(0, 2))
     assert path.read_text() == "2\n"
 
 
@@ -88,9 +89,9 @@ def test_a_deeply_nested_value_of_several_lines_is_a_bad_record() -> None:
         line_of(Record("t", b"[\n" * 1_000_000 + b"]" * 1_000_000))
 
 
-def test_lines_are_durable_before_the_position_that_covers_them(tmp_path, monkeypatch):
-    sink, synced = opened(tmp_path, 0), []
+async def test_lines_are_durable_before_the_position_that_covers_them(tmp_path, monkeypatch):
+    sink, synced = opened(tmp_path), []
     monkeypatch.setattr(file_sink, "sync_file", lambda descriptor: synced.append(os.fstat(descriptor)))
-    sink.write(batch(0, 0, 1))
+    await sink.write(batch(0, 0, 1))
     expected = [path.stat() for path in (tmp_path / "t-0.jsonl", tmp_path / file_sink.STATE, tmp_path)]
     assert [(each.st_ino, each.st_size) for each in synced[-3:]] == [(each.st_ino, each.st_size) for each in expected]

@@ -15,7 +15,8 @@ from ottla.connect.connectors.files.finder import FORMER_MAX
 from ottla.connect.connectors.files.positions import KEEP_S, KEEP_S_MIN, SETTLE_S
 from ottla.connect.tasks.encoding import position_of
 from ottla.connect.tasks.source import task as source_task
-from ottla.connect.testing import MemoryOffsetStore, _source_task, read_source
+from ottla.connect.testing import MemoryOffsetStore, read_source
+from ottla.connect.testing.sources import _source_task
 from tests.helpers.polling import until, while_running
 
 from .sources import source

@@ -44,9 +44,9 @@ async def store(settings: dict[str, Any]) -> Any:
 
 
 async def objects(client: Any) -> dict[str, bytes]:
-    """Return all objects, and delete them."""
+    """Delete all objects, and return those that are no checkpoints."""
     found = {}
     for each in client.list_objects_v2(Bucket="archive").get("Contents", []):
         found[each["Key"]] = client.get_object(Bucket="archive", Key=each["Key"])["Body"].read()
         client.delete_object(Bucket="archive", Key=each["Key"])
-    return found
+    return {name: data for name, data in found.items() if not name.endswith(".checkpoint")}

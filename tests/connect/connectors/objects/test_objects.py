@@ -15,11 +15,13 @@ from aiohttp import ClientSession, web
 
 from ottla.client import ConfigError
 from ottla.connect import Bad, DestinationError, Record
-from ottla.connect.model import Batch
+from ottla.connect.checkpoints import LOST
+from ottla.connect.model import Batch, Origin
 from ottla.connect.settings import configured
 from ottla.connect.testing import check_sink
 from tests.client.time_limit import limited
 from tests.connect.connectors.objects.object_store import LOGIN, endpoint, objects, settings, store
+from tests.connect.driven import Driven
 from tests.connect.servers import AZURITE_KEY, azurite
 from tests.helpers.ports import free_ports
 
@@ -51,12 +53,7 @@ async def test_a_killed_sink_writes_each_record_once(store: Any, settings: dict[
 async def test_an_object_that_exists_is_taken_as_it_is(store: Any, settings: dict[str, Any]) -> None:
     named = settings | {"name": "{date}/{topic}-{partition}-{offset}.jsonl.gz"}
     records = [Record("t", b"%d" % n, timestamp_ms=DAY_MS + n, partition=0, offset=n + 5) for n in range(6)]
-    sinks: list[ObjectSink] = []
-    for _ in range(2):
-        sink = configured(ObjectSink, named)
-        assert isinstance(sink, ObjectSink)
-        await sink.open()
-        sinks.append(sink)
+    sinks = [await opened(named), await opened(named)]
     assert (sinks[0].batch_records, sinks[0].batch_s, sinks[0].batch_bytes) == (100_000, 60, 64_000_000)
     assert await sinks[0].write(Batch(records[:4])) == {("t", 0): 9}
     assert await sinks[1].write(Batch(records[:2])) == {("t", 0): 9}, "what a crash has left is further"
@@ -69,7 +66,7 @@ async def test_an_object_that_exists_is_taken_as_it_is(store: Any, settings: dic
 async def opened(settings: dict[str, Any]) -> Any:
     sink = configured(ObjectSink, settings)
     await sink.open()
-    return sink
+    return Driven(sink)
 
 
 def of_days(*days: int) -> list[Record]:
@@ -82,7 +79,8 @@ async def test_two_processes_cut_objects_at_midnight(store: Any, settings: dict[
     records = of_days(0, 0, 1, 0, 2, 1)
     first, second = await opened(named), await opened(named)
     await first.write(Batch(records[:3]))
-    assert await asyncio.gather(first.write(Batch(records[3:])), second.write(Batch(records))) == [{("t", 0): 6}] * 2
+    await asyncio.gather(first.write(Batch(records[3:])), second.write(Batch(records)), return_exceptions=True)
+    assert await second.write(Batch(records)) == {("t", 0): 6}
     found = {(name[4:14], int(name[-19:])): data for name, data in (await objects(store)).items()}
     assert found == {
         ("1970-01-01", 0): b"0\n1\n",
@@ -128,10 +126,10 @@ async def test_records_without_key_or_value_have_a_line(store: Any, settings: di
     ]
 
 
-async def test_partitions_whose_objects_have_one_name_hold_the_sink(store: Any, settings: dict[str, Any]) -> None:
+async def test_partitions_whose_objects_have_one_name_stop_the_sink(store: Any, settings: dict[str, Any]) -> None:
     sink = await opened(settings | {"name": "{topic}{partition}/{offset}"})
     await sink.write(Batch([Record("t1", b"a", partition=1, offset=0)]))
-    with pytest.raises(DestinationError, match="has records of t1/1"):
+    with pytest.raises(ConfigError, match="t1-1 and t-11 would both"):
         await sink.write(Batch([Record("t", b"b", partition=11, offset=0)]))
 
 
@@ -164,7 +162,7 @@ async def test_azure_gets_each_record_once(monkeypatch: pytest.MonkeyPatch) -> N
         given = {"url": "az://archive/all", "credentials": "account_name=devstoreaccount1 account_key=${env:KEY}"}
         second = await opened(given | {"endpoint": address})
         assert await second.write(Batch(records)) == {("t", 0): 4}
-        names = [each["path"] for each in await obstore.list(first._bucket.client()).collect_async()]
+        names = [each["path"] for each in await obstore.list(first._bucket.client(), "t").collect_async()]
         found = [bytes(await (await obstore.get_async(first._bucket.client(), name)).bytes_async()) for name in names]
     assert found == [b"0\n1\n2\n", b"3\n"]
 
@@ -177,8 +175,8 @@ async def test_google_takes_the_json_of_a_service_account(monkeypatch: pytest.Mo
     requests = []
 
     async def take(request: web.BaseRequest) -> web.Response:
-        if request.method == "HEAD":
-            return web.Response(status=404)
+        if request.method != "PUT" or request.path.endswith(".checkpoint"):
+            return web.Response(status=403)
         requests.append((request.headers, await request.read()))
         return web.Response(headers={"ETag": '"1"'})
 
@@ -267,11 +265,13 @@ async def test_a_restart_replaces_nothing_in_a_store_that_ignores_conditions(
 
 @pytest.mark.parametrize(
     ("head", "put", "message"),
-    [(403, 200, ""), (404, 409, "conflicts with another write"), (403, 412, "cannot be read"), (403, 403, "written")],
+    [(403, 200, ""), (404, 409, "cannot be read"), (403, 412, "cannot be read"), (403, 403, "written")],
 )
 async def test_a_refusal_is_named_in_one_line(settings: dict[str, Any], head: int, put: int, message: str) -> None:
     async def take(request: web.BaseRequest) -> web.Response:
         await request.read()
+        if request.method == "GET" or request.path.endswith(".checkpoint"):
+            return web.Response(status=403)
         return web.Response(status=head if request.method == "HEAD" else put, headers={"ETag": '"1"'})
 
     runner = web.ServerRunner(web.Server(take))
@@ -283,7 +283,7 @@ async def test_a_refusal_is_named_in_one_line(settings: dict[str, Any], head: in
             with pytest.raises(DestinationError, match=rf"\A.*{message}.*\Z"):
                 await sink.write(Batch(of_days(0)))
         else:
-            assert await sink.write(Batch(of_days(0))) == {("t", 0): 1}, "a login that may only write"
+            assert await sink.write(Batch(of_days(0))) == {("t", 0): LOST}, "a login that may only write"
     finally:
         await runner.cleanup()
 
@@ -306,6 +306,8 @@ async def test_an_ignored_part_of_url_is_logged(settings: dict[str, Any], caplog
 def routed(begin: int, end: int) -> Batch:
     """Return records of the topic t, of which a transform has routed every second one."""
     made = Batch(Record(("t", "t/x")[n % 2], b"%d" % n, partition=0, offset=n) for n in range(begin, end))
+    for record in made:
+        record.origin = Origin("t", 0, record.offset)
     made.read = Batch(Record("t", b"", partition=0, offset=n) for n in range(begin, end))
     return made
 
@@ -315,14 +317,18 @@ async def test_routed_records_are_written_once_after_two_crashes(
     store: Any, settings: dict[str, Any], name: str
 ) -> None:
     named = settings | {"name": name}
-    await (await opened(named)).write(routed(0, 10))
+    first = await opened(named)
+    create = first._create
+    first._create = lambda records, *rest: create(records, *rest) if records.topic == "t" else 1 / 0
+    with pytest.raises(ZeroDivisionError):
+        await first.write(routed(0, 10))
     assert await (await opened(named)).write(routed(0, 4)) == {("t", 0): 4}, "one name says nothing of the others"
     await (await opened(named)).write(routed(4, 14))
     assert sorted(int(line) for data in (await objects(store)).values() for line in data.split()) == list(range(14))
 
 
 @pytest.mark.parametrize("status", [403, 400])
-async def test_a_refused_listing_is_logged_and_a_failed_one_holds_the_sink(
+async def test_a_refused_checkpoint_is_logged_and_a_failed_one_holds_the_sink(
     settings: dict[str, Any], status: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def take(request: web.BaseRequest) -> web.Response:
@@ -336,9 +342,9 @@ async def test_a_refused_listing_is_logged_and_a_failed_one_holds_the_sink(
         sink = await opened(settings | {"endpoint": f"http://127.0.0.1:{runner.addresses[0][1]}"})
         if status == 403:
             await sink.write(routed(4, 5))
-            assert "may be written twice" in caplog.text
+            assert "stores no checkpoints" in caplog.text
         else:
-            with pytest.raises(DestinationError, match="cannot be looked up"):
+            with pytest.raises(DestinationError, match="cannot be written"):
                 await sink.write(routed(4, 5))
     finally:
         await runner.cleanup()

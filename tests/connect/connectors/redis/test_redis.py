@@ -7,11 +7,13 @@ from typing import Any
 import pytest
 
 from ottla.client import ConfigError
-from ottla.connect import Batch, DestinationError, Record, testing
+from ottla.connect import Batch, CheckpointConflict, DestinationError, Record, testing
 from ottla.connect.settings import configured
+from ottla.connect.tasks.sink import group_inputs
 from ottla.connect.tasks.sink.task import SinkTask
-from ottla.connect.testing import check_sink, check_source, read_source
+from ottla.connect.testing import check_sink, check_source, memory_cluster, read_source
 from tests.client.time_limit import limited
+from tests.connect.driven import Driven
 from tests.connect.servers import redis
 from tests.connect.tasks.harness import client, drain, of, running, send, servers
 
@@ -55,21 +57,20 @@ async def test_a_killed_sink_loses_and_repeats_nothing(url: str) -> None:
     async with Redis.from_url(url) as client:
 
         async def read() -> list[Any]:
-            found = [await client.xrange(f"copy-{partition}") for partition in (0, 1)]
-            await client.delete("copy-0", "copy-1")
+            found = [entry for partition in (0, 1) for entry in await client.xrange(f"copy-{partition}")]
+            await client.flushall()
             return found
 
         records = [Record("copy", f"v{number}", f"k{number}", partition=number % 2) for number in range(6)]
         records.append(Record("copy", None, "k0", (("why", b"gone"),), partition=0))
         found = await check_sink(lambda: configured(RedisSink, {"url": url}), records, read, every=5)
-        assert found[1] == [
+        assert found[4:] == [
             (b"%d-0" % (place + 1), {b"key": b"k%d" % number, b"value": b"v%d" % number})
             for place, number in enumerate((1, 3, 5))
         ]
-        assert found[0][-1] == (b"4-0", {b"why": b"gone", b"key": b"k0"})
+        assert found[3] == (b"4-0", {b"why": b"gone", b"key": b"k0"})
         await client.xadd("copy-0", {"a": "b"})  # with the time as its number
-        sink = configured(RedisSink, {"url": url})
-        assert isinstance(sink, RedisSink)
+        sink = Driven(configured(RedisSink, {"url": url}))
         await sink.open()
         with pytest.raises(ConfigError, match="another program writes to the stream copy-0"):
             await sink.offsets([("copy", 0)])
@@ -84,8 +85,7 @@ async def test_an_entry_that_the_server_has_no_memory_for_comes_later(url: str) 
 
     values = b"small", b"x" * 3_000_000, b"small"  # the last one would fit
     batch = Batch(Record("full", value, partition=0, offset=offset) for offset, value in enumerate(values))
-    sink = configured(RedisSink, {"url": url})
-    assert isinstance(sink, RedisSink)
+    sink = Driven(configured(RedisSink, {"url": url}))
     await sink.open()
     async with Redis.from_url(url) as client:
         used = (await client.info("memory"))["used_memory"]
@@ -107,17 +107,17 @@ async def test_each_part_of_a_routed_record_is_an_entry(url: str, monkeypatch: p
     def split(record: Record) -> list[Record]:
         return [Record("parts", part) for part in record.value.split()]
 
-    monkeypatch.setattr(testing, "SinkTask", partial(SinkTask, transform=split))
+    monkeypatch.setattr(memory_cluster, "SinkTask", partial(SinkTask, transform=split))
     async with Redis.from_url(url) as client:
 
         async def read() -> list[Any]:
             found: Any = await client.xrange("parts-0")
-            await client.delete("parts-0")
+            await client.flushall()
             return [(number, fields[b"value"]) for number, fields in found]
 
         records = [Record("t", value) for value in ("a b", "", "c")]
-        found = await check_sink(lambda: configured(RedisSink, {"url": url}), records, read, every=10)
-    assert found == [(b"1-0", b"a"), (b"1-1", b"b"), (b"3-0", b"c")]
+        expected = [(b"1-0", b"a"), (b"1-1", b"b"), (b"3-0", b"c")]
+        await check_sink(lambda: configured(RedisSink, {"url": url}), records, read, every=10, expected=expected)
 
 
 @limited
@@ -151,14 +151,13 @@ async def test_entries_that_are_trimmed_or_lack_the_value_are_reported(
 
 
 @limited
-async def test_headers_replace_no_field_and_a_foreign_entry_holds_the_sink(url: str) -> None:
+async def test_headers_replace_no_field_and_a_foreign_entry_stops_the_sink(url: str) -> None:
     from redis.asyncio import Redis
 
     from ottla.connect.connectors.redis import RedisSink
 
     headers = ("value", b"1"), ("key", b"2"), ("header.key", b"3"), ("via", b"4"), ("via", b"5")
-    sink = configured(RedisSink, {"url": url})
-    assert isinstance(sink, RedisSink)
+    sink = Driven(configured(RedisSink, {"url": url}))
     await sink.open()
     try:
         async with Redis.from_url(url) as client:
@@ -167,7 +166,7 @@ async def test_headers_replace_no_field_and_a_foreign_entry_holds_the_sink(url: 
             expected = b"header.value 1 header.key 2 header.header.key 3 via 4 via 5 key k"
             assert await client.xrange("named-0") == expected.split()
             await client.xadd("named-0", {"a": "b"})
-            with pytest.raises(DestinationError, match="another program writes to the stream named-0"):
+            with pytest.raises(ConfigError, match="another program writes to the stream named-0"):
                 await sink.write(Batch([Record("named", b"v", partition=0, offset=1)]))
     finally:
         await sink.close()
@@ -255,17 +254,29 @@ async def test_two_topics_may_not_share_a_stream(url: str, client) -> None:
         await copy("both", "events-{partition}", "left", "right")
     await copy("both", "{topic}:{partition}", "left", "right")
     await copy("one", "alone-{partition}", "left")
-    for name, topic in [("one", "right"), ("renamed", "left")] * 2:  # a refusal stores nothing that lifts it
-        with pytest.raises(ConfigError, match=f"has not read {topic} yet"):
-            await copy(name, "alone-{partition}", topic)
-    await client.admin.set_offsets("connect-renamed", "earliest", topics="left")
+    for _ in range(2):  # a refusal stores nothing that lifts it
+        with pytest.raises(ConfigError, match="left-0 and right-0 would both be written to alone-0"):
+            await copy("one", "alone-{partition}", "right")
     await copy("renamed", "alone-{partition}", "left")
-    await client.admin.create_topic("d1", partitions=11)
-    await client.admin.create_topic("d11")
-    with pytest.raises(ConfigError, match="would both be written to d110"):
-        await copy("digits", "{topic}{partition}", "d1", "d11")
     async with Redis.from_url(url) as store:
-        assert [await store.xlen(name) for name in ("events-0", "left:0", "right:0", "alone-0")] == [0, 1, 1, 1]
+        assert [await store.xlen(name) for name in ("left:0", "right:0", "alone-0")] == [1, 1, 1]
+
+
+@limited
+async def test_a_user_with_the_permissions_of_an_earlier_release_writes_each_record_once(url, client, caplog) -> None:
+    from redis.asyncio import Redis
+
+    from ottla.connect.connectors.redis import RedisSink
+
+    async with Redis.from_url(url) as store:
+        await store.execute_command("ACL SETUSER old on nopass ~few-* +ping +multi +exec +xinfo +xadd +exists")
+        for value in (b"a", b"b", b"c"):
+            await send(client, "few", value)
+            await drain(client, of("few", configured(RedisSink, {"url": url.replace("//", "//old@")})))
+        assert "Allow it WATCH" in caplog.text
+        await send(client, "few", b"d")
+        await drain(client, of("few", configured(RedisSink, {"url": url})))
+        assert [fields[b"value"] for _, fields in await store.xrange("few-0")] == [b"a", b"b", b"c", b"d"]
 
 
 @pytest.mark.parametrize(("kept", "is_idle"), [(0, False), (1, False), (1, True)])
@@ -278,7 +289,7 @@ async def test_a_running_sink_notices_lost_entries_and_writes_them_again(
 
     from ottla.connect.connectors.redis import RedisSink
 
-    monkeypatch.setattr(RedisSink, "check_every_s", 0 if is_idle else 1e6)
+    monkeypatch.setattr(group_inputs, "VERIFY_S", 0 if is_idle else 1e6)
     topic, later = f"lost{kept}{is_idle}", [] if is_idle else [b"3"]
     sink, stream = of(topic, configured(RedisSink, {"url": url})), f"{topic}-0"
     await send(client, topic, b"1", b"2")
@@ -297,29 +308,30 @@ async def test_a_running_sink_notices_lost_entries_and_writes_them_again(
 
 @pytest.mark.real_system
 @limited
-async def test_a_stream_that_a_write_evicts_is_reported(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_stream_that_a_write_evicts_is_written_again() -> None:
     from redis.asyncio import Redis
 
     from ottla.connect.connectors.redis import RedisSink
 
     with redis() as url:
-        sink = configured(RedisSink, {"url": url})
+        sink = Driven(configured(RedisSink, {"url": url}))
         await sink.open()
         async with Redis.from_url(url) as store:
             try:
                 await sink.write(Batch([Record("full", bytes(8 << 20), partition=0, offset=0)]))
                 await sink.write(Batch([Record("full", b"v", partition=0, offset=1)]))
-                assert "vanished" not in caplog.text
-                check = sink._check_ends
+                read = sink._read
 
-                async def check_and_evict(streams) -> None:
-                    await check(streams)
+                async def read_and_evict(streams):
+                    found = await read(streams)
                     await store.config_set("maxmemory-policy", "allkeys-lru")
                     await store.config_set("maxmemory", "6mb")
+                    return found
 
-                sink._check_ends = check_and_evict
-                await sink.write(Batch([Record("full", b"v", partition=0, offset=2)]))
+                sink._read = read_and_evict
+                with pytest.raises(CheckpointConflict):
+                    await sink.write(Batch([Record("full", b"v", partition=0, offset=2)]))
+                assert (await sink.offsets([("full", 0)])).get(("full", 0), 0) == 0
             finally:
                 await sink.close()
-            assert await store.xlen("full-0") == 1
-    assert "full-0 vanished during a write, and lacks the offsets below 2" in caplog.text
+            assert await store.xlen("full-0") == 0

@@ -2,7 +2,7 @@
 
 from ottla.connect.kafka_transforms.chain import chosen_transforms
 from ottla.connect.tasks.calls import call
-from ottla.connect.tasks.sink.task import SinkTask
+from ottla.connect.tasks.sink.transformed import SinkTransforms
 from ottla.connect.tasks.transforms import chain
 
 FOLLOWS = {"create": True, "add_columns": True}
@@ -16,7 +16,7 @@ def kafka(kind, **options):
 async def write(copy, functions, *records, **settings):
     sink = await copy.open(**FOLLOWS | settings)
     try:
-        made = SinkTask(sink, None, None, chain(functions))._transformed(copy.batch(*records))
+        made = SinkTransforms(sink.sink, chain(functions)).apply(copy.batch(*records))
         await call(sink.write, made)
     finally:
         await call(sink.close)
