@@ -16,7 +16,7 @@ def kafka(kind, **options):
 async def write(copy, functions, *records, **settings):
     sink = await copy.open(**FOLLOWS | settings)
     try:
-        made = SinkTransforms(sink, chain(functions)).apply(copy.batch(*records))
+        made = SinkTransforms(sink.sink, chain(functions)).apply(copy.batch(*records))
         await call(sink.write, made)
     finally:
         await call(sink.close)
