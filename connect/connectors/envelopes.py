@@ -5,8 +5,10 @@ a tombstone. Consecutive events nearly always have the same headers and schemas,
 the encoding of each column, is worked out once.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from functools import lru_cache
+from itertools import groupby
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
@@ -27,7 +29,7 @@ from ottla.client.table_headers import (
     parse_table,
 )
 
-from ..model import Columns, DestinationError, Headers
+from ..model import Bad, Batch, Columns, DestinationError, Headers, Record, blaming
 from .debezium import (
     DECIMALS,
     UNAVAILABLE,
@@ -116,6 +118,23 @@ def unwrap(
             bad[index] = str(InvalidEvent(index, error))
     rows = records._replace(keys=keys, values=values, headers=headers)
     return filter_records(rows, [index not in bad for index in range(len(keys))]) if bad else rows
+
+
+def whole_rows(events: Iterable[Record]) -> list[Record]:
+    """Unwrap events for a destination that replaces whole rows, and has no types. Raises Bad and DestinationError."""
+    result = []
+    for (topic, *_), group in groupby(events, lambda it: (it.coordinates.topic, it.topic, it.partition)):
+        run = list(group)
+        try:
+            with blaming(topic, DestinationError):
+                rows = unwrap(Batch(run).columns[0])
+        except InvalidEvent as error:
+            raise Bad(run[error.index], str(error)) from None
+        for event, key, value, headers in zip(run, rows.keys, rows.values, rows.headers, strict=True):
+            if value is not None and (lacking := header(headers, UNAVAILABLE)):
+                raise Bad(event, f"the event lacks the unchanged columns {lacking.decode(errors='replace'):.200}")
+            result.append(replace(event, key=key, value=value, headers=headers))
+    return result
 
 
 class InvalidEvent(Exception):

@@ -6,7 +6,9 @@ from decimal import Decimal
 import pytest
 
 from ottla.connect import Bad, Batch
+from ottla.connect.connectors.search import SearchSink
 from ottla.connect.model import DestinationError
+from ottla.connect.settings import configured
 from ottla.connect.typed_sink import BadRecords
 from tests.connect.connectors.tables.copies import copy, lite, pg, record
 from tests.connect.connectors.tables.transformed import kafka, write
@@ -135,3 +137,12 @@ async def test_iceberg_names_only_the_bad_events_and_guesses_no_type(lake):
         with pytest.raises(DestinationError, match="the column") as raised:
             await to_lake(lake, unreadable)
         assert raised.value.blamed_topic == "t"
+
+
+def test_a_search_index_gets_whole_rows():
+    sink = configured(SearchSink, {"url": "http://127.0.0.1:1", "format": "debezium"})
+    indexed, deleted = sink.describe(Batch(records(event("c", 1, "BM4=", decimal(2)), event("d", 1))))
+    assert indexed.endswith(' {"id":1,"v":12.30}')
+    assert deleted.startswith(r'{"delete":{"_index":"t","_id":"{\"id\":1}"')
+    with pytest.raises(Bad, match="lacks"):
+        list(sink.describe(Batch(records(event("u", 1, "__debezium_unavailable_value", {"type": "string"})))))
