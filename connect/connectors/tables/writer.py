@@ -18,6 +18,7 @@ import re
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import groupby
 from typing import Literal, NamedTuple, cast
 
@@ -25,11 +26,11 @@ import msgspec
 
 from ottla.client import Client, ConfigError
 from ottla.client.captured_tables import CapturedTable
-from ottla.client.spi.records import TopicPartitionKey
 from ottla.client.table_headers import KEY
 
+from ...checkpoints import Checkpoint, CheckpointUpdate, Strategy
 from ...connector import Sink
-from ...model import Bad, Batch, Columns, Record, blaming
+from ...model import Bad, Batch, Columns, DestinationError, Record, blaming
 from ...tasks.calls import call
 from ...tasks.sink.copy_ends import CopyEnds, awaited_copies
 from ...typed_sink import BadRecords
@@ -38,25 +39,28 @@ from .applying import Applier, ChangeError
 from .changes import Decoder, Keying, NeedsColumnsError, NeedsTextError, TableChanges, UnknownOrderError
 from .column_types import NUMBERS, parse_type
 from .destination import ConflictError, Database, DestinationTable, KeyChange, TableError, TableName, folded
+from .event_tables import EventTables
 from .records import (
     RawRow,
     RecordError,
     RecordRun,
     RecordShape,
+    differ_only_in_types,
     is_envelope,
     key_order,
     listed_key,
+    long_runs_of,
     row_at,
     runs_of,
     unwrapped,
 )
+from .routes import input_topics, routes_of
 from .schema import ADD_COLUMNS, TableDefinition, declared_type, definition, inferred_numbers, null_columns
-from .staging import STAGED, STAGED_COLUMNS, AwaitedCopy, Coordinates, ReadRecords, StagedBatches, split_at
+from .staging import STAGED, STAGED_COLUMNS, AwaitedCopy, ReadRecords, StagedBatches, split_at
 from .state import (
     OFFSETS,
     OFFSETS_COLUMNS,
     PENDING,
-    REWIND_STATEMENT,
     Fact,
     Facts,
     PendingChanges,
@@ -99,8 +103,8 @@ class TableSink(Sink):
     decimals: Literal["auto", "precise", "string", "double"] = "auto"
     """Debezium's ``decimal.handling.mode``, for change events that have neither a schema nor Ottla's headers."""
 
-    checks_topic_ids = refills_destination = applies_truncate = writes_rows = True
-    rewind_statement = REWIND_STATEMENT
+    checkpoint_strategy = Strategy.STORED_CHECKPOINT
+    follows_recreated_topics = applies_truncate = writes_rows = True
     known_keys = cast("Mapping[str, tuple[str, ...]]", {})
     """The columns by which the rows of each topic were last identified."""
     check_every_s = 0.5
@@ -111,11 +115,14 @@ class TableSink(Sink):
     def attach(self, client: Client) -> None:
         self.copy_ends = CopyEnds(client, self.connector_name)
 
+    def destination_identity(self) -> object:
+        return self.table
+
     def waiting_for(self) -> str:
         return awaited_copies(sorted(map(str, list(self._writer.staged)))) if hasattr(self, "_writer") else ""
 
     async def check_destination(self, dead: Sequence[Bad] = ()) -> None:
-        """Publish each staged snapshot that has arrived completely. See ChecksDestination."""
+        """Publish each staged snapshot that has arrived completely."""
         for name, topics in list(self._writer.staged.items()):
             assert self.copy_ends is not None
             try:
@@ -180,6 +187,7 @@ class DatabaseWriter:
         self.skipped: Counter[str] = Counter()
         self.pending: dict[TableName, int] = {}  # the number of pending changes
         self.staged: dict[TableName, tuple[str, ...]] = {}  # the topics of the copies that are staged
+        self._event_tables = EventTables(self._name)
         self._reported_s: dict[object, float] = {}
 
     async def open(self, database: Database) -> None:
@@ -219,31 +227,28 @@ class DatabaseWriter:
         is_restored = table is not None and facts.get(Fact.OFFSETS_ID, *about) != self.offsets_id
         return bool(known) and known != (table and table.id) and not is_restored
 
-    async def offsets(self, partitions: Iterable[TopicPartitionKey]) -> dict[TopicPartitionKey, int]:
-        """Return the stored offsets. A topic starts from its beginning if one of its tables was dropped."""
-        wanted, offsets = set(partitions), dict[TopicPartitionKey, int]()
-        for topic in sorted({topic for topic, _ in wanted}):
-            topic_id = self.sink.topic_ids.get(topic, "")
-            async with self.database.transaction():
-                for name in await self.positions.tables(self.database, topic):
-                    with blaming(topic, TableError):
-                        await self._resume(name, topic, topic_id)
-                stored = await self.positions.load(self.database, topic, topic_id)
-                if not stored and await self.positions.foreign(self.database, topic, topic_id):
-                    self.warn(f"{topic} was created again. Records of the old one that it had not read are lost")
-            for partition in (number for each, number in wanted if each == topic):
-                self.positions.seen[topic_id, topic, partition] = stored.get(partition, 0)
-                if partition in stored:
-                    offsets[topic, partition] = stored[partition]
-        return offsets
+    async def load_checkpoints(self, topic: str) -> list[Checkpoint]:
+        """Return the checkpoints of a topic. It starts from its beginning if one of its tables was dropped."""
+        async with self.database.transaction():
+            self.offsets_id = await self.database.own_table(OFFSETS, OFFSETS_COLUMNS) or 0  # a restore changes it
+            for name in await self.positions.tables(self.database, topic):
+                with blaming(topic, TableError):
+                    await self._resume(name, topic)
+            await self.positions.load(self.database, topic, self.sink.topic_ids[topic])
+            return await self.positions.checkpoints(self.database, topic)
 
-    async def _resume(self, name: TableName, topic: str, topic_id: str) -> None:
+    async def _resume(self, name: TableName, topic: str) -> None:
         """Reset a topic's offsets to 0 if its table was dropped, and remember whether the table has staged batches."""
+        facts = await self.facts(name)
+        is_staged = facts.get(Fact.STAGED, *self.positions.owner)
+        if not is_staged and not self.is_replaced(facts, topic, await self.describe(name)):
+            self._note_staged(name, None)  # without the lock, for which the writes of other tasks would wait
+            return
         await self.database.lock(name, is_exclusive=True)
         facts = await self.facts(name)
         if self.is_replaced(facts, topic, await self.describe(name)):
             self.warn(f"{name} was dropped, so {topic} is written again from its beginning")
-            await self.positions.rewind(self.database, topic, topic_id)
+            await self.positions.forget(self.database, topic)
             facts.put(Fact.TABLE_ID, (topic, *self.positions.owner), 0)
             for column in facts.inferred():
                 facts.put(Fact.INFERRED, (column,), 0)
@@ -259,25 +264,11 @@ class DatabaseWriter:
         else:
             self.staged[self._canonical(name)] = awaited.topics
 
-    async def foreign_positions(self, topic: str) -> dict[str, dict[int, int]]:
-        async with self.database.transaction():
-            return await self.positions.foreign(self.database, topic, self.sink.topic_ids[topic])
-
-    async def adopt_positions(self, topic: str, former_id: str, offsets: Mapping[int, int]) -> None:
-        async with self.database.transaction():
-            await self.positions.adopt(self.database, topic, self.sink.topic_ids[topic], former_id, offsets)
-
     async def write(self, batch: Batch) -> None:
         try:
-            tables: dict[TableName, list[RecordRun]] = {}
-            routes: dict[Coordinates, list[Record]] = {}
-            for written, read in zip(batch, batch.origins, strict=True) if batch.origins else ():
-                routes.setdefault((written.topic, written.partition or 0, written.offset or 0), []).append(read)
-            for records in batch.columns:
-                for run in runs_of(records):
-                    with blaming(_first_topic([run], routes), TableError):
-                        tables.setdefault(self._name(run), []).append(run)
-            await self._commit(tables, batch.ends, routes)
+            routes = routes_of(batch)
+            tables = await self._by_table(batch, routes)
+            await self._commit(tables, batch.checkpoints, routes)
         except RecordError as error:
             record = next(
                 written
@@ -285,8 +276,6 @@ class DatabaseWriter:
                 if (written.topic, written.partition or 0, written.offset or 0) == error.coordinates
             )
             raise Bad(record, str(error)) from error
-        for (topic, partition), end in batch.ends.items():
-            self.positions.seen[self.sink.topic_ids.get(topic, ""), topic, partition] = end
 
     async def copy_empty_table(self, captured: CapturedTable) -> None:
         """Create or extend the destination table for an empty source table, unless records were written to it."""
@@ -310,10 +299,10 @@ class DatabaseWriter:
     async def retry_pending(self) -> None:
         """Retry the changes that a conflict has held back, in case another program has resolved it."""
         for name in list(self.pending):
-            await self._commit({name: []}, {}, {})
+            await self._commit({name: []}, (), {})
 
     async def _commit(
-        self, tables: Mapping[TableName, list[RecordRun]], ends: Mapping[TopicPartitionKey, int], routes: ReadRecords
+        self, tables: Mapping[TableName, list[RecordRun]], updates: Sequence[CheckpointUpdate], routes: ReadRecords
     ) -> None:
         is_exclusive = any(self._canonical(name) in self.pending for name in tables)
         while True:
@@ -322,7 +311,7 @@ class DatabaseWriter:
                 async with self.database.transaction():
                     for write in writes:
                         await self.database.lock(write.name, is_exclusive=is_exclusive)
-                    await self.positions.store(self.database, ends, self.sink.topic_ids)
+                    await self.positions.store(self.database, updates)
                     for write in writes:
                         with blaming(_first_topic(tables[write.name], routes), TableError):
                             await write.run(tables[write.name])
@@ -387,9 +376,38 @@ class DatabaseWriter:
                 done.left = write.left
         return bad
 
-    def _name(self, run: RecordRun) -> TableName:
-        header = run.shape.table
-        values = {"topic": run.records.topic} | ({"schema": header.schema, "table": header.table} if header else {})
+    async def _by_table(self, batch: Batch, routes: ReadRecords) -> dict[TableName, list[RecordRun]]:
+        """Group a batch's records by their destination tables. Raises RecordError and TableError."""
+        tables: dict[TableName, list[RecordRun]] = {}
+        reads_source = self.sink.format == "debezium" and set(PLACEHOLDER.findall(self.sink.table)) - {"topic"}
+
+        async def written(records: Columns) -> set[TableName]:
+            names = {name for name, runs in tables.items() if any(it.records.topic == records.topic for it in runs)}
+            async with self.database.transaction():
+                for topic in input_topics(routes, records):
+                    for name in await self.positions.tables(self.database, topic):
+                        table = await self.database.describe(name)  # which has SQLite's spelling of the name
+                        names.add(table.name if table else name)
+            return names
+
+        for records in batch.columns:
+            for run in runs_of(records) if self.sink.key_columns else long_runs_of(records):
+                with blaming(_first_topic([run], routes), TableError):
+                    if run.shape.table or not reads_source:
+                        tables.setdefault(self._name(run), []).append(run)
+                        continue
+                    for name, part in await self._event_tables.split(run, partial(written, run.records)):
+                        if name is not None:
+                            tables.setdefault(name, []).append(part)
+                        else:
+                            self.sink.skipped_records += len(part.records.offsets)
+                            self.warn(f"tombstones of {records.topic} are skipped until an event names its table")
+        return tables
+
+    def _name(self, run: RecordRun, source: tuple[str, str] | None = None) -> TableName:
+        if header := run.shape.table:
+            source = header.schema, header.table
+        values = {"topic": run.records.topic} | ({"schema": source[0], "table": source[1]} if source else {})
         try:
             name = TableName(*(PLACEHOLDER.sub(lambda found: values[found[1]], part) for part in self._template))
         except KeyError as error:
@@ -432,7 +450,7 @@ def _first_topic(runs: Sequence[RecordRun], routes: ReadRecords) -> str:
     if not runs:
         return ""
     records = runs[0].records
-    return routes[records.topic, records.partition, records.offsets[0]][0].topic if routes else records.topic
+    return input_topics(routes, records.part(slice(1)))[0] if routes else records.topic
 
 
 def no_table(name: TableName) -> TableError:
@@ -466,10 +484,7 @@ class _TableWrite:
 
     def _topics(self, *runs: RecordRun) -> set[str]:
         """Return the topics from which the records were read, before any transform renamed them."""
-        if not self._routes:
-            return {run.records.topic for run in runs}
-        coordinates = ((records.topic, records.partition, offset) for _, records in runs for offset in records.offsets)
-        return {read.topic for each in coordinates for read in self._routes[each]}
+        return {topic for run in runs for topic in input_topics(self._routes, run.records)}
 
     async def run(self, runs: list[RecordRun], *, may_stage: bool = True) -> None:
         """Write or stage this table's records, and retry its pending changes, in the caller's transaction."""
@@ -582,7 +597,11 @@ class _TableWrite:
         if self._sink.format == "debezium":
             types = {name: column.type for name, column in table.columns.items()} if table else {}
             decimals = None if self._sink.decimals == "auto" else self._sink.decimals
-            return [rows for run in runs for rows in unwrapped(run, types, self._database.dialect, decimals)]
+            rows: list[RecordRun] = []
+            for run in runs:
+                with blaming(_first_topic([run], self._routes), DestinationError):
+                    rows += unwrapped(run, types, self._database.dialect, decimals)
+            return rows
         if table is None or not any(all(map(table.column, each)) for each in (("op", "source"), ("schema", "payload"))):
             for run in filter(is_envelope, runs):
                 hint = 'Set format = "debezium".'
@@ -747,7 +766,7 @@ class _TableWrite:
     async def _copy(self, runs: Sequence[RecordRun], keyings: Mapping[str, Keying]) -> bool:
         """Try to bulk-load the records with ``Database.copy``. Returns False if they need ordinary statements."""
         keying, table = keyings[runs[0].records.topic], self._schema.table
-        is_uniform = len(keyings) == 1 and all(run.shape == runs[0].shape for run in runs)
+        is_uniform = len(keyings) == 1 and differ_only_in_types([run.shape for run in runs])
         if self.left or not is_uniform or set(keying.names) != set(table.primary_key):
             return False
         decoder = self._decoder(runs[0], keying)

@@ -14,8 +14,7 @@ reopened before the next write. An error that no record explains ends ``run``, a
 the error blames one of several topics, only that topic is held (see ``held_topics``). Between batches, and while it
 waits for a batch, the task retries held topics, and lets the sink check its destination.
 
-Delivery is at least once. It is exactly once if the destination recognizes duplicates, or if the sink stores
-``Batch.ends`` together with its records and returns them from ``Sink.offsets`` (see ``sink_positions``).
+Whether a record may be written twice depends on the sink's ``Strategy`` (see ``positions``).
 
 Invariants:
 
@@ -30,91 +29,56 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
-from copy import copy
-from typing import Protocol, cast, runtime_checkable
 
-from ottla.client import ConfigError
 from ottla.client.spi.records import TopicPartitionKey
 from ottla.client.table_headers import TRUNCATE, header
 from ottla.common.tasks import cancel_and_wait
 
 from ...connector import Sink
-from ...model import Bad, Batch, DestinationError, Origin, Record
+from ...model import Bad, Batch, Origin, Record
 from ...typed_sink import BadRecords, TypedSink
 from ..calls import call
-from ..encoding import encoded, field_values, json_fields
 from ..progress import BaseTask, TaskProgress, not_tolerated
 from ..transforms import UNCHANGED, Transform
 from .bisect_batch import FailurePolicy, WriteResult, index_of, is_dropped, write_bisecting
 from .held_topics import HeldTopics
+from .positions import SinkPositions
+from .transformed import SinkTransforms
 
 log = logging.getLogger("ottla.connect")
 
 WriteDeadLetters = Callable[[list[Bad]], Awaitable[None]]
 
-MAINTAIN_S, CHECK_MARGIN_S = 1.0, 5.0
-"""MAINTAIN_S is how often a task that waits for records looks for due retries and checks.
-
-By default, ``check_destination`` is called every ``batch_s`` plus CHECK_MARGIN_S.
-"""
+MAINTAIN_S = 1.0
+"""How often a task that waits for records looks for due retries and checks."""
 
 NO_TRUNCATE = "the table was truncated, and this sink cannot apply that. Remove the earlier rows from the destination"
 
 
-class SinkInputs(Protocol):
-    """The interface through which a sink task reads records and commits offsets."""
+class SinkInputs:
+    """The base class through which a sink task reads records, commits offsets and pauses (*holds*) failing topics."""
+
+    positions: SinkPositions
+    held: HeldTopics
 
     async def read(self) -> Batch:
         """Return the next records of any partitions. Waits for at least one. May raise TopicsChanged."""
-
-    async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:
-        """Commit the offsets up to which the sink has written."""
-
-
-@runtime_checkable
-class TrackedInputs(Protocol):
-    """Optional methods of ``SinkInputs``: report a backlog, and add the destination's offsets to group commits."""
+        raise NotImplementedError
 
     def is_behind(self) -> bool:
         """Whether the topics have records that ``read`` has not returned yet. Also True while that is unknown."""
+        raise NotImplementedError
 
-    def wrote(self, ends: Mapping[TopicPartitionKey, int]) -> None:
-        """Note the offsets that the destination has stored."""
-
-    async def suspect(self, records: Sequence[Record]) -> None:
-        """Commit up to these failed records, and note them in the commit's metadata.
-
-        If the task dies after writing later records, the partition's next owner turns the noted ones into dead letters.
-        """
-
-
-@runtime_checkable
-class HoldingInputs(Protocol):
-    """Optional methods of ``SinkInputs``: pause (*hold*) a failing topic while the others continue."""
-
-    held: HeldTopics
+    async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:
+        """Commit the offsets up to which the sink has written."""
+        await self.positions.commit(ends)
 
     def hold(self, error: Exception, unwritten: Mapping[int, int] | None = None, *, is_costly: bool = False) -> bool:
         """Pause the topic that an error blames. Returns False if the task must fail instead."""
+        return False
 
     async def maintain(self, check: Callable[[bool], Awaitable[None]]) -> None:
         """Retry the held topics that are due, and then call ``check``, with True if any of them was resumed."""
-
-
-@runtime_checkable
-class ChecksDestination(Protocol):
-    """A sink that checks its destination periodically, even without new records, for example to notice a rollback.
-
-    ``check_destination`` is never called during a write. An attribute ``check_every_s`` may set its interval.
-    """
-
-    def check_destination(self) -> object:
-        """Check or update the destination, and raise the errors that ``write`` would raise.
-
-        If an error blames a topic, the sink must leave that topic out of later checks, until ``offsets`` is called for
-        it. BadRecords may name records of earlier batches. The task then stores their dead letters, and calls this
-        method again with them as its argument.
-        """
 
 
 class TopicsChanged(Exception):
@@ -122,16 +86,6 @@ class TopicsChanged(Exception):
 
 
 JoinGroup = Callable[[Sink], AbstractAsyncContextManager[SinkInputs]]
-
-
-def stores_offsets(sink: Sink) -> bool:
-    """Whether a sink keeps its position in the destination."""
-    return getattr(sink.offsets, "__func__", None) is not Sink.offsets
-
-
-def stops_at_recreated_topic(sink: Sink) -> bool:
-    """Whether a sink must stop if its topic is recreated, because it would take the new records as already written."""
-    return sink.identifies_by_offset or (stores_offsets(sink) and not sink.checks_topic_ids)
 
 
 class SinkTask(BaseTask):
@@ -153,17 +107,14 @@ class SinkTask(BaseTask):
         self._sink = sink
         self._join = join
         self._write_dead_letters = write_dead_letters
-        keeps_schemas = isinstance(sink, TypedSink) and transform is not UNCHANGED
-        self._transform = cast(TypedSink, sink).keeping_schemas(transform) if keeps_schemas else transform
+        self._transforms = SinkTransforms(sink, transform)
         self.has_begun = False  # whether the sink has opened
         self._is_reading = self._is_stopping = False
         self._is_dropped = self._is_gone = False  # its connection was reset; reconnecting has failed
         # Whether earlier records may be written after later ones. Not if the destination tracks offsets.
-        self._replays = not stores_offsets(sink)
-        self._tracked: TrackedInputs | None = None
-        self._holding: HoldingInputs | None = None
+        self._replays = True
+        self._inputs = SinkInputs()
         self._checked_s = self.progress.now_s()
-        self._routes: dict[TopicPartitionKey, TopicPartitionKey] = {}  # the input partition of each routed one
         # Of the current batch:
         self._ahead: dict[TopicPartitionKey, int] = {}  # the destination's offsets, where they are ahead
         self._suspects: list[Bad] = []  # those that are noted in the group's commit
@@ -172,14 +123,11 @@ class SinkTask(BaseTask):
     @property
     def is_idle(self) -> bool:
         """Whether the task has written everything, and waits for new records."""
-        return self._is_reading and not (self._is_behind() or self._sink.waiting_for())
+        return self._is_reading and not (self._inputs.is_behind() or self._sink.waiting_for())
 
     def _sample(self) -> bool:
         self.progress.wait_for("sink", self._sink.waiting_for())
         return self.is_idle
-
-    def _is_behind(self) -> bool:
-        return self._tracked is not None and self._tracked.is_behind()
 
     async def run(self) -> None:
         """Write batches until cancelled, or until the sink raises. A write in progress is finished first."""
@@ -197,12 +145,11 @@ class SinkTask(BaseTask):
             await call(self._sink.close)
 
     async def _consume(self, inputs: SinkInputs) -> None:
-        self._tracked = inputs if isinstance(inputs, TrackedInputs) else None
-        self._holding = inputs if isinstance(inputs, HoldingInputs) else None
+        self._inputs, self._replays = inputs, not inputs.positions.is_stored
         while True:
-            await self._maintain()
+            await inputs.maintain(self._check_if_due)
             batch = await self._next_batch(inputs)
-            read_s, is_last = self.progress.now_s(), not self._is_behind()
+            read_s, is_last = self.progress.now_s(), not self._inputs.is_behind()
             # A cancellation between the write and its commit would repeat the batch, so both are shielded.
             writing = asyncio.create_task(self._write(inputs, batch))
             try:
@@ -224,26 +171,18 @@ class SinkTask(BaseTask):
             self._is_reading = False
 
     async def _next_batch(self, inputs: SinkInputs) -> Batch:
-        if self._holding is None:
-            return await self._read(inputs)
         reading = asyncio.create_task(self._read(inputs))
         try:
             while not (await asyncio.wait([reading], timeout=MAINTAIN_S))[0]:
-                await self._maintain()
+                await inputs.maintain(self._check_if_due)
             return reading.result()
         finally:
             await cancel_and_wait(reading)
 
-    async def _maintain(self) -> None:
-        if self._holding is not None:
-            await self._holding.maintain(self._check_if_due)
-
     async def _check_if_due(self, has_resumed: bool) -> None:
         sink, now_s = self._sink, self.progress.now_s
-        interval_s = getattr(sink, "check_every_s", sink.batch_s + CHECK_MARGIN_S)
-        if not isinstance(sink, ChecksDestination) or not (has_resumed or now_s() - self._checked_s >= interval_s):
+        if not has_resumed and now_s() - self._checked_s < sink.check_every_s:
             return
-        assert self._holding is not None
         blamed: set[str] = set()
         while True:
             try:
@@ -251,7 +190,7 @@ class SinkTask(BaseTask):
                 break
             except Exception as error:
                 topic = getattr(error, "blamed_topic", "")
-                if not self._holding.hold(error, is_costly=True):
+                if not self._inputs.hold(error, is_costly=True):
                     raise
                 if topic in blamed:
                     break
@@ -278,7 +217,7 @@ class SinkTask(BaseTask):
         """
         if self._is_stopping:  # the rest of a failed batch is redelivered at the next start
             raise ConnectionError("the sink ends")
-        transformed = self._transformed(part)
+        transformed = self._transforms.apply(part)
         if not transformed:
             return False
         try:
@@ -291,105 +230,17 @@ class SinkTask(BaseTask):
             raise
         return True
 
-    def _transformed(self, part: Batch, refused: list[Bad] | None = None) -> Batch:
-        """Apply the transforms, if there are any. The result's ``origins`` then has each record's input record.
-
-        If a transform fails, its Bad is appended to ``refused``, or raised if that is None.
-        """
-        if self._transform is UNCHANGED:
-            return part
-        records: list[Record] = []
-        origins: list[Record] = []
-        for origin in part:
-            try:
-                derived = self._derived(origin)
-            except Bad as bad:
-                if refused is None:
-                    raise
-                refused.append(bad)
-            else:
-                records += derived
-                origins += [origin] * len(derived)
-        if not self._sink.merges_partitions:
-            self._check_routes(records)
-        transformed = Batch(records)
-        transformed.read, transformed.origins = part, origins
-        return transformed
-
-    def _derived(self, origin: Record) -> list[Record]:
-        """Apply the transforms to one record, and return the results with keys and values encoded. Raises Bad."""
-        try:
-            records = list(map(copy, self._transform(origin)))
-            for number, record in enumerate(records):
-                record.origin = Origin(origin.topic, origin.partition or 0, origin.offset or 0, number)
-                for name in ("partition", "offset", "timestamp_ms"):  # which a new record lacks
-                    if getattr(record, name) is None:
-                        setattr(record, name, getattr(origin, name))
-                record.key, record.value = encoded(record.key), encoded(record.value)
-        except Bad as bad:
-            bad.record = origin
-            raise
-        except (OSError, DestinationError):  # of a system that the transform calls
-            raise
-        except Exception as error:
-            raise Bad(origin, f"{type(error).__name__}: {error}") from error
-        return records
-
-    def _check_routes(self, records: Sequence[Record]) -> None:
-        """Raise ConfigError if two partitions are routed into one, in which their offsets would collide."""
-        for record in records:
-            target = record.topic, record.partition or 0
-            source = record.coordinates.topic, record.coordinates.partition
-            if (other := self._routes.setdefault(target, source)) != source:
-                raise ConfigError(
-                    "the transforms route {}-{} and {}-{} into {}-{}, ".format(*other, *source, *target)
-                    + "and this sink recognizes repeated records by their offsets.",
-                    hint="Route each topic to a name of its own.",
-                )
-
-    def _identity(self, origin: Record) -> Sequence[str] | None:
-        """Return an untransformed record's ``Sink.identity_fields``, or None if the transforms make them unknown."""
-        if self._sink.only_appends:
-            return ()
-        if self._transform is UNCHANGED:
-            return self._sink.identity_fields(origin)
-        try:
-            transformed = self._transformed(Batch([origin]))
-        except Bad:  # so the key after the transforms is unknown
-            fields = self._sink.identity_fields(origin)
-            return fields if origin.key is not None or fields == () else None
-        identities = {self._transformed_identity(origin, record) for record in transformed} or {()}
-        return identities.pop() if len(identities) == 1 else None
-
-    def _transformed_identity(self, origin: Record, transformed: Record) -> tuple[str, ...] | None:
-        """Return the fields of ``origin`` that identify the row which ``transformed`` writes.
-
-        Empty if the record's key identifies the row. None if the transforms have changed the identifying values.
-        """
-        fields, is_same_key = self._sink.identity_fields(transformed), transformed.key == origin.key
-        if fields is not None and not fields and (is_same_key or transformed.key is None):
-            return ()
-        names = tuple(fields or json_fields(transformed.key))
-        values = field_values(names, transformed.key, transformed.value)
-        if values is not None and values == field_values(names, origin.key, origin.value):
-            return names
-        return () if is_same_key and origin.key is not None else None
-
     async def _write_transformed(self, transformed: Batch) -> None:
         with self.progress.calling("the destination to acknowledge a write"):
             if self._is_dropped:
                 await self._reconnect()
             try:
-                self._ahead.update(await call(self._sink.write, transformed) or {})
+                self._ahead.update(await self._inputs.positions.write(transformed, transformed.ends))
             except Exception as error:
                 self._is_dropped = is_dropped(error)
                 raise
         if self._ahead:
             self._replays = False
-        if self._tracked is not None:
-            # A sink that does not merge partitions has the offsets of a routed one under another name.
-            routed = {source for target, source in self._routes.items() if target != source}
-            self._tracked.wrote({source: end for source, end in transformed.ends.items() if source not in routed})
 
     async def _reconnect(self) -> None:
         """Reconnect after the destination has closed the connection. Raises ConnectionError if it is unreachable."""
@@ -406,13 +257,13 @@ class SinkTask(BaseTask):
     async def _write(self, inputs: SinkInputs, batch: Batch) -> None:
         """Write a batch, skipping paused topics. If an error blames one topic, pause that topic and write the rest."""
         self._dead = set()
-        while batch := (batch if self._holding is None else self._holding.held.without_paused(batch)):
+        while batch := inputs.held.without_paused(batch):
             done, error = await self._write_prefix(inputs, batch)
             if error is None:
                 return
             batch, topic = batch[done:] if done else batch, getattr(error, "blamed_topic", "")
             unwritten = {each.partition: each.offsets[0] for each in batch.columns if each.topic == topic}
-            if not unwritten or self._holding is None or not self._holding.hold(error, unwritten):
+            if not unwritten or not inputs.hold(error, unwritten):
                 raise error
 
     async def _write_prefix(self, inputs: SinkInputs, batch: Batch) -> tuple[int, Exception | None]:
@@ -424,8 +275,9 @@ class SinkTask(BaseTask):
             except Exception as error:
                 return 0, error
         else:
-            before_write = self._before_write if stores_offsets(self._sink) else None
-            policy = FailurePolicy(self._sink.errors_tolerance != "none", self._replays, before_write)
+            policy = FailurePolicy(self._sink.errors_tolerance != "none", self._replays)
+            if inputs.positions.is_stored:
+                policy = policy._replace(before_write=self._before_write, probe=self._write_transformed)
             outcome = await write_bisecting(self._write_part, batch, policy)
         # Dead letters come before the commit: a crash between them repeats a bad record, and does not lose it.
         await self._write_new_dead_letters(outcome.bad)
@@ -442,8 +294,7 @@ class SinkTask(BaseTask):
 
     async def _write_typed(self, sink: TypedSink, batch: Batch) -> WriteResult:
         """Store the dead letters of a batch's bad records, and then write the remaining records in one call."""
-        if self._transform is not UNCHANGED:
-            await sink.learn_schemas(batch)
+        await self._transforms.prepare(batch)
         rest, bad, error = batch, list[Bad](), None
         while refused := await self._write_or_refuse(rest):
             reasons = {refusal.record.coordinates: refusal for refusal in refused}
@@ -459,7 +310,7 @@ class SinkTask(BaseTask):
     async def _write_or_refuse(self, part: Batch) -> Sequence[Bad]:
         """Transform and write all records. If some are bad, write none, and return the bad ones untransformed."""
         refused: list[Bad] = []
-        transformed = self._transformed(part, refused)
+        transformed = self._transforms.apply(part, refused)
         if refused or not transformed:
             return refused
         try:
@@ -475,8 +326,8 @@ class SinkTask(BaseTask):
     async def _before_write(self, bad: Sequence[Bad], suspects: Sequence[Bad]) -> None:
         """Persist the failed records, confirmed or only suspected, before the destination's offset moves past them."""
         await self._write_new_dead_letters(bad)
-        if suspects and suspects != self._suspects and self._tracked is not None:
-            await self._tracked.suspect([suspect.record for suspect in suspects])
+        if suspects and suspects != self._suspects:
+            await self._inputs.positions.suspect([suspect.record for suspect in suspects])
             self._suspects = list(suspects)
 
     async def _write_new_dead_letters(self, bad: Sequence[Bad]) -> None:
@@ -486,7 +337,7 @@ class SinkTask(BaseTask):
 
     async def _store_dead_letters(self, bad: list[Bad]) -> None:
         for letter in bad:
-            letter.identity = self._identity(letter.record)
+            letter.identity = self._transforms.identity(letter.record)
         await self._write_dead_letters(bad)
         for letter in bad:
             self.progress.dead_letter(letter)
