@@ -239,7 +239,7 @@ class OutputTopics:
         if (self._source.tracks_topic_ids or self._source.captures_tables) and not self._has_transforms:
             return  # a new topic is that of a new table
         writers = {key.decode() for keys in units.values() for key in keys}
-        earlier = sorted(name for name, it in self._outputs.items() if it.units is None or it.units & writers)
+        earlier = sorted(name for name, it in self._outputs.items() if not (it.units and writers) or it.units & writers)
         if earlier and decide(Change.OTHER_TOPIC, self._recovery) is Action.WARN:
             self._warn(f"it writes to {min(topics)} now, and the earlier records went to {', '.join(earlier):.500}")
 
