@@ -30,6 +30,8 @@ log = logging.getLogger("ottla.connect")
 
 FIRST_RECORDS = 20
 SAMPLE_S = 60.0
+SETTLE_S = 1.0
+"""A fingerprint that changes during a run is taken again after this time: a file may be in the middle of a rewrite."""
 
 
 def settings_checksum(source: Source) -> int:
@@ -63,6 +65,9 @@ class UnitOrigins:
         if not is_first and (stored is None or stored.fingerprint is None):
             return True
         found = await self._identified(unit, position, stored, is_stored=True)
+        if not is_first and stored is not None and found.fingerprint not in (None, stored.fingerprint):
+            await asyncio.sleep(SETTLE_S)
+            found = await self._identified(unit, position, stored, is_stored=True)
         if is_first and self._source.compares_first_records:
             found = replace(found, first_records=await self._sampled(unit))
         if stored is not None:

@@ -126,6 +126,9 @@ async def test_a_position_without_annotations_continues_and_gets_them(client, na
 async def test_a_replaced_file_is_read_again_and_a_new_route_is_named(client, name, file, tmp_path, caplog):
     async with running(client, lines(name, file)) as (task, until):
         await until(lambda: task.is_idle)
+        (tmp_path / "new").write_text("\n")
+        (tmp_path / "new").rename(file)
+        await until(lambda: task.records == 2)
     file.write_text("x\ny\n")
     await drain(client, lines(name, file))
     assert await values(client, name) == b"axy"
