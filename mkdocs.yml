@@ -51,6 +51,7 @@ nav:
       - guides/debezium.md
       - guides/services.md
       - guides/custom-connectors.md
+      - guides/exactly-once-sink.md
   - Deploy:
       - guides/service.md
       - guides/three-machines.md
@@ -98,6 +99,7 @@ nav:
       - reference/kafka.md
       - reference/tables.md
       - reference/connect.md
+      - reference/checkpoints.md
       - reference/connectors.md
       - reference/files.md
       - reference/databases.md

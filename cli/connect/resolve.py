@@ -5,6 +5,8 @@ from contextlib import contextmanager, suppress
 
 from ottla.client import Client, NotAuthorized
 from ottla.client.administration.offset_targets import changes, check_to, partitions_of
+from ottla.client.grants import to_consume
+from ottla.client.spi.cluster import require_all
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.messages import eprint, visible
 from ottla.connect.tasks.offsets_topic import is_sink_entry
@@ -48,6 +50,12 @@ def resolve(
     if not commits:
         hint = "Check its name, and for a source --group. --to, --adopt and -t are for sinks that have started once."
         raise NotFound(f"no connector {name} has a position{' in these topics' * bool(topics)}", hint=hint)
+    with_client(
+        servers,
+        lambda client: require_all(
+            client.cluster, f"resolving {name}", to_consume(dict(commits.keys()), f"connect-{name}")
+        ),
+    )
     if to:
         requests = with_client(servers, lambda client: _moves(client, commits, to))
         lines = [resolution.explained_move(key, commits.get(key), it.offset or 0) for key, it in requests.items()]

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 from ottla.client import ConfigError
 from ottla.client.spi.origins import TopicOrigin
@@ -95,6 +95,14 @@ class MemoryInputs(SinkInputs):
     async def join(self, _sink: Sink) -> AsyncIterator[SinkInputs]:
         await self.begin()
         yield self
+
+    async def write_next(self) -> None:
+        """Write the next batch, without a commit. The destination's content shows whether an error was right."""
+        task = SinkTask(self.sink, self.join, self._cluster.write_dead_letters)
+        task._inputs = self
+        with suppress(Exception):
+            if self._records:
+                await task._write_part(await self.read())
 
     async def run(self, kill_at: int | None = None, before_close: Callable[[], Awaitable[None]] | None = None) -> bool:
         """Run the sink until it has written all records. Returns False if it was killed before that."""

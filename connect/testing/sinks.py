@@ -131,17 +131,10 @@ class _Check:
     async def begun(self, cluster: MemoryCluster) -> AsyncIterator[Callable[[], Awaitable[None]]]:
         """Start a task, and yield a function with which it writes its next batch, without committing."""
         inputs = self.inputs(cluster)
-
-        async def write() -> None:
-            if inputs.is_behind():
-                batch = await inputs.read()
-                with suppress(Exception):  # the content shows whether it was right to refuse
-                    await inputs.positions.write(batch, batch.ends)
-
         try:
             await call(inputs.sink.open)
             await inputs.begin()
-            yield write
+            yield inputs.write_next
         finally:
             await call(inputs.sink.close)
 

@@ -13,6 +13,7 @@ from ottla.cli.cluster.dev_state import new_state, write_state
 from ottla.client import Fenced, TransactionAborted, connect, sync
 from ottla.client.administration.schemas import ask_registry
 from ottla.client.testing import cluster
+from ottla.connect.tasks.sink.resolution import group_commits
 from ottla.connect.tasks.source.offset_store import ClusterOffsetStore
 from ottla.connect.workers.groups import create_topics, group_of
 from tests.broker.transaction_markers import wait_for_markers
@@ -261,6 +262,23 @@ async def test_connect_offsets_moves_and_resets_only_in_its_groups(ottla, client
     assert after == ["logs --group west", "logs2 --group west"]
     assert [each["position"] for each in await ottla.json("connect offsets logs --group west")] == ["7"]
     assert await ottla.destroy("connect offsets logs --reset --group west", state) == ["logs2 --group west"]
+
+
+async def test_resolve_changes_only_the_named_topics_of_one_sink(ottla, client):
+    async def state():
+        found = {name: await group_commits(client, name) for name in ("copy", "copy2")}
+        return {(name, key[0]): (it.offset, bool(it.adopt)) for name in found for key, it in found[name].items()}
+
+    async with client.producer() as producer:
+        for topic in ("left", "right"):
+            await producer.send(topic, b"tea")
+    for name in ("copy", "copy2"):
+        await client.admin.set_offsets(f"connect-{name}", "earliest", topics=["left", "right"])
+    expected = await state() | {("copy", "left"): (1, False)}
+    assert await ottla.destroy("connect resolve copy --to end -t left --group west", state) == expected
+    assert await ottla.destroy("connect resolve copy --adopt -t right", state) == expected | {
+        ("copy", "right"): (0, True)
+    }
 
 
 # --- backups, data directories and the cluster's secret ---------------------------------------------------------------

@@ -165,6 +165,7 @@ bench consume -t orders | bench end-to-end -t orders --count 1 | bench produce -
 config ls | config set log.retention.ms=7d | config unset log.retention.ms
 connect apply lines.toml -y | connect dead lines | connect ls | connect offsets lines | connect pause lines
 connect restart lines | connect resume lines | connect rm lines -y | connect show lines | connect stop lines
+connect resolve lines -y
 consume orders | get orders ann | doctor | health | status | top -n 1 | rebalance -y | quorum ls
 group forget billing orders -y | group rm billing -y | group seek billing --to end -y | group show billing
 node decommission 3 -y | node drain 3 | node ls | node replace 3 --by 2 -y | node undrain 3
@@ -277,6 +278,7 @@ DRY_RUNS = [
     ("schema copy http://127.0.0.1/1", "SCHEMA-REFUSED"),  # another schema has this id
     ("schema copy http://127.0.0.1/90", None),
     ("connect apply lines.toml -y", None),
+    ("connect resolve missing -y", "NOT-FOUND"),
     ("streams reset counter.py -y", None),
     ("streams rebuild counter.py --store missing -y", "NOT-FOUND"),
     ("partition move orders --cancel", "NO-REASSIGNMENT-IN-PROGRESS"),

@@ -223,7 +223,9 @@ def decide(traits: Traits, own: Checkpoint, log: Log, commit: Commit, stored: Ch
 def _by_history(traits: Traits, own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint) -> Decision | None:
     """Return the decision if the checkpoint's offset is not valid for this sink in this log."""
     reached, fork = max(stored.offset, stored.partial_end), fork_offset(own, log, commit, stored)
-    if traits.strategy is Strategy.RECORD_IDS or reached <= 0:
+    if traits.strategy is Strategy.RECORD_IDS or (
+        reached <= 0 and not (stored.epoch and fork is None and commit.written)
+    ):
         return None
     kept = stored.offset if stored.output_end is None else stored.output_end
     if not stored.topic_id:
@@ -233,6 +235,8 @@ def _by_history(traits: Traits, own: Checkpoint, log: Log, commit: Commit, store
         return Decision(rule, _by_group(traits, log, commit).offset, reached)
     if fork is None:
         assert log.origin is not None
+        if commit.written and commit.checkpoint and commit.checkpoint.epoch < stored.epoch:
+            kept = max(kept, commit.offset or 0)  # the destination had these before it was rewound for another topic
         return Decision(Rule.UNKNOWN_HISTORY, min(kept, log.origin.fork(own.partition)), reached)
     if reached > fork:
         return Decision(Rule.FORKED, min(kept, fork), reached)

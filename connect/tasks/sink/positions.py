@@ -153,7 +153,7 @@ class SinkPositions:
 
     async def _store_changes(self, topic: InputTopic, begun: Mapping[TopicPartitionKey, _Position]) -> None:
         """Store the checkpoints whose history, owner or offset has changed, even if no record follows."""
-        changed = {}
+        changed, is_empty = {}, not any(each.end for each in topic.logs.values())
         for key, position in begun.items() if self.is_stored else ():
             commit, stored, current = topic.commits.get(key[1], Commit()), position.stored, position.current
             if stored and commit.suspects_end and commit.offset is not None and current.offset > commit.offset:
@@ -165,7 +165,8 @@ class SinkPositions:
                 has_changed = (
                     replace(stored, partial_end=0, output_end=None) != current if stored else current.epoch > 0
                 )
-            if has_changed:
+            # An empty topic may only stand in for a deleted one until its restore, in which the checkpoint is valid.
+            if has_changed and not (is_empty and position.decision.rule is Rule.RECREATED):
                 changed[key] = current.offset
         if changed:
             await self.write(Batch(), changed)
@@ -200,7 +201,7 @@ class SinkPositions:
         commits = {}
         for key, offset in offsets.items():
             it, until = self._positions[key], (suspects_ends or {}).get(key)
-            written = it.stored.offset if it.stored else None
+            written = it.stored.offset if it.stored and it.stored.topic_id in ("", it.current.topic_id) else None
             commits[key] = Commit(offset, written, until, self.first_counts[key[0]], it.current).encoded()
         await self._cluster.commit(commits)
         for key, offset in offsets.items():

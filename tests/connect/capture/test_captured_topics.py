@@ -17,7 +17,8 @@ from ottla.client.testing import cluster
 from ottla.connect.capture.retention import UNLIMITED, keeping_config, retention_problem
 from ottla.connect.configuration import check_connector, read_tables
 from ottla.connect.preview import preview
-from ottla.connect.tasks.sink.positions import SinkPositions, TopicIds
+from ottla.connect.tasks.sink.group_cluster import GroupCluster
+from ottla.connect.tasks.sink.positions import SinkPositions
 from ottla.connect.topic_selection import TopicSelection
 from ottla.connect.workers.properties import checked, is_sink, properties_of
 from ottla.protocol.error_codes import ErrorCode
@@ -287,16 +288,16 @@ async def test_a_running_sink_follows_new_deleted_and_empty_topics(client, name,
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("step", ["load", "check", "claim", "commit"])
+@pytest.mark.parametrize("step", ["topics", "begin", "commit"])
 @limited
 async def test_a_sink_continues_if_a_topic_is_deleted_while_it_joins_or_commits(client, name, monkeypatch, step):
-    owner, doomed = TopicIds if step in ("load", "check") else SinkPositions, [f"{name}.a"]
+    owner, doomed = GroupCluster if step == "topics" else SinkPositions, [f"{name}.a"]
     original, sink = getattr(owner, step), Appending()
 
     async def delete_first(*arguments):
         if doomed:
             await client.admin.delete_topic(doomed.pop())
-        await original(*arguments)
+        return await original(*arguments)
 
     monkeypatch.setattr(owner, step, delete_first)
     async with client.producer() as producer:

@@ -8,7 +8,7 @@ from ottla.connect import Record
 from ottla.connect.capture.topics import CaptureTopics
 from ottla.connect.tasks.sink import copy_ends
 from ottla.connect.tasks.sink.copy_ends import CopyEnds
-from ottla.connect.tasks.sink.positions import finished_offset
+from ottla.connect.tasks.sink.decision import Commit, finished_offset
 from ottla.protocol.mirrors import TopicOrigin
 from tests.connect.tasks.harness import Appending, client, drain, name, of, recreate, send, servers  # noqa: F401
 from tests.helpers import polling
@@ -80,7 +80,7 @@ async def test_records_that_the_sink_has_dropped_count_as_passed(client, name):
 
 
 def test_a_commit_does_not_count_after_the_destination_has_moved_back():
-    assert [finished_offset(stored, (9, '{"written":4}')) for stored in (None, 3, 4, 12)] == [0, 3, 9, 12]
+    assert [finished_offset(stored, Commit.of(9, '{"written":4}')) for stored in (None, 3, 4, 12)] == [0, 3, 9, 12]
 
 
 @pytest.mark.parametrize(("fork", "expected"), [(2, True), (1, False)])

@@ -137,7 +137,9 @@ async def test_a_killed_sink_sends_everything(site: tuple[str, Site]) -> None:
 
     records = [Record("a/b", f"v{number}", f"k{number % 2}") for number in range(5)]
     found = await check_sink(lambda: configured(HttpSink, {"url": f"{url}/in"}), records, read, every=5)
-    assert found == {f"a/b-0-{number}": f"v{number}" for number in range(5)}
+    assert {key.rpartition("-")[0]: value for key, value in found.items()} == {
+        f"a/b-0-{number}": f"v{number}" for number in range(5)
+    }
 
 
 @limited

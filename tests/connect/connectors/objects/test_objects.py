@@ -243,7 +243,7 @@ async def test_a_mistyped_url_is_refused(settings: dict[str, Any], url: str) -> 
         await opened(settings | {"url": url})
 
 
-async def test_the_limit_of_a_name_includes_the_folder(settings: dict[str, Any]) -> None:
+async def test_the_limit_of_a_name_includes_the_folder(store: Any, settings: dict[str, Any]) -> None:
     with pytest.raises(ConfigError, match="1024 bytes"):
         await opened(settings | {"url": f"s3://archive/{'é' * 500}"})
     sink = await opened(settings | {"url": f"s3://archive/{'x' * 900}"})

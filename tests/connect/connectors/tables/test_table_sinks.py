@@ -471,16 +471,14 @@ RELEASED = (
 
 
 @limited
-async def test_a_position_belongs_to_one_sink_topic_and_table(copy):
+async def test_a_position_belongs_to_one_sink_and_table(copy):
     await copy.sql(RELEASED)
     assert await copy.offsets() == {("t", 0): 7}
     copy.ends["t", 0] = 7
     await copy.write(person(1, "a"))
     copy.name = "another"
     assert await copy.offsets() == {}
-    copy.name, copy.ids = "copy", {"t": "recreated"}
-    assert await copy.offsets() == {}
-    copy.ids = {"t": "first"}
+    copy.name = "copy"
     await copy.sql("VACUUM")
     running = await copy.open()
     try:
@@ -489,7 +487,7 @@ async def test_a_position_belongs_to_one_sink_topic_and_table(copy):
         with pytest.raises(DestinationError, match="was dropped"):
             await call(running.write, copy.batch(person(2, "b")))
         assert await copy.offsets() == {("t", 0): 0}
-        with pytest.raises(DestinationError, match="has moved back"):
+        with pytest.raises(DestinationError, match="has changed"):
             await call(running.write, copy.batch(person(2, "b")))
     finally:
         await call(running.close)

@@ -1,9 +1,8 @@
-"""The sinks for databases with new destinations, moved groups, and unusual tables."""
+"""The sinks for databases with unusual tables."""
 
 import pytest
 
 from ottla.connect.model import DestinationError
-from ottla.connect.tasks.sink.positions import CommitMetadata, PartitionOffsets, first_offset
 from tests.client.time_limit import limited
 from tests.connect.connectors.tables.copies import copy, lite, person, pg, record  # noqa: F401
 
@@ -14,22 +13,6 @@ def keyless(value):
     found = record("", value)
     found.key = None
     return found
-
-
-@pytest.mark.parametrize(
-    ("known", "rewinds", "first", "logged"),
-    [
-        (PartitionOffsets(2, 9, 7, None, CommitMetadata(7)), True, 2, "from its beginning"),
-        (PartitionOffsets(2, 9, 7, None, CommitMetadata(7)), False, 7, "goes on at 7"),
-        (PartitionOffsets(2, 9, 7), True, 7, ""),
-        (PartitionOffsets(0, 9, 0, 5), True, 5, "ignores the offset 0"),
-        (PartitionOffsets(0, 9, 9, 5), True, 5, "ignores the offset 9"),
-        (PartitionOffsets(0, 9, 3, 5, CommitMetadata(3)), True, 5, ""),
-    ],
-)
-def test_a_new_destination_and_a_moved_group(caplog, known, rewinds, first, logged):
-    assert first_offset("copy", ("t", 0), known, refills=rewinds) == first
-    assert logged in caplog.text if logged else not caplog.text
 
 
 @pytest.mark.real_system
