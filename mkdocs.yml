@@ -49,6 +49,7 @@ nav:
       - guides/databases.md
       - guides/lake.md
       - guides/debezium.md
+      - guides/mysql.md
       - guides/services.md
       - guides/custom-connectors.md
       - guides/exactly-once-sink.md
@@ -100,6 +101,7 @@ nav:
       - reference/tables.md
       - reference/connect.md
       - reference/checkpoints.md
+      - reference/source-positions.md
       - reference/connectors.md
       - reference/files.md
       - reference/databases.md
