@@ -50,7 +50,13 @@ def test_the_folders_of_the_tests_follow_the_packages():
         str(folder) for folder in folders if set(folder.parts[:1]) & set(PACKAGES) and not (ROOT / folder).is_dir()
     }
     # Each of these has a harness of its own.
-    assert others <= {"connect/debezium", "streams/differential", "streams/differential/releases", "wire/both_loops"}
+    assert others <= {
+        "connect/contract",
+        "connect/debezium",
+        "streams/differential",
+        "streams/differential/releases",
+        "wire/both_loops",
+    }
 
 
 def test_nodes_start_no_module_of_the_command_line():

@@ -1,0 +1,76 @@
+"""Every connector against single events, pairs of events, and longer random histories. See __init__.py."""
+
+import inspect
+from random import Random
+
+import pytest
+
+from ottla.connect import Sink, Source, Strategy
+from ottla.connect.configuration import BUILT_IN, find_connector
+from ottla.connect.workers import file_stream
+
+from .destinations import SINKS
+from .fixtures import case, families, forks, services
+from .histories import SINK_EVENTS, SOURCE_EVENTS, directed, generated
+from .origins import SOURCES
+from .sink_stories import SinkStory
+from .source_stories import SourceStory
+
+__all__ = ["forks", "services"]  # fixtures
+
+SIDES = {"sinks": (SinkStory, SINKS, SINK_EVENTS), "sources": (SourceStory, SOURCES, SOURCE_EVENTS)}
+QUICK = (
+    ("sinks", "files objects redis", "second_sink yesterday renamed idle:emptied"),
+    ("sinks", "parquet postgres http", "failback grown_behind+killed overtaken_expired"),
+    ("sinks", "upsert by_id plain", "cluster_restored poison+transactions"),
+    ("sinks", "iceberg parquet_objects exact", "zombie recreated_renamed"),
+    ("sinks", "sqlite by_checkpoint by_group", "rewound skipped two_tasks cluster_new"),
+    ("sinks", "singer file_stream", "recreated+killed"),
+    ("sources", "files postgres poll", "topic_restored other_origin"),
+    ("sources", "sqlite redis guide", "topic_deleted+killed origin_replaced"),
+    ("sources", "outbox webhook mqtt singer file_stream", "killed"),
+)
+"""The connectors and events for each change. All other cells are nightly."""
+WHILE_IDLE = {"recreated", "grown", "emptied", "yesterday", "transactions", "compacted", "topic_deleted"}
+ROUTED = {"restart", "killed", "zombie", "added_topic", "yesterday", "renamed", "topic_restored", "failback"}
+
+
+def test_every_connector_has_a_row():
+    classes = [kind for _, kind in inspect.getmembers(file_stream, inspect.isclass) if issubclass(kind, Sink | Source)]
+    others = {f"{kind.__module__}:{kind.__name__}" for kind in classes if kind not in (Sink, Source)}
+    assert {*BUILT_IN, *others} <= {row.use for row in (*SINKS.values(), *SOURCES.values())}
+    custom = {find_connector(row.use).checkpoint_strategy for row in SINKS.values() if row.use.startswith("tests.")}
+    assert custom == {None, *Strategy}
+
+
+def directed_cases():
+    for side, kinds, names in QUICK:
+        story, _, events = SIDES[side]
+        yield case(kinds.split(), story, directed(events, *names.split()), id=f"{side}-{kinds.replace(' ', '-')}")
+    for side, (story, rows, events) in SIDES.items():
+        histories = {name: directed(events, name) for name in events}
+        histories |= {f"idle_{name}": directed(events, f"idle:{name}") for name in events if name in WHILE_IDLE}
+        histories |= {f"routed_{name}": f"route {histories[name]}" for name in events if name in ROUTED}
+        for family, kinds in families(rows).items():
+            for name, history in histories.items():
+                yield case(kinds, story, history, id=f"{side}-{family}-{name}", nightly=True)
+
+
+@pytest.mark.parametrize(("kinds", "story", "history"), list(directed_cases()))
+async def test_an_event_leaves_a_connector_right_or_stops_it(services, forks, tmp_path, kinds, story, history):
+    await story(services, forks, tmp_path).play(kinds, history)
+
+
+@pytest.mark.parametrize(
+    ("kinds", "side", "workload"),
+    [
+        case(kinds, side, name, id=name, nightly=True)
+        for side, (_, rows, _) in SIDES.items()
+        for family, kinds in families(rows).items()
+        for name in [f"{side}-{family}"]
+    ],
+)
+async def test_a_history_leaves_a_connector_right_or_stops_it(services, forks, tmp_path, kinds, side, workload, seed):
+    story, _, events = SIDES[side]
+    history = generated(events, seed, length=2 if kinds == ["dlt"] else 6)  # each run of dlt takes seconds
+    await story(services, forks, tmp_path, seed).play(Random(seed).sample(kinds, min(len(kinds), 6)), history)
