@@ -118,7 +118,7 @@ class ClassicMembership:
 
     @property
     def owned(self) -> PartitionNames:
-        return self._owned
+        return self._owned | self._beginning if self._beginning else self._owned  # ``on_assigned`` may commit
 
     def identity(self) -> MemberIdentity:
         return MemberIdentity(

@@ -23,6 +23,11 @@ def store_failure(what: str, bucket: Bucket, error: Exception) -> DestinationErr
     return DestinationError(f"{what}: {failure}", destination_code=failure.code)
 
 
+def _condition(version: dict[str, str | None]) -> Any:
+    """Return the mode that replaces only this version. The library refuses the None of a bucket without versions."""
+    return {name: value for name, value in version.items() if value is not None}
+
+
 class ObjectFolder:
     """A ``Folder`` in an object store such as S3. Conditional writes keep it from overwriting an object."""
 
@@ -79,7 +84,7 @@ class ObjectFolder:
                 version: Any = await put()
                 await obstore.head_async(self._bucket.client(), name)
                 with suppress(*LIBRARY_ERRORS):
-                    await put(mode=version)
+                    await put(mode=_condition(version))
                     return True
             self._has_conditions = False  # so only the names of objects fence other tasks
             return True
@@ -94,7 +99,7 @@ class ObjectFolder:
         return None, None
 
     async def replace(self, name: str, data: bytes, version: Any) -> object:
-        mode: Any = "create" if version is None else version if self._has_conditions else "overwrite"
+        mode: Any = "create" if version is None else _condition(version) if self._has_conditions else "overwrite"
         with self._failing(f"{name} cannot be written"), suppress(AlreadyExistsError, PreconditionError):
             return await obstore.put_async(self._bucket.client(), name, data, mode=mode, use_multipart=False)
         return None
