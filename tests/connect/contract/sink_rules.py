@@ -40,12 +40,32 @@ UNDETECTABLE = (
         "repeats",
         "Only the group knows what was written, and its offsets are older than the destination.",
     ),
+    Undetectable(
+        UNREADABLE,
+        {"rename", "expire"},
+        "only warns of deleted records",
+        "Without its group's offsets, the sink cannot know whether it has written them.",
+    ),
+    Undetectable(
+        {"exact"},
+        LOST_DESTINATION,
+        "only warns of its gap",
+        "A sink of 0.4.0 refills its destination only if it declares `refills_destination`.",
+    ),
+    Undetectable(
+        {"exact"},
+        {"pause_in_write", "kill_one"},
+        "repeats",
+        "A sink of 0.4.0 does not compare its offsets in its transaction, so a write that has begun is not fenced.",
+    ),
 )
 STOPS = (
     (NEW_HISTORY, ALL - UNREADABLE - {"files", "postgres", "sqlite"}, "created again|earlier topic"),
     (FORKS, ALL - UNREADABLE, "restore|ends before it"),
 )
 """The steps after which these sinks may stop, and what they must say. Any sink may stop if it lacks deleted records."""
+NEVER_STOP = {("postgres", "restore_cluster", "rename"), ("sqlite", "restore_cluster", "rename")}
+"""The exceptions, in which 0.4.0 is right without a stop. Nor may one event stop a sink that has no lost record."""
 REFUSALS = (
     ({"iceberg", "upsert"}, {"route", "second_sink"}, "transform"),
     ({"objects", "parquet", "parquet_objects", "redis"}, {"add_topic", "other_topic"}, "Route each topic"),
@@ -118,8 +138,11 @@ class Judge:
         """The destination had the rows ``before``, and now has ``rows``."""
         self._had, self._skipped, self._repeated = Counter(v for _, v in rows), set(), Counter()
         self._is_new |= not rows
+        written = (log.keys() - self._lacking(log, before)) | {v for _, v in before}
         if self._cannot_detect("keeps its gap"):
-            self._excused |= (log.keys() - self._lacking(log, before)) | {v for _, v in before}
+            self._excused |= written
+        elif self._cannot_detect("only warns of its gap"):
+            self._sought |= written
 
     def announce(self, log, rows, output):
         """Take what ``ottla connect resolve`` has printed as the rule for the next run."""
@@ -135,7 +158,10 @@ class Judge:
     # --- verdicts -----------------------------------------------------------------------------------------------------
 
     def check_stop(self, log, rows, cause):
-        texts = [text for steps, kinds, text in STOPS if self._kind in kinds and steps.intersection(self._recent)]
+        events = [step for step in self._recent if not step.startswith(("send", "run", "start", "backup", "mirror"))]
+        has_lost_rows = any(v not in log for _, v in rows)
+        is_harmless = (self._kind, *events) in NEVER_STOP or (len(events) == 1 and not has_lost_rows)
+        texts = [text for steps, kinds, text in STOPS if self._kind in kinds and steps & {*events} and not is_harmless]
         if any(log[v].is_trimmed for v in self._lacking(log, rows)):
             texts.append("deleted")
         assert texts, f"it stops without a cause: {cause}"
@@ -144,9 +170,10 @@ class Judge:
     def missing(self, log, rows, warnings):
         """Return what the sink has still to do."""
         lacking = {v for v in self._lacking(log, rows) - self._excused if not log[v].is_compacted}
-        if any("skip" in line for line in warnings):
+        if any(re.search("it skips|has lost its position", line) for line in warnings):
             lacking -= self._sought
-        if self._is_new and any("deleted" in line for line in warnings):
+        is_new = self._is_new or self._cannot_detect("only warns of deleted records")
+        if is_new and any("deleted" in line for line in warnings):
             lacking = {v for v in lacking if not log[v].is_trimmed}
         due = (
             () if self._row.upserts or self._row.strategy == IDENTITY else self._repeated - Counter(v for _, v in rows)

@@ -73,7 +73,7 @@ class SinkCell(Cell):
 
 
 class SinkStory(Story):
-    method = "write"
+    method, runtime_method = "write", "SinkTask._write"
 
     def __init__(self, *arguments):
         super().__init__(*arguments)
@@ -101,11 +101,8 @@ class SinkStory(Story):
         """Write a record for each topic and key, or for a new key if that is None. Returns their entries."""
 
         async def write(topic, key, v):
-            partition = key % len((await self.site.client.cluster.topic(topic)).partitions)
-            stored = await producer.send(
-                topic, json.dumps({"id": key, "v": v}).encode(), b"%d" % key, partition=partition
-            )
-            return v, Entry(topic, partition, stored.offset, key)
+            stored = await producer.send(topic, json.dumps({"id": key, "v": v}).encode(), b"%d" % key)
+            return v, Entry(topic, stored.partition, stored.offset, key)
 
         self._sent += len(keys)
         writes = (write(topic, key or v, v) for (topic, key), v in zip(keys, self.numbers, strict=False))

@@ -138,7 +138,8 @@ class SourceCell(Cell):
 
 
 class SourceStory(Story):
-    method, suffix = "SourceTask._transact", ""
+    method = runtime_method = "SourceTask._transact"
+    suffix = ""
 
     def cell(self, kind):
         return SourceCell(self, kind)

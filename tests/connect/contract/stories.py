@@ -164,8 +164,8 @@ def is_final(outcome):
 class Story(AsyncExitStack):
     """The public methods without arguments are the steps."""
 
-    method = ""
-    """The connector's method at which faults begin."""
+    method = runtime_method = ""
+    """Where a write begins: in the connector, and before that in the runtime."""
 
     def __init__(self, services, forks, directory, seed=0):
         super().__init__()
@@ -212,8 +212,10 @@ class Story(AsyncExitStack):
 
     async def ottla(self, *words):
         async with self._printing:
+            await self.admin.create_topic("connect-configs", partitions=1)  # or the command waits for it for seconds
             with redirect_stdout(io.StringIO()) as output, redirect_stderr(output):
                 code = await asyncio.to_thread(main.run, [*words, "--servers", self.site.servers])
+            await self.admin.delete_topic("connect-configs")
         return code, output.getvalue()
 
     @property
@@ -242,7 +244,7 @@ class Story(AsyncExitStack):
         await self._strike(signal.SIGKILL, "open", 100)
 
     async def pause(self):
-        await self._strike(signal.SIGSTOP, self.method, 1)
+        await self._strike(signal.SIGSTOP, self.runtime_method, 1)
 
     async def pause_in_write(self):
         await self._strike(signal.SIGSTOP, self.method, 40)

@@ -25,7 +25,8 @@ from ottla.connect.connector import Connector
 INTERVALS = {
     "CHECK_INTERVAL_S": 0.25,
     "MAINTAIN_S": 0.2,
-    "CHECK_MARGIN_S": 0.5,
+    "VERIFY_S": 0.5,
+    "VERIFY_SHARE": 0.1,
     "IDLE_MARGIN_S": 0.5,
     "REFRESH_S": 1.0,
     "PAUSE_MIN_S": 0.1,
