@@ -49,6 +49,7 @@ nav:
       - guides/databases.md
       - guides/lake.md
       - guides/debezium.md
+      - guides/mysql.md
       - guides/services.md
       - guides/custom-connectors.md
   - Deploy:
@@ -98,6 +99,7 @@ nav:
       - reference/kafka.md
       - reference/tables.md
       - reference/connect.md
+      - reference/source-positions.md
       - reference/connectors.md
       - reference/files.md
       - reference/databases.md

@@ -13,6 +13,7 @@ from ottla.client.spi.origins import TopicOrigin
 from ..connector import Source, recovery_of
 from ..model import Bad, Record, Records
 from ..tasks.encoding import encoded, position_of, position_value, unit_key
+from ..tasks.record_lists import RecordLists
 from ..tasks.source.annotations import STOP, AnnotationChanges, Annotations, Stop, annotation_unit
 from ..tasks.source.cluster_topics import TopicLookup
 from ..tasks.source.decision import TopicState
@@ -126,6 +127,10 @@ class MemorySourceOutputs:
 
     def send_all(self, records: Records) -> bool:
         self.records += records
+        return True
+
+    def send_lists(self, records: RecordLists) -> bool:
+        self.records += records.records()
         return True
 
     def store(self, unit: Any, position: Any) -> None:

@@ -3,7 +3,7 @@
 import logging
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any
+from typing import Any, Literal
 from urllib.parse import quote
 
 import msgspec
@@ -16,6 +16,7 @@ from ...checkpoints import Strategy
 from ...connector import Sink
 from ...model import Bad, Batch, DestinationError, Record
 from ...secrets import Secret
+from ..envelopes import whole_rows
 from ..http.session import check_url, failed, session
 
 log = logging.getLogger("ottla.connect")
@@ -57,6 +58,8 @@ class SearchSink(Sink):
     """The index, in lower case. ``{topic}`` is replaced."""
     authorization: Secret = Secret("")
     """The header ``Authorization``, such as ``Basic ${env:SEARCH_LOGIN}`` or ``ApiKey ${env:SEARCH_KEY}``."""
+    format: Literal["rows", "debezium"] = "rows"
+    """Whether values are documents, or change events in Debezium's envelope, whose rows become the documents."""
 
     checkpoint_strategy = Strategy.RECORD_IDS
     _client: Client | None = None
@@ -78,10 +81,10 @@ class SearchSink(Sink):
             await self._session.close()
 
     async def write(self, batch: Batch) -> None:
-        records = list(batch)
+        records = self._documents(batch)
         if batch.read is not None:  # the parts of a record have one version, so only the last of a document is sent
             records = list(
-                {(each.topic, _identity(batch, each), each.coordinates[:3]): each for each in batch}.values()
+                {(each.topic, _identity(batch, each), each.coordinates[:3]): each for each in records}.values()
             )
         conflicts = await self._bulk(batch, [(record, (record.offset or 0) + 1) for record in records])
         if conflicts:  # only the last record of a document matters
@@ -92,6 +95,9 @@ class SearchSink(Sink):
             log.warning(MOVED, self.connector_name, len(newer))
             if await self._bulk(batch, newer):
                 raise ConnectionError("another program writes the same documents")
+
+    def _documents(self, batch: Batch) -> list[Record]:
+        return whole_rows(batch) if self.format == "debezium" else list(batch)
 
     async def _bulk(self, batch: Batch, records: Sequence[Versioned]) -> list[Versioned]:
         """Write (record, version) pairs in one request. Returns the conflicts, as (record, version in the index)."""
@@ -175,7 +181,7 @@ class SearchSink(Sink):
             raise Bad(record, f"the value is no JSON: {error}") from None
 
     def describe(self, batch: Batch) -> Iterable[str]:
-        for record in batch:
+        for record in self._documents(batch):
             yield " ".join(
                 line.decode("utf-8", "backslashreplace")
                 for line in self._lines(batch, record, (record.offset or 0) + 1)
