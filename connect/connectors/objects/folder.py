@@ -23,7 +23,8 @@ def store_failure(what: str, bucket: Bucket, error: Exception) -> DestinationErr
     return DestinationError(f"{what}: {failure}", destination_code=failure.code)
 
 
-def _condition(version: Any) -> Any:
+def _condition(version: dict[str, str | None]) -> Any:
+    """Return the mode that replaces only this version. The library refuses the None of a bucket without versions."""
     return {name: value for name, value in version.items() if value is not None}
 
 
