@@ -13,6 +13,7 @@ from ottla.connect.tasks.offsets_topic import is_sink_entry
 from ottla.connect.tasks.sink import resolution
 from ottla.connect.tasks.sink.resolution import Requests
 from ottla.connect.tasks.source.offset_store import positions_if_any
+from ottla.connect.tasks.source.resolution import accept_stops, pending_stops
 from ottla.connect.workers.configs import ConfigRecords, Configs, TargetState, targeted
 from ottla.connect.workers.groups import WorkerGroup, group_of
 from ottla.connect.workers.overview import change
@@ -80,8 +81,6 @@ async def _is_source(client: Client, name: str, workers: WorkerGroup) -> bool:
 
 
 def _resolve_source(name: str, servers: str, workers: WorkerGroup, *, dry_run: bool, yes: bool) -> None:
-    from ottla.connect.tasks.source.resolution import accept_stops, pending_stops
-
     lines = with_client(servers, lambda client: pending_stops(client, name, workers.name, workers.offsets))
     if _is_confirmed(name, lines, dry_run=dry_run, yes=yes):
         with_client(servers, lambda client: accept_stops(client, name, workers.name, workers.offsets))

@@ -10,6 +10,7 @@ from ottla.client.spi.records import TopicPartitionKey
 
 from ..checkpoints import Checkpoint
 from ..connector import Sink
+from ..errors import CheckpointConflict
 from ..model import Bad, Batch, Origin, Record
 from ..tasks.progress import TaskProgress
 from ..tasks.sink.decision import Commit, Log
@@ -120,6 +121,8 @@ class MemoryInputs(SinkInputs):
             running.cancel()
             await asyncio.wait([running])
         error = None if running.cancelled() else running.exception()
+        if isinstance(error, CheckpointConflict):
+            raise AssertionError("the sink has not stored a checkpoint, perhaps of a batch without records") from error
         if error is not None and not isinstance(error, Killed):
             raise error
         return is_done

@@ -62,7 +62,11 @@ def completing_hints(name: str, group: WorkerGroup) -> Iterator[None]:
 
     def completed(advice: str) -> str:
         command = rf"(?<=connect offsets )(?:NAME|{re.escape(name)}) (--reset|--move-from \S+)"
-        advice = re.sub(rf"(?<=connect resolve )(?:NAME|{re.escape(name)})$", lambda _: quote(name) + flag, advice)
+        advice = re.sub(
+            rf"(?<=connect resolve )(?:NAME|{re.escape(name)})(?=$| --to| --adopt)",
+            lambda _: quote(name) + flag,
+            advice,
+        )
         return re.sub(command, lambda found: f"{name} {found[1]}{flag}", advice)
 
     try:

@@ -8,7 +8,7 @@ import msgspec
 
 from ottla.client import Client, GroupConsumer, OttlaError, TopicNotFound
 from ottla.client.spi.cluster import commit_with_metadata, fetch_topic_commits, topic_id_of
-from ottla.client.spi.origins import final_origin, origin_of
+from ottla.client.spi.origins import TopicOrigin, final_origin, origin_of
 from ottla.client.spi.records import TopicPartitionKey
 
 from ...checkpoints import Checkpoint
@@ -38,6 +38,7 @@ class GroupCluster:
         self._client, self._consumer, self._name, self._offsets = client, consumer, name, offsets
         self._write_dead_letters = write_dead_letters
         self._remembered: list[Checkpoint] | None = None  # read at most once for each assignment
+        self._origins: dict[str, tuple[str, TopicOrigin | None]] = {}
 
     async def topics(self, keys: Collection[TopicPartitionKey]) -> dict[str, InputTopic]:
         """Describe the topics of assigned partitions."""
@@ -48,9 +49,18 @@ class GroupCluster:
             topic_id = topic_id_of(consumer, topic, last)
             origin, count = await origin_of(cluster, topic_id), len((await cluster.topic(topic)).partitions)
             commits = await fetch_topic_commits(consumer, topic, count := max(count, last + 1))
+            self._origins[topic] = topic_id, origin
             logs = {key[1]: Log(starts[key], ends[key], origin) for key in keys if key[0] == topic}
             found[topic] = InputTopic(topic_id, count, logs, {n: Commit.of(*each) for n, each in commits.items()})
         return found
+
+    async def is_resynced(self, topic: str) -> bool:
+        """Whether a mirror has replaced records since the assignment. Only a failback waits for the sink to stop."""
+        topic_id, before = self._origins[topic]
+        with suppress(OttlaError):  # which the consumer reports, if it lasts
+            now = before and await origin_of(self._client.cluster, topic_id)
+            return bool(before and now and now.replaced != before.replaced)
+        return False
 
     async def log_end(self, key: TopicPartitionKey) -> int:
         return (await self._client.admin.describe_topic(key[0])).partitions[key[1]].end_offset or 0

@@ -234,6 +234,8 @@ class SinkGroupInputs(SinkInputs):
         began_s = self._progress.now_s()
         for topic, some in groupby(sorted(self._running()), lambda key: key[0]):
             keys = set(some)
+            if await self._cluster.is_resynced(topic):
+                raise TopicsChanged
             try:
                 with self._progress.calling("the checkpoints of the sink"), blaming(topic, CheckpointConflict):
                     await self.positions.verify(keys)

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from ottla.client import ConfigError
 from ottla.client.spi.records import TopicPartitionKey
 
-from ...checkpoints import Checkpoint, Strategy
+from ...checkpoints import LOST, Checkpoint, Strategy
 from ...connector import Sink
 from ...errors import CheckpointConflict
 from ...model import Batch
@@ -50,18 +50,20 @@ class ReleasedSink(Sink):
         for output, source in () if self._sink.merges_partitions else inputs_of(batch).items():
             if (other := self._routes.setdefault(output, source)) != source:
                 raise shared_output(*(f"{topic}-{number}" for topic, number in (output, other, source)))
+        routed = {source: LOST for output, source in self._routes.items() if output != source}  # under other names
         # Such a sink cannot compare and write atomically, so this fences only a task that paused before this line.
-        found = await call(self._sink.offsets, list(batch.ends))
+        found = await self._offsets(batch)
         for expected, new in batch.checkpoints:
             offset = found.get(key := (new.topic, new.partition)) or 0
-            if not self._seen.get(key, 0) <= offset <= (expected.offset if expected else 0):
+            if key not in routed and not self._seen.get(key, 0) <= offset <= (expected.offset if expected else 0):
                 raise CheckpointConflict(f"the offset of {new.topic}-{new.partition} has changed")
             self._seen[key] = min(offset, new.offset)
-        ahead: Mapping[TopicPartitionKey, int] | None = await call(self._sink.write, batch)
-        if not batch and any(it.offset > batch.ends[it.topic, it.partition] for it in await self._stored(batch)):
+        ahead = await call(self._sink.write, batch) or {}
+        found = {} if batch else await self._offsets(batch)
+        if any(found.get(key, 0) > end for key, end in batch.ends.items()):
             hint = "Give it another destination, or let it store checkpoints."
             raise ConfigError("the sink cannot rewind, since it ignores the ends of an empty batch.", hint=hint)
-        return ahead
+        return {**routed, **ahead}
 
-    async def _stored(self, batch: Batch) -> Iterable[Checkpoint]:
-        return await self.load_checkpoints(list(batch.ends))
+    async def _offsets(self, batch: Batch) -> Mapping[TopicPartitionKey, int]:
+        return await call(self._sink.offsets, list(batch.ends)) if batch.ends else {}

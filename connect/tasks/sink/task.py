@@ -239,7 +239,7 @@ class SinkTask(BaseTask):
             except Exception as error:
                 self._is_dropped = is_dropped(error)
                 raise
-        if self._ahead:
+        if any(offset > 0 for offset in self._ahead.values()):
             self._replays = False
 
     async def _reconnect(self) -> None:

@@ -97,7 +97,7 @@ async def test_a_sink_that_identifies_records_by_offset_stops_until_it_is_reset(
     await send(client, name, b"a")
     await drain(client, of(name, sink))
     await recreate(client, name, b"b")
-    with pytest.raises(ConfigError, match=f"ottla connect offsets {name} --reset"):
+    with pytest.raises(ConfigError, match="deleted and created again"):
         await drain(client, of(name, sink))
     await forget_positions(client, name)
     await drain(client, of(name, sink))
@@ -115,17 +115,17 @@ async def test_the_files_sink_appends_a_recreated_topic(client, name, tmp_path):
 
 
 @limited
-async def test_an_offset_without_an_id_that_is_beyond_the_end_stops_the_sink(client, name):
+async def test_an_offset_without_an_id_or_a_commit_stops_the_sink(client, name):
     sink = Exact()
     sink.ends[name, 0] = 5
     await send(client, name, b"a")
-    with pytest.raises(ConfigError, match=f"offset 5 of {name}-0, which ends at 1"):
+    with pytest.raises(ConfigError, match=f"offset 5 of {name}-0, but that may be"):
         await drain(client, of(name, sink))
 
 
 @pytest.mark.parametrize("kind", [Appending, Exact])
 @limited
-async def test_deleted_records_stop_a_sink_until_its_group_is_moved(client, servers, name, kind):
+async def test_deleted_records_stop_a_sink_until_that_is_resolved(client, servers, name, kind):
     sink = kind()
     await send(client, name, b"a")
     await drain(client, of(name, sink))
@@ -153,7 +153,7 @@ async def test_a_new_destination_is_written_from_the_beginning_or_from_a_seek(cl
     assert await written("third") == ["2"]
     assert await asyncio.to_thread(command, seek) == 0
     assert await written("third") == ["2"]
-    assert "ignores the offset 1" in caplog.text
+    assert f"resolve {name} --to {name}:0:1" in caplog.text
 
 
 @limited

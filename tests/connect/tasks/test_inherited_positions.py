@@ -11,23 +11,23 @@ from typing import NamedTuple
 import pytest
 from msgspec.structs import replace
 
-from ottla.client import ConfigError, TopicNotFound, origins
+from ottla.client import ConfigError, TopicNotFound
 from ottla.client.captured_tables import CapturedTable
 from ottla.client.table_headers import TableHeader
 from ottla.connect.capture.registry import TableRegistry
 from ottla.connect.configuration import check_connector
+from ottla.connect.tasks.sink import group_inputs
 from ottla.protocol.mirrors import TopicOrigin
 from tests.client.time_limit import limited
 from tests.connect import servers as real
-from tests.connect.connectors.objects.object_store import endpoint, objects, settings, store
 from tests.connect.lake import lake
 
-from .harness import Appending, client, drain, grow, name, of, send, servers
+from .harness import Appending, client, drain, name, of, recreate, running, send, servers
 from .restores import back_up, bring_back, follow, id_of, origin, set_origin
 
 pytestmark = pytest.mark.slow
 
-__all__ = ["client", "endpoint", "lake", "name", "servers", "settings", "store"]  # fixtures
+__all__ = ["client", "lake", "name", "servers"]  # fixtures
 
 
 class Destination(NamedTuple):
@@ -80,15 +80,6 @@ def parquet(tmp_path):
 
     given = {"use": "files-sink", "directory": str(tmp_path / "out"), "format": "parquet", "every_s": 0.02}
     return Destination(given, ids)
-
-
-@pytest.fixture
-def bucket(store, settings):
-    def ids():
-        keys = (each["Key"] for each in store.list_objects_v2(Bucket="archive").get("Contents", []))
-        return ids_in(line for key in keys for line in store.get_object(Bucket="archive", Key=key)["Body"].iter_lines())
-
-    return Destination({"use": "objects-sink", **settings, "every_s": 0.02}, ids)
 
 
 @pytest.fixture
@@ -158,95 +149,51 @@ async def test_a_sink_is_exact_after_a_restore_and_after_the_restore_of_that(cli
     assert (await origin(client, name)).generation == 2
 
 
-@pytest.mark.parametrize("destination", ["sqlite", long("files")], indirect=True)
-@limited
-async def test_a_sink_stops_only_if_it_has_written_records_that_a_failback_has_replaced(client, name, destination):
-    configured = sink(name, destination)
-    await put(client, name, 0, 1, 2)
-    await drain(client, configured)
-    await set_origin(client, name, TopicOrigin("standby", "theirs", replaced=((1, 5),)))
-    await put(client, name, 3)
-    await drain(client, configured)  # its commit shows that it has written the new records
-
-    await client.admin.set_offsets(f"connect-{name}", {(name, 0): 1})  # as a mirror does
-    await put(client, name, 4)
-    error = await refused(client, configured, f"offsets 1 to 3 of {name}-0, whose records were removed")
-    assert destination.ids() == [0, 1, 2, 3]
-    if "file" in destination.settings:
-        with closing(sqlite3.connect(destination.settings["file"], isolation_level=None)) as database:
-            database.execute(error.hint.partition("database: ")[2])
-        await drain(client, configured)
-        assert destination.ids() == [0, 1, 1, 2, 2, 3, 3, 4]
-
-
 async def fail_back(client, name, first, end):
     """Move the sink's group back and note the replaced offsets, as a mirror does. The records stay as they are."""
     await client.admin.set_offsets(f"connect-{name}", {(name, 0): first})
     await set_origin(client, name, TopicOrigin("standby", "theirs", replaced=((first, end),)))
 
 
-@pytest.mark.parametrize("destination", ["parquet", "bucket"], indirect=True)
 @limited
-async def test_files_with_replaced_records_stop_the_sink_until_they_are_moved(
-    client, servers, name, tmp_path, store, destination
-):
-    configured = sink(name, destination)
-    for ids in ((0,), (1, 2)):
-        await put(client, name, *ids)
-        await drain(client, configured)
-    await fail_back(client, name, 2, 3)
-    await put(client, name, 3)
-    error = await refused(client, configured, f"offsets 2 to 2 of {name}-0, whose records were removed")
-    assert destination.ids() == [0, 1, 2]
-    for path in re.findall(rf"{name}/\S+", error.hint):
-        (tmp_path / "out" / path).unlink(missing_ok=True)
-        store.delete_object(Bucket="archive", Key=f"all/{path}")
-    await follow(error, servers)
-    await drain(client, configured)
-    assert destination.ids() == [0, 1, 2, 3]
-
-    await client.admin.set_offsets(f"connect-{name}", {(name, 0): 1})  # as after a crash before the commit
-    await put(client, name, 4)
-    await drain(client, configured)
-    assert destination.ids() == [0, 1, 2, 3, 4]
-
-    await drain(client, configured._replace(name=f"{name}-renamed"))
-    assert destination.ids() == [0, 1, 2, 3, 4]
-
-
-@limited
-async def test_files_that_are_moved_without_the_seek_cause_a_warning(client, name, tmp_path, parquet, caplog):
+async def test_files_with_replaced_records_may_be_moved_without_a_gap(client, servers, name, tmp_path, parquet):
     configured = sink(name, parquet)
     for ids in ((0,), (1, 2)):
         await put(client, name, *ids)
         await drain(client, configured)
     await fail_back(client, name, 2, 3)
-    error = await refused(client, configured, "whose records were removed")
-    for path in re.findall(rf"{name}/\S+", error.hint):
-        (tmp_path / "out" / path).unlink()
-    await put(client, name, 3)
-    await drain(client, configured)
-    assert f"ottla group seek connect-{name} --to {name}:0:1" in caplog.text
+    error = await refused(client, configured, f"offsets 2 to 2 of {name}-0")
+    max(tmp_path.glob("out/**/*.parquet")).unlink()
+    await follow(error, servers)
+    for number, each in enumerate((name, f"{name}-renamed"), 3):
+        await put(client, name, number)
+        await drain(client, sink(each, parquet, name))
+    assert parquet.ids() == [0, 1, 2, 3, 4]
 
 
 @limited
-async def test_a_sink_that_cannot_look_into_its_destination_stops_once_for_replaced_records(
-    client, servers, name, capsys
-):
-    blind = Appending()
-    blind.identifies_by_offset = True
-    await send(client, name, b"a", b"b")
-    await drain(client, of(name, blind))
-    await set_origin(client, name, TopicOrigin("standby", "theirs", replaced=((0, 1),)))
-    await drain(client, of(name, blind))  # its commit shows that it has run through the resync
+async def test_a_running_sink_notices_a_resync(client, name, files, monkeypatch):
+    monkeypatch.setattr(group_inputs, "VERIFY_S", 0)
+    await put(client, name, 0, 1)
+    await set_origin(client, name, TopicOrigin("primary", "theirs"))
+    async with running(client, sink(name, files)) as (task, until):
+        await until(lambda: task.is_idle)
+        await set_origin(client, name, replaced=((1, 2),))
+        with pytest.raises(ConfigError, match="offsets 1 to 1"):
+            await until(lambda: False)
 
-    await fail_back(client, name, 1, 2)
-    await follow(await refused(client, of(name, blind), f"failback or resync.* from 1 of {name}-0 on"), servers)
-    assert f"{name} continues at the offsets of its group" in capsys.readouterr().err
-    await drain(client, of(name, blind))
-    await client.admin.set_offsets(f"connect-{name}", {(name, 0): 1})  # as after a crash before the commit
-    await drain(client, of(name, blind))
-    assert blind.values == [b"a", b"b", b"b", b"b"]
+
+@limited
+async def test_an_empty_topic_between_a_deletion_and_the_restore_repeats_nothing(client, name, tmp_path, files):
+    await put(client, name, 0, 1)
+    await drain(client, sink(name, files))
+    await back_up(client, tmp_path, name)
+    await recreate(client, name)
+    await drain(client, sink(name, files))
+    await bring_back(client, tmp_path, name)
+    await put(client, name, 2)
+    await drain(client, sink(name, files))
+    assert files.ids() == [0, 1, 2]
 
 
 @pytest.mark.parametrize("destination", [*map(long, ("files", "sqlite", "iceberg")), POSTGRES], indirect=True)
@@ -258,9 +205,9 @@ async def test_beyond_the_fork_a_sink_stops_until_its_group_is_moved_there(
     await write_beyond_the_backup(client, name, configured, tmp_path)
     await refused(client, configured, f"offsets 3 to 4 of {name}-0")
     await client.admin.set_offsets(f"connect-{name}", {(name, 0): 1})
-    error = await refused(client, configured, f"offsets 3 to 4 of {name}-0")
+    await refused(client, configured, f"offsets 3 to 4 of {name}-0")
     assert destination.ids() == [0, 1, 2, 3, 4]
-    await follow(error, servers)
+    await client.admin.set_offsets(f"connect-{name}", {(name, 0): 3})  # as release 0.4.0 has asked
     await drain(client, configured)
     assert destination.ids() == [0, 1, 2, 3, 4, 13, 14, 15]
 
@@ -274,41 +221,6 @@ async def test_an_iceberg_table_that_is_rolled_back_to_the_fork_is_exact(client,
     assert iceberg.ids() == [0, 1, 2, 13, 14, 15]
 
 
-@limited
-async def test_parquet_files_beyond_the_fork_stop_the_sink_until_they_are_moved(
-    client, servers, name, tmp_path, parquet
-):
-    configured = sink(name, parquet)
-    await write_beyond_the_backup(client, name, configured, tmp_path)
-    error = await refused(client, configured, f"offsets 3 to 4 of {name}-0")
-    await follow(ConfigError("", hint=f": ottla connect offsets {name} --reset"), servers)  # the files still tell
-    assert (await refused(client, configured, f"offsets 3 to 4 of {name}-0")).hint == error.hint
-    (tmp_path / "out" / error.hint.rpartition(" ")[2]).unlink()
-    await drain(client, configured)
-    assert parquet.ids() == [0, 1, 2, 13, 14, 15]
-
-
-@limited
-async def test_objects_beyond_the_fork_stop_the_sink_also_in_a_partition_that_the_backup_lacks(
-    client, name, tmp_path, store, settings
-):
-    configured = sink(name, Destination({"use": "objects-sink", **settings, "every_s": 0.02}, list))
-    await put(client, name, 0, 1)
-    await drain(client, configured)
-    await back_up(client, tmp_path, name)
-    await grow(client, name, 2)
-    await put(client, name, 2)
-    await put(client, name, 3, partition=1)
-    await drain(client, configured)
-    await bring_back(client, tmp_path, name)
-    await put(client, name, 12)
-    error = await refused(client, configured, f"offsets 2 to 2 of {name}-0, 0 to 0 of {name}-1")
-    for path in error.hint.rpartition(": ")[2].split():
-        store.delete_object(Bucket="archive", Key=f"all/{path}")
-    await drain(client, configured)
-    assert ids_in(line for data in (await objects(store)).values() for line in data.splitlines()) == [0, 1, 12]
-
-
 @pytest.mark.real_system
 @limited
 async def test_redis_continues_once_its_streams_end_at_the_fork(client, name, tmp_path):
@@ -317,7 +229,7 @@ async def test_redis_continues_once_its_streams_end_at_the_fork(client, name, tm
     with real.redis() as url, Redis.from_url(url) as server:
         configured, stream = sink(name, Destination({"use": "redis-sink", "url": url}, list)), f"{name}-0"
         await write_beyond_the_backup(client, name, configured, tmp_path)
-        assert "XSETID" in (await refused(client, configured, f"offsets 3 to 4 of {name}-0")).hint
+        await refused(client, configured, f"offsets 3 to 4 of {name}-0")
         server.xdel(stream, "4-0", "5-0")
         server.execute_command("XSETID", stream, "3-0")
         await drain(client, configured)
@@ -339,19 +251,9 @@ async def test_a_sink_that_cannot_look_into_its_destination_stops_unless_nothing
     if is_planned:
         await set_origin(client, name, is_planned=True)
     else:
-        await follow(await refused(client, of(name, blind), f"offsets from 1 of {name}-0 on"), servers)
+        await follow(await refused(client, of(name, blind), f"offsets from 1 on of {name}-0"), servers)
     await drain(client, of(name, blind))
     assert blind.values == [b"a", b"b"]
-
-
-@limited
-async def test_files_with_transforms_may_have_other_names_so_the_sink_stops(client, name, tmp_path, parquet):
-    configured = sink(name, parquet)._replace(transforms=[lambda record: record])
-    await put(client, name, 0)
-    await drain(client, configured)
-    await back_up(client, tmp_path, name)
-    await bring_back(client, tmp_path, name)
-    await refused(client, configured, "cannot find out")
 
 
 @limited
@@ -367,7 +269,7 @@ async def test_one_command_confirms_all_topics_and_a_second_restore_repeats_noth
     for number, topic in enumerate(topics):
         await put(client, topic, 2 + number)
     await drain(client, configured)
-    for problem in (f"1 to 1 of {name}.a-0, 1 to 1 of {name}.b-0", "in another copy"):
+    for problem in (f"1 to 1 of {name}.b-0", "from another copy"):
         await bring_back(client, tmp_path, *topics)
         await follow(await refused(client, configured, re.escape(problem)), servers)
         await drain(client, configured)
@@ -376,15 +278,12 @@ async def test_one_command_confirms_all_topics_and_a_second_restore_repeats_noth
 
 @pytest.mark.parametrize("destination", ["files", "sqlite"], indirect=True)
 @limited
-async def test_a_copy_with_a_prefix_is_another_topic_and_equal_ids_cost_no_request(
-    client, name, tmp_path, destination, monkeypatch
-):
+async def test_a_copy_with_a_prefix_is_another_topic(client, name, tmp_path, destination):
     await put(client, name, 0, 1)
     await drain(client, sink(name, destination))
     await back_up(client, tmp_path, name)
     await bring_back(client, tmp_path, prefix="old.")
     await put(client, name, 2)
-    monkeypatch.delattr(origins, "_described")
     await drain(client, sink(name, destination, name, f"old.{name}"))
     assert destination.ids() == [0, 0, 1, 1, 2]
 

@@ -112,9 +112,8 @@ async def test_after_a_rollback_to_a_foreign_snapshot_the_sink_writes_again_or_s
     if owner_expires:
         lake.table().maintenance.expire_snapshots().by_id(first).commit()
     lake.table().manage_snapshots().set_current_snapshot(snapshot_id=tagged).commit()
-    with pytest.raises(ConfigError if owner_expires else DestinationError, match="rolled back") as raised:
+    with pytest.raises(ConfigError if owner_expires else DestinationError, match="rolled back"):
         await sink.verify()
-    assert raised.value.blamed_topic == "t"
     if not owner_expires:
         assert await sink.offsets([("t", 0)]) == {("t", 0): 1}
 

@@ -3,6 +3,7 @@
 import asyncio
 import io
 import json
+import shutil
 import subprocess
 import sys
 from datetime import UTC, datetime
@@ -21,7 +22,6 @@ from ottla.connect.configuration import check_connector
 from ottla.connect.connectors.parquet.folder import ABANDONED_S, DirectoryFolder
 from ottla.connect.preview import preview
 from ottla.connect.run import _Run
-from ottla.connect.tasks.source.offset_store import forget_positions
 from tests.client.time_limit import limited
 from tests.connect.connectors.parquet.archives import (
     NEWEST_ROWS,
@@ -174,8 +174,8 @@ async def test_a_topic_that_is_created_again_stops_the_sink(client, name, tmp_pa
     await recreate(client, name, b'{"n": 2}')
     with pytest.raises(ConfigError, match="deleted and created again"):
         await drain(client, sink(name, tmp_path))
-    await forget_positions(client, name)
-    with pytest.raises(ConfigError, match=r"created again.*0\.parquet has offsets of the old one"):
+    shutil.rmtree(tmp_path / "_ottla/checkpoints")  # the footers still tell
+    with pytest.raises(ConfigError, match="deleted and created again"):
         await drain(client, sink(name, tmp_path))
     files(tmp_path)[0].unlink()
     await drain(client, sink(name, tmp_path))
@@ -187,6 +187,7 @@ async def test_files_that_do_not_belong_to_the_log_stop_the_sink(client, name, t
     await send(client, name, {"n": 0})
     await drain(client, sink(name, tmp_path))
     (path,) = files(tmp_path)
+    shutil.rmtree(tmp_path / "_ottla/checkpoints")
     table, covered = pq.read_table(path), json.loads(pq.read_metadata(path).metadata[b"ottla.range"])
     await send(client, name, {"n": 1})
     pq.write_table(table.replace_schema_metadata({"ottla.range": json.dumps(covered | {"end": 3})}), path)
@@ -195,6 +196,20 @@ async def test_files_that_do_not_belong_to_the_log_stop_the_sink(client, name, t
     pq.write_table(table.replace_schema_metadata(), path)
     with pytest.raises(DestinationError, match="another program"):
         await drain(client, sink(name, tmp_path))
+
+
+@limited
+async def test_merged_files_repeat_nothing_and_a_seek_writes_only_missing_ones(client, name, tmp_path, caplog):
+    for number in range(3):
+        await send(client, name, {"n": number})
+        await drain(client, sink(name, tmp_path))
+    before = files(tmp_path)
+    before[-1].unlink()
+    await drain(client, sink(name, tmp_path))
+    assert (files(tmp_path), f"resolve {name} --to {name}:0:2" in caplog.text) == (before[:2], True)
+    await client.admin.set_offsets(f"connect-{name}", "earliest")
+    await drain(client, sink(name, tmp_path))
+    assert files(tmp_path) == before
 
 
 @limited

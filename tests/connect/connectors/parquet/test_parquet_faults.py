@@ -12,7 +12,7 @@ from random import Random
 import pytest
 
 from ottla.client.testing import cluster
-from ottla.connect import DestinationError
+from ottla.connect import CheckpointConflict, DestinationError
 from ottla.connect.configuration import check_connector
 from ottla.connect.connectors.parquet.folder import DirectoryFolder
 from tests.client.time_limit import limited
@@ -121,7 +121,8 @@ async def test_lost_responses_and_a_paused_writer_repeat_nothing(archive, monkey
             await archive.produce(10)
         finally:
             resume.set()
-        await until(lambda: task.is_idle)
+        with pytest.raises(CheckpointConflict):
+            await until(lambda: task.is_idle)
     await drain(archive.client, archive.sink())
     await archive.check()
 
@@ -139,7 +140,9 @@ async def test_two_tasks_give_a_column_the_same_type(archive, monkeypatch):
             await drain(client, archive.sink("-second")._replace(transforms=only_second))
         finally:
             resume.set()
-        await until(lambda: task.records >= 1)
+        with suppress(CheckpointConflict):  # if the second sink has taken the slot
+            await until(lambda: task.records >= 1)
+    await drain(client, archive.sink()._replace(transforms=[lambda it: None if it.partition else it] * 2))
     await archive.download()
     rows = query(archive.directory, "select n, n__string from log order by _partition")
     assert rows == [(None, "text"), (1, None)]
