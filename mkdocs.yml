@@ -52,6 +52,7 @@ nav:
       - guides/mysql.md
       - guides/services.md
       - guides/custom-connectors.md
+      - guides/exactly-once-sink.md
   - Deploy:
       - guides/service.md
       - guides/three-machines.md
@@ -99,6 +100,7 @@ nav:
       - reference/kafka.md
       - reference/tables.md
       - reference/connect.md
+      - reference/checkpoints.md
       - reference/source-positions.md
       - reference/connectors.md
       - reference/files.md
