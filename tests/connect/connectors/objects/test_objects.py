@@ -91,7 +91,7 @@ async def test_two_processes_cut_objects_at_midnight(store: Any, settings: dict[
     }
     for record in (Record("t", b"", timestamp_ms=2**62, offset=9), Record("..", b"", offset=9)):
         with pytest.raises(Bad):
-            await first.write(Batch([record]))
+            await first.sink.write(Batch([record]))
 
 
 @pytest.mark.nightly

@@ -65,7 +65,7 @@ class Archive:
         assert query(self.directory, "select _partition, _offset, n from log order by n") == self.rows
         assert in_polars(self.directory).select("_partition", "_offset", "n").sort("n").rows() == self.rows
         assert query(self.directory, "select count(_rest) from log") == [(0,)]
-        assert set(await dead(self.client, self.name)) == self.bad
+        assert {*await dead(self.client, self.name), *await dead(self.client, f"{self.name}-second")} == self.bad
 
 
 @pytest.fixture(params=["files-sink", "objects-sink"])

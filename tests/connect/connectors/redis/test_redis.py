@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from ottla.client import ConfigError
-from ottla.connect import Batch, CheckpointConflict, DestinationError, Record, testing
+from ottla.connect import Batch, DestinationError, Record, testing
 from ottla.connect.settings import configured
 from ottla.connect.tasks.sink import group_inputs
 from ottla.connect.tasks.sink.task import SinkTask
@@ -329,7 +329,7 @@ async def test_a_stream_that_a_write_evicts_is_written_again() -> None:
                     return found
 
                 sink._read = read_and_evict
-                with pytest.raises(CheckpointConflict):
+                with pytest.raises(DestinationError):
                     await sink.write(Batch([Record("full", b"v", partition=0, offset=2)]))
                 assert (await sink.offsets([("full", 0)])).get(("full", 0), 0) == 0
             finally:
