@@ -12,7 +12,7 @@ from ottla.log.remote.bucket_store import LIBRARY_ERRORS, Bucket
 from ottla.log.remote.store import AccessDenied
 
 from ...model import DestinationError
-from ..parquet.folder import MayNotList
+from ..parquet.folder import Denied
 
 PROBES = 3
 
@@ -59,18 +59,15 @@ class ObjectFolder:
             return bytes(await obstore.get_range_async(self._bucket.client(), name, start=start, end=size))
 
     async def names(self, folder: str) -> list[str]:
-        with self._failing(f"{folder or 'the folder'} cannot be listed"):
-            with self._unless_denied():
-                pages = obstore.list(self._bucket.client(), folder or None)
-                return [each["path"] async for page in pages for each in page]
-            raise MayNotList(f"{folder or 'the folder'} may not be listed", destination_code="AccessDenied")
+        with self._failing(f"{folder or 'the folder'} cannot be listed"), self._denials():
+            return [each["path"] async for page in obstore.list(self._bucket.client(), folder or None) for each in page]
 
     async def attributes(self, name: str) -> dict[str, str]:
         with self._failing(f"{name} cannot be read"):
             return dict((await obstore.get_async(self._bucket.client(), name, options={"head": True})).attributes)
 
     async def is_missing(self, name: str) -> bool:
-        with self._failing(f"{name} cannot be read"), self._unless_denied():
+        with self._failing(f"{name} cannot be read"), suppress(Denied), self._denials():
             try:
                 await obstore.head_async(self._bucket.client(), name)
             except FileNotFoundError:
@@ -79,7 +76,7 @@ class ObjectFolder:
 
     async def may_replace(self, name: str) -> bool:
         put = partial(obstore.put_async, self._bucket.client(), name, b"", use_multipart=False)
-        with self._failing(f"{name} cannot be written"), self._unless_denied():
+        with self._failing(f"{name} cannot be written"), suppress(Denied), self._denials():
             for _ in range(PROBES):  # other tasks may try at the same time
                 version: Any = await put()
                 await obstore.head_async(self._bucket.client(), name)
@@ -92,7 +89,7 @@ class ObjectFolder:
 
     async def read_versioned(self, name: str) -> tuple[bytes | None, object]:
         # S3 denies a missing object to a login that may not list.
-        with self._failing(f"{name} cannot be read"), suppress(FileNotFoundError), self._unless_denied():
+        with self._failing(f"{name} cannot be read"), suppress(FileNotFoundError, Denied), self._denials():
             found = await obstore.get_async(self._bucket.client(), name)
             version = {"e_tag": found.meta["e_tag"], "version": found.meta["version"]}
             return bytes(await found.bytes_async()), version
@@ -105,12 +102,13 @@ class ObjectFolder:
         return None
 
     @contextmanager
-    def _unless_denied(self) -> Iterator[None]:
+    def _denials(self) -> Iterator[None]:
         try:
             yield
         except LIBRARY_ERRORS as error:
-            if not isinstance(self._bucket.failure(error), AccessDenied):
-                raise
+            if isinstance(failure := self._bucket.failure(error), AccessDenied):
+                raise Denied(str(failure), destination_code=failure.code) from error
+            raise
 
     @contextmanager
     def _failing(self, what: str) -> Iterator[None]:

@@ -29,7 +29,7 @@ from ...errors import CheckpointConflict, DestinationError
 from ...model import Batch, Columns
 from ...outputs import OUTPUTS_MAX, foreign_output, inputs_of, shared_output
 from ..days import end_of_day
-from .folder import Folder, MayNotList
+from .folder import Denied, Folder
 from .options import checkpoint_name, file_name, last_file
 
 log = logging.getLogger("ottla.connect")
@@ -105,7 +105,7 @@ class FileChains:
 
     async def _listed(self, topic: str, partition: int) -> tuple[str, int, CoveredRange] | None:
         """Return the name, the epoch and the range of a chain's last file."""
-        with suppress(MayNotList):  # a file that the checkpoint does not cover is then found by its name
+        with suppress(Denied):  # a file that the checkpoint does not cover is then found by its name
             if found := await last_file(self._template, topic, partition, self._folder.names):
                 return found[0], found[1] // EPOCH_OFFSETS, await self._read_range(found[0])
         return None

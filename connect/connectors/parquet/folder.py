@@ -19,8 +19,8 @@ ABANDONED_S = 3600.0
 """A temporary file of this age is removed. If its writer was only paused, that write fails, and is repeated."""
 
 
-class MayNotList(DestinationError):
-    """The login may not list a folder."""
+class Denied(DestinationError):
+    """The login lacks a permission, such as to list a folder."""
 
 
 class Folder(Protocol):

@@ -1,7 +1,6 @@
 """The settings of a Parquet sink, and the names of its files."""
 
 import re
-import zlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Any, Literal, NamedTuple
@@ -100,8 +99,8 @@ def file_name(template: str, topic: str, partition: int, offset: int, time_ms: i
 
 
 def checkpoint_name(template: str, key: str) -> str:
-    """Return the name of a checkpoint's file. Sinks with other templates may share the folder."""
-    name = f"{OWN_FOLDER}/checkpoints/{zlib.crc32(template.encode()):08x}/{key}.checkpoint"
+    """Return the name of a checkpoint's file. It stays if the template changes within its folder."""
+    name = f"{OWN_FOLDER}/checkpoints/{key}.checkpoint"
     return f"{root}/{name}" if (root := _fixed_folder(template)) else name
 
 

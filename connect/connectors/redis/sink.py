@@ -98,7 +98,9 @@ class RedisSink(Sink):
             async with self._redis.pipeline() as pipeline:
                 await pipeline.watch(stream + SUFFIX)
                 pipeline.multi()  # type: ignore[no-untyped-call]
-                await pipeline.hgetall(stream + SUFFIX).hset(stream + SUFFIX, "version", "1").execute()
+                pipeline.hgetall(stream + SUFFIX)
+                pipeline.hset(stream + SUFFIX, "version", "1")
+                await pipeline.execute()
         except NoPermissionError:
             text = "%s takes its position from the last ids. Allow it WATCH, UNWATCH, HGETALL and HSET on *%s."
             log.warning(text, self.connector_name, SUFFIX)
@@ -142,14 +144,19 @@ class RedisSink(Sink):
                 found.append(bare)
         return found
 
-    async def write(self, batch: Batch) -> None:
+    def _by_stream(self, batch: Batch) -> dict[tuple[str, int], dict[str, list[Record]]]:
+        """Group records by their input partition, and then by their stream."""
         entries: dict[tuple[str, int], dict[str, list[Record]]] = {key: {} for key in batch.ends}
         inputs: dict[str, tuple[str, int]] = {}
         for (output, key), some in groupby(batch, lambda it: ((it.topic, it.partition or 0), it.coordinates[:2])):
             if inputs.setdefault(name := self._name(*output), key) != key:
                 raise shared_output(name, "{}-{}".format(*inputs[name]), "{}-{}".format(*key))
             entries[key].setdefault(name, []).extend(some)
-        names = {*(self._name(*key) for key in entries), *inputs}
+        return entries
+
+    async def write(self, batch: Batch) -> None:
+        entries = self._by_stream(batch)
+        names = {*(self._name(*key) for key in entries), *chain.from_iterable(entries.values())}
         try:
             async with self._redis.pipeline() as pipeline:
                 if self._may_store and names:
@@ -190,17 +197,22 @@ class RedisSink(Sink):
         update.check(state.verified(lasts) if state else None)
         ends = {name: lasts[name] for name in (state.streams if state else ()) if lasts[name] > new.sequence(0)}
         for name, records in streams.items():
-            writer = hashes[name].get(WRITER, b"").decode()
-            is_used = lasts[name] > new.sequence(0)
-            if is_used and writer and writer.rpartition("/")[0] != new.key.rpartition("/")[0]:
-                raise shared_output(name, "-".join(writer.split("/")[:2]), f"{new.topic}-{new.partition}")
-            is_adopted = (new.is_adopted or not self._may_store) and not writer
-            is_own = name in ends or is_adopted or lasts[name] <= new.sequence(records[0].coordinates.offset)
-            if is_used and not (is_own or (writer == new.key and (state or new.is_adopted))):
-                raise foreign_output(name, new)
+            if lasts[name] > new.sequence(0):
+                is_own = name in ends or lasts[name] <= new.sequence(records[0].coordinates.offset)
+                self._check_writer(name, hashes[name].get(WRITER, b"").decode(), update, is_own=is_own)
             hashes[name][WRITER] = new.key.encode()
             ends[name] = max(ends.pop(name, 0), new.sequence(records[-1].coordinates.offset + 1))
         hashes[home][new.key.encode()] = msgspec.json.encode(_State(new, dict(list(ends.items())[-OUTPUTS_MAX:])))
+
+    def _check_writer(self, name: str, writer: str, update: CheckpointUpdate, *, is_own: bool) -> None:
+        """Raise ConfigError if a stream would reject new entries as duplicates of another writer's."""
+        expected, new = update
+        if writer and writer.rpartition("/")[0] != new.key.rpartition("/")[0]:
+            raise shared_output(name, "-".join(writer.split("/")[:2]), f"{new.topic}-{new.partition}")
+        is_known = writer == new.key and expected is not None
+        is_adopted = writer in ("", new.key) and (new.is_adopted or not self._may_store)
+        if not (is_own or is_known or is_adopted):
+            raise foreign_output(name, new)
 
     def _add(self, pipeline: Any, name: str, records: Sequence[Record], own: Checkpoint, *, exists: bool) -> None:
         # Redis may evict the stream to make room for this transaction. Creating it again would hide the gap.

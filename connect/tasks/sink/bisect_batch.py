@@ -117,11 +117,7 @@ class _Bisection:
         until_s = now_s() + FAILING_S
         while self._parts and len(self._suspects) < SINGLES_MAX and (self._error is None or now_s() < until_s):
             part = self._next_part()
-            if part is None:
-                break
-            if self._policy.before_write is not None and (self._bad or self._pending):
-                await self._policy.before_write(self._bad, self._pending)
-            if self._suspects and self._policy.probe and not await self._confirm_suspects(self._policy.probe):
+            if part is None or not await self._may_pass_failed():
                 break
             done = self._done
             try:
@@ -140,6 +136,12 @@ class _Bisection:
         if self._suspects and self._error is not None and not is_unreachable(self._error):
             self._error.add_note(f"The sink is held at {name_of(self._suspects[0].record)}.")
         return WriteResult(self._done, self._bad, self._error)
+
+    async def _may_pass_failed(self) -> bool:
+        """Prepare a write that moves a stored position past failed records. Returns False if it must not be made."""
+        if self._policy.before_write is not None and (self._bad or self._pending):
+            await self._policy.before_write(self._bad, self._pending)
+        return not self._suspects or self._policy.probe is None or await self._confirm_suspects(self._policy.probe)
 
     def _next_part(self) -> Batch | None:
         """Return the records to write next, or None if the bisection must stop.

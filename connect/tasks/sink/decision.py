@@ -150,27 +150,28 @@ def with_history(
     """
     if loaded.topic_id if loaded else not (traits.identifies_by_offset or traits.strategy is Strategy.RECORD_IDS):
         return loaded
-    # The sink may have been renamed as it was upgraded. Then all released sinks of the topic must agree on its id.
-    upgraded = {each.owner for each in known if each.partition >= 0}
-    released = [each for each in known if each.partition < 0]
-    others = [each for each in released if each.owner not in upgraded]
-    is_confirmed = commit.is_released or (loaded is not None and loaded.offset == commit.offset)
-    evidence = (
+    has_ids = traits.strategy is Strategy.RECORD_IDS
+    evidence = [
         own if loaded and commit.adopt == own.topic_id else None,
-        commit.checkpoint if traits.strategy is Strategy.RECORD_IDS else None,
+        commit.checkpoint if has_ids else None,
         choose(own, log, commit, [each for each in known if each.partition == own.partition]),
-        next((each for each in released if each.owner == own.owner), None),
-        loaded and commit.checkpoint,
-        replace(own, history="") if is_confirmed and (loaded or not traits.identifies_by_offset) else None,
-        others[0]
-        if len({each.topic_id for each in others}) == 1 and (loaded or not traits.identifies_by_offset)
-        else None,
-    )
+        *(each for each in known if (each.owner, each.partition) == (own.owner, -1)),
+    ]
+    if loaded or has_ids:  # any other sink accepts its topic once its entries were reset
+        is_confirmed = commit.is_released or (loaded is not None and loaded.offset == commit.offset)
+        evidence += commit.checkpoint, replace(own, history="") if is_confirmed else None, _of_released_sinks(known)
     if (found := next(filter(None, evidence), None)) is None:
         return loaded
     if loaded is None:
         return replace(found, partition=own.partition, offset=commit.offset or 0, partial_end=ALL)
     return replace(loaded, topic_id=found.topic_id, history=found.history)
+
+
+def _of_released_sinks(known: Sequence[Checkpoint]) -> Checkpoint | None:
+    """Return the entry on which all sinks agree that have not run since the upgrade. One may have been renamed."""
+    upgraded = {each.owner for each in known if each.partition >= 0}
+    released = [each for each in known if each.owner not in upgraded]
+    return released[0] if len({each.topic_id for each in released}) == 1 else None
 
 
 def _replaced(log: Log, partition: int) -> range:
@@ -213,33 +214,43 @@ def decide(traits: Traits, own: Checkpoint, log: Log, commit: Commit, stored: Ch
         found = Decision(Rule.DELETED, log.start, found.offset)
     elif found.offset > log.end or (earlier and (earlier.rule, earlier.reached) == (Rule.BEYOND_END, found.offset)):
         found = Decision(Rule.BEYOND_END, log.start, found.offset)  # also once new records have taken these offsets
-    if earlier and earlier.is_accepted and (earlier.rule, earlier.reached) == (found.rule, found.reached):
-        return replace(found, is_accepted=found.offset <= earlier.offset)
+    return replace(found, is_accepted=_is_accepted(found, commit, _replaced(log, own.partition)))
+
+
+def _is_accepted(found: Decision, commit: Commit, replaced: range) -> bool:
+    if (
+        commit.stop
+        and commit.stop.is_accepted
+        and (commit.stop.rule, commit.stop.reached) == (found.rule, found.reached)
+    ):
+        return found.offset <= commit.stop.offset
     # Earlier releases asked for a seek to the fork offset. In a failback, the mirror itself makes that seek.
-    is_sought = commit.is_seek and commit.offset == found.offset and not _replaced(log, own.partition)
-    return replace(found, is_accepted=found.rule is Rule.FORKED and is_sought and found.reached != ALL)
+    is_sought = commit.is_seek and commit.offset == found.offset and not replaced
+    return found.rule is Rule.FORKED and is_sought and found.reached != ALL
+
+
+def _kept(stored: Checkpoint) -> int:
+    return stored.offset if stored.output_end is None else stored.output_end
 
 
 def _by_history(traits: Traits, own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint) -> Decision | None:
     """Return the decision if the checkpoint's offset is not valid for this sink in this log."""
     reached, fork = max(stored.offset, stored.partial_end), fork_offset(own, log, commit, stored)
-    if traits.strategy is Strategy.RECORD_IDS or (
-        reached <= 0 and not (stored.epoch and fork is None and commit.written)
-    ):
+    # A restored commit shows what the destination had before it was rewound for a topic that has stood in meanwhile.
+    had = commit.offset if commit.written and commit.checkpoint and commit.checkpoint.epoch < stored.epoch else None
+    if traits.strategy is Strategy.RECORD_IDS or (reached <= 0 and had is None):
         return None
-    kept = stored.offset if stored.output_end is None else stored.output_end
     if not stored.topic_id:
         return Decision(Rule.UNKNOWN_OWNER, log.start, reached)
-    if fork is None and log.origin is None:
+    if fork is None and log.origin is not None:
+        return Decision(
+            Rule.UNKNOWN_HISTORY, min(max(_kept(stored), had or 0), log.origin.fork(own.partition)), reached
+        )
+    if fork is None:
         rule = Rule.RECREATED if traits.follows_recreated_topics else Rule.OTHER_TOPIC
         return Decision(rule, _by_group(traits, log, commit).offset, reached)
-    if fork is None:
-        assert log.origin is not None
-        if commit.written and commit.checkpoint and commit.checkpoint.epoch < stored.epoch:
-            kept = max(kept, commit.offset or 0)  # the destination had these before it was rewound for another topic
-        return Decision(Rule.UNKNOWN_HISTORY, min(kept, log.origin.fork(own.partition)), reached)
     if reached > fork:
-        return Decision(Rule.FORKED, min(kept, fork), reached)
+        return Decision(Rule.FORKED, min(_kept(stored), fork), reached)
     if own.transforms and not stored.owner and commit.offset is None and commit.adopt != own.topic_id:
         return Decision(Rule.UNKNOWN_OWNER, log.start, reached)
     return None
@@ -268,27 +279,26 @@ def next_checkpoint(
     traits: Traits, own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint | None, decision: Decision
 ) -> Checkpoint:
     """Return the checkpoint with which the sink begins after a decision."""
-    before, fork = stored or commit.checkpoint, stored and fork_offset(own, log, commit, stored)
+    fork, epoch = (fork_offset(own, log, commit, stored), stored.epoch) if stored else (None, 0)
     if traits.strategy is Strategy.RECORD_IDS:
-        own = replace(own, epoch=(stored.epoch if stored else 0) + (decision.rule is Rule.BEYOND_END))
+        own = replace(own, epoch=epoch + (decision.rule is Rule.BEYOND_END))
         return replace(own, id_suffixes=_id_suffixes(own, log, stored, 0 if decision.rule is Rule.BEYOND_END else fork))
-    if stored is None:
-        rewinds = decision.rule is Rule.MOVED and decision.offset == log.start  # past output of another history
-    elif decision.rule is Rule.MOVED and (fork or 0) >= stored.offset:
-        kept = stored.offset if stored.output_end is None else stored.output_end
-        rewinds = decision.offset < kept or decision.offset == log.start == stored.offset
-    else:
-        rewinds = decision.rule in {Rule.MOVED, Rule.RECREATED, *STOPS} - {Rule.DELETED}
-    was_released = bool(stored and not stored.history) or (commit.is_released and log.origin is None)
-    stays = bool(before and before.is_adopted and (before.topic_id, before.history) == (own.topic_id, own.history))
-    return replace(
-        own,
-        offset=decision.offset
-        if rewinds or not stored or stored.offset == LOST
-        else min(stored.offset, decision.offset),
-        epoch=(stored.epoch if stored else 0) + rewinds,
-        is_adopted=not rewinds and (was_released or stays or commit.adopt == own.topic_id),
-    )
+    if _rewinds(log, stored, decision, fork or 0):
+        return replace(own, offset=decision.offset, epoch=epoch + 1)
+    before = stored or commit.checkpoint or own
+    stays = before.is_adopted and (before.topic_id, before.history) == (own.topic_id, own.history)
+    was_released = not before.history or (commit.is_released and log.origin is None)
+    offset = min(stored.offset, decision.offset) if stored and stored.offset != LOST else decision.offset
+    return replace(own, offset=offset, epoch=epoch, is_adopted=stays or was_released or commit.adopt == own.topic_id)
+
+
+def _rewinds(log: Log, stored: Checkpoint | None, decision: Decision, fork: int) -> bool:
+    """Whether the sink will write offsets that the destination may have already."""
+    if decision.rule is not Rule.MOVED:
+        return stored is not None and decision.rule in {Rule.RECREATED, *STOPS} - {Rule.DELETED}
+    if stored is None or stored.offset == log.start:  # it may have met output of another history
+        return decision.offset == log.start or (stored is not None and fork < stored.offset)
+    return decision.offset < _kept(stored) or fork < max(stored.offset, stored.partial_end)
 
 
 def _id_suffixes(own: Checkpoint, log: Log, stored: Checkpoint | None, fork: int | None) -> tuple[tuple[int, str], ...]:

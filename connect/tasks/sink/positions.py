@@ -80,8 +80,8 @@ class SinkPositions:
         self.is_stored = self._traits.strategy is Strategy.STORED_CHECKPOINT
         if (identity := sink.destination_identity()) is None:
             settings = {name: getattr(sink, name, None) for name in settings_of(type(sink))}
-            plain = str | int | float | list | tuple | dict
-            identity = {name: it for name, it in settings.items() if isinstance(it, plain)}
+            plain = (str, int, float, list, tuple, dict)
+            identity = type(sink).__name__, {name: it for name, it in settings.items() if isinstance(it, plain)}
         self._owner = sink.connector_name, digest(identity), digest(transforms) if transforms else ""
         self._positions: dict[TopicPartitionKey, _Position] = {}
         self.first_counts: dict[str, int] = {}  # the partitions that each topic had when the sink began to read it
@@ -107,14 +107,19 @@ class SinkPositions:
             begun[name, number] = await self._decide(own, partition, commit, found.get((name, number), ()), known)
         with blaming(name, ConfigError):
             await self._stop_if_needed(topic, begun)
-        for warning in dict.fromkeys(each for position in begun.values() for each in position.warnings):
-            log.warning("%s: %s", sink.connector_name, warning)
+        self._report(begun.values())
         self._positions |= begun
         await self._store_changes(topic, begun)
         if remembers and (new := {replace(it.current, offset=0) for it in begun.values()} - {*known}):
             await self._cluster.remember(sorted(new, key=str))
         await self.commit({key: position.decision.offset for key, position in begun.items()})
         return {number: position.decision.offset for (_, number), position in begun.items()}
+
+    def _report(self, begun: Collection[_Position]) -> None:
+        for warning in dict.fromkeys(each for position in begun for each in position.warnings):
+            log.warning("%s: %s", self._sink.connector_name, warning)
+        skips = (it.decision for it in begun if it.decision.rule in (Rule.SKIPPED, Rule.DELETED))
+        self._sink.skipped_records += sum(each.offset - each.reached for each in skips)
 
     async def _load(self, keys: Sequence[TopicPartitionKey]) -> dict[TopicPartitionKey, list[Checkpoint]]:
         found: dict[TopicPartitionKey, list[Checkpoint]] = {key: [] for key in keys}

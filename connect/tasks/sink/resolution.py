@@ -78,6 +78,7 @@ def explained(key: TopicPartitionKey, stop: Decision) -> tuple[str, str]:
 
 def warnings(own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint | None, decision: Decision) -> Iterator[str]:
     """Yield what an operator must know about a sink that continues."""
+    # Complexity: a flat table of conditions and messages.
     where, rule, offset, before = f"{own.topic}-{own.partition}", decision.rule, decision.offset, commit.checkpoint
     move = f"ottla connect resolve {own.owner} --to {own.topic}:{own.partition}:"
     refill = f"ottla connect resolve {own.owner} --to start -t {own.topic}"
@@ -98,6 +99,8 @@ def warnings(own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint | Non
         yield f"its settings have changed. A new destination lacks the earlier records, until you run: {refill}"
     elif rule in (Rule.NEW, Rule.GROUP) and (before := stored or before) and before.topic_id != own.topic_id:
         yield f"{own.topic} was created again, restored or promoted. The destination may have records that it lacks."
+    if stored is not None and stored.owner not in ("", own.owner) and stored.partial_end != ALL:
+        yield f"it continues {own.topic} where the sink {stored.owner} has left it. Do not run both."
     if rule is Rule.NEW and own.slot:
         yield f"another sink has written {own.topic} to the destination. This one writes it from its beginning."
     if rule in (Rule.NEW, Rule.LOST, Rule.RECREATED) and offset == log.start > 0:
