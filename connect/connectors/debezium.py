@@ -99,7 +99,7 @@ def column_encoding(
 REFINED = {
     *(("text", "decimal"), ("text", "money"), ("decimal", "money"), ("float", "money")),
     *(("boolean", "bit"), ("boolean", "varbit"), ("bit", "varbit")),
-    *(("geometry", "postgis"), ("point", "postgis"), ("point", "bytes"), ("duration", "time")),
+    *(("point", "bytes"), ("duration", "time")),
 }
 """Pairs of an encoding in a record's schema and a type of the destination's column, for which the column decides.
 
@@ -117,7 +117,6 @@ DECLARED = {
     **dict.fromkeys(("timetz", "time with time zone"), "timetz"),
     **dict.fromkeys(("timestamp", "timestamp without time zone", "datetime"), "timestamp"),
     **dict.fromkeys(("timestamptz", "timestamp with time zone"), "timestamptz"),
-    **dict.fromkeys(("geometry", "geography"), "postgis"),
     **{name: name for name in ("money", "bit", "date", "point", "box", "hstore")},
 }
 
@@ -127,8 +126,8 @@ def declared_encoding(declared: str, dialect: str, decimals: Decimals | None) ->
     """Return the encoding that Debezium's default settings give a type such as ``timestamp(3) with time zone[]``."""
     modifiers = re.search(r"\(\s*(\d+)\s*(?:,\s*(-?\d+)\s*)?\)", declared)
     words = re.sub(r'\(.*\)|\[\]|"', " ", declared.lower()).split()
-    if words and words[-1].endswith((".hstore", ".geometry", ".geography")):  # in the schema of their extension
-        words = [words[-1].rpartition(".")[2]]
+    if words and words[-1].endswith(".hstore"):
+        words = ["hstore"]
     name = "interval" if words[:1] == ["interval"] else DECLARED.get(" ".join(words), "text")
     size = int(modifiers[1]) if modifiers else None
     if name == "decimal":
@@ -421,10 +420,8 @@ def _point(value: Any, encoding: ColumnEncoding) -> str:
     return value if type(value) is str else f"({_float(value['x'], encoding)},{_float(value['y'], encoding)})"
 
 
-def _geometry(value: Any, _: ColumnEncoding) -> str:
+def _geometry(value: dict[str, Any]) -> str:
     """Return a geometry as PostGIS writes it: the hexadecimal digits of its well-known binary, with its SRID if any."""
-    if type(value) is str:
-        return value
     data, srid = b64decode(value["wkb"], validate=True), value.get("srid")
     order: Literal["little", "big"] = "little" if data[:1] == b"\1" else "big"
     kind = int.from_bytes(data[1:5], order)
@@ -433,8 +430,8 @@ def _geometry(value: Any, _: ColumnEncoding) -> str:
     return data.hex()
 
 
-def _bytes(value: Any, encoding: ColumnEncoding) -> str:
-    return "\\x" + (_geometry(value, encoding) if type(value) is dict else b64decode(value, validate=True).hex())
+def _bytes(value: Any, _: ColumnEncoding) -> str:
+    return "\\x" + (_geometry(value) if type(value) is dict else b64decode(value, validate=True).hex())
 
 
 def _hstore(value: Any, _: ColumnEncoding) -> str:
@@ -468,7 +465,6 @@ READERS: dict[str, Callable[[Any, ColumnEncoding], str]] = {
     "money": _money,
     "bytes": _bytes,
     "geometry": _bytes,
-    "postgis": _geometry,
     "duration": _duration,
     "untyped": _untyped,
     "bit": _bits,

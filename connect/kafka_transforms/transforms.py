@@ -479,7 +479,7 @@ def header_from(part: KeyOrValue, options: TransformOptions) -> Step:
         raise ConfigError(f"{options.name} needs as many headers as fields, and the operation move or copy.")
 
     def apply(records: RecordLists) -> RecordLists:
-        rows, extended = part.fields(records), records.headers
+        rows, extended = part.fields(records), list(map(tuple, records.headers))
         rest = [row.copy() for row in rows] if operation == "move" else rows
         for field, name in zip(fields, headers, strict=True):
             errors: dict[int, Exception] = {}
@@ -487,7 +487,7 @@ def header_from(part: KeyOrValue, options: TransformOptions) -> Step:
             for error in errors.values():
                 raise error
             extended = [
-                (*own, (name, text)) if field in row else own
+                own + ((name, text),) if field in row else own  # noqa: RUF005  # unpacking is slower
                 for own, row, text in zip(extended, rows, texts, strict=True)
             ]
             for row in rest if operation == "move" else ():

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain, compress, groupby
-from operator import attrgetter
+from operator import attrgetter, eq
 from typing import Any, NamedTuple, TypeVar
 
 from ..model import Headers, Record
@@ -13,6 +13,7 @@ R = TypeVar("R")
 
 CHUNK_RECORDS = 500
 """Tasks transform about this many records at once, which limits the memory of their decoded values."""
+SAMPLE = 64
 UNREAD: Any = object()
 record_fields = attrgetter("topic", "value", "key", "headers", "timestamp_ms", "position", "partition", "offset")
 
@@ -63,9 +64,15 @@ def is_uniform(items: Sequence[Any]) -> bool:
 
 
 def map_runs(function: Callable[[T], R], items: Sequence[T]) -> list[R]:
-    """Like ``map``, but consecutive equal items share one call and its result."""
+    """Like ``map``, for a pure function: items that repeat may share one call and its result."""
     if is_uniform(items):
         return [function(items[0])] * len(items)
+    if 2 * len(set(map(id, items[:SAMPLE]))) <= SAMPLE:  # a few objects take turns
+        ids = list(map(id, items))
+        results = {number: function(item) for number, item in dict(zip(ids, items, strict=True)).items()}
+        return list(map(results.__getitem__, ids))
+    if not any(map(eq, items, items[1:SAMPLE])):
+        return list(map(function, items))
     return [result for item, run in groupby(items) for result in (function(item),) for _ in run]
 
 

@@ -133,29 +133,38 @@ def long_runs_of(records: Columns) -> Iterator[RecordRun]:
     order. Those of different keys have none to keep, since they may just as well be in different partitions.
     """
     described = map_runs(_relevant, records.headers)
+    if is_uniform(described):
+        yield from _runs(records, described)
+        return
+    kinds: dict[Headers, int] = {}
+    numbers = map_runs(lambda headers: kinds.setdefault(headers, len(kinds)), described)
     try:
-        shapes = {headers: _shape(headers) for headers in set(described[:1] if is_uniform(described) else described)}
+        shapes = list(map(_shape, kinds))
     except (msgspec.MsgspecError, ValueError):
-        shapes = {}
-    if len(shapes) < 2 or not differ_only_in_types(list(shapes.values())):
+        shapes = []
+    if not differ_only_in_types(shapes):
         yield from _runs(records, described)
         return
     runs: list[list[int]] = []
-    by_headers, by_key = dict[Headers, int](), dict[bytes | None, int]()  # the number of the last run with each
-    for index, (headers, key) in enumerate(zip(described, records.keys, strict=True)):
-        number = by_headers.get(headers, -1)
+    by_kind, by_key = [-1] * len(kinds), dict[bytes | None, int]()  # the number of the last run with each
+    for index, key in enumerate(records.keys):
+        number = by_kind[numbers[index]]
         if number < by_key.get(key, 0):
-            number = by_headers[headers] = len(runs)
+            number = by_kind[numbers[index]] = len(runs)
             runs.append([])
         runs[number].append(index)
         by_key[key] = number
     for indexes in runs:
         lists: list[Any] = [[column[index] for index in indexes] for column in records[2:]]
-        yield RecordRun(shapes[described[indexes[0]]], Columns(records.topic, records.partition, *lists))
+        yield RecordRun(shapes[numbers[indexes[0]]], Columns(records.topic, records.partition, *lists))
 
 
 def _relevant(headers: Headers) -> Headers:
-    return tuple([each for each in headers if each[0] in _HEADERS])
+    relevant: Headers = ()
+    for each in headers:  # for a few headers, this is faster than a comprehension
+        if each[0] in _HEADERS:
+            relevant += (each,)
+    return relevant
 
 
 @lru_cache(maxsize=1024)

@@ -74,6 +74,10 @@ class TransformedBatch(Batch):
         return self._records
 
     @cached_property
+    def _topics(self) -> set[str]:
+        return {topic for topic, _ in self.ends}
+
+    @cached_property
     def _inputs(self) -> dict[tuple[str, int], dict[str, set[int]]]:
         """The offsets in each partition of ``columns``, by the topic from which their records were read."""
         found: dict[tuple[str, int], dict[str, set[int]]] = defaultdict(lambda: defaultdict(set))
@@ -85,6 +89,8 @@ class TransformedBatch(Batch):
 
     def input_topics(self, records: Columns) -> list[str]:
         """Return the topics from which a part of one of the ``columns`` was read."""
+        if len(self._topics) == 1:
+            return list(self._topics)
         inputs = self._inputs[records.topic, records.partition]
         return [topic for topic, offsets in inputs.items() if not offsets.isdisjoint(records.offsets)]
 

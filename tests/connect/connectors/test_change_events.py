@@ -64,6 +64,13 @@ async def test_mysqls_types(copy, kind, sent, in_sqlite, in_postgres):
     assert await copy.rows() == [(1, None), (2, in_sqlite if copy.is_sqlite else in_postgres)]
 
 
+async def test_a_binary_column_keeps_the_srid_of_a_point(lite):
+    await lite.sql("CREATE TABLE things (id integer PRIMARY KEY, v blob)")
+    point = {"x": 0, "y": 0, "wkb": "AQEAAAAA" + "A" * 20, "srid": 1}
+    await lite.write(*records(event("c", 1, point, GEOMETRY | {"name": "io.debezium.data.geometry.Point"})), **EVENTS)
+    assert await lite.rows("v") == [(bytes.fromhex("010100002001000000") + bytes(16),)]
+
+
 async def test_an_existing_time_column_takes_mysqls_times_of_day(pg):
     await pg.sql("CREATE TABLE things (id integer PRIMARY KEY, v time)")
     await pg.write(*records(event("c", 1, 10**6, TIME)), **EVENTS)

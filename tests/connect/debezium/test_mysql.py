@@ -23,6 +23,8 @@ from .mysql_types import KEY_TYPES, TYPES, single
 pytestmark = [pytest.mark.real_system, pytest.mark.nightly]
 TABLES = {"kinds": list(TYPES), "keyed": KEY_TYPES}
 STREAMED, LAST = 10, 99
+CHANGED_BY_THE_SNAPSHOT = {(3, "FLOAT"): single(1.23457), (2, "YEAR"): 2000}
+"""What Debezium itself changes, by the row and the type. The guide lists these."""
 
 
 @pytest.fixture
@@ -133,7 +135,7 @@ def test_both_copies_equal_mysql(reader):
     differences = {}
     for table in TABLES:
         expected = cells(table, in_mysql(reader, table))
-        expected |= {(3, "FLOAT"): single(1.23457)} if table == "kinds" else {}  # as the guide says of the snapshot
+        expected |= {at: value for at, value in CHANGED_BY_THE_SNAPSHOT.items() if at in expected}
         for read in (in_postgres, in_iceberg):
             wait_until(lambda read=read, table=table: (LAST, 2006) in [(it[0], it[-1]) for it in read(reader, table)])
             copied = cells(table, rows := read(reader, table))
