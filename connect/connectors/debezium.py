@@ -36,9 +36,9 @@ INFINITIES = {
     for text, number in numbers.items()
 }
 EPOCH_ORDINAL, DAYS_IN_400_YEARS, MICROSECONDS_IN_DAY = date(1970, 1, 1).toordinal(), 146_097, 86_400 * 10**6
-MAX_SCALE, WIDEST_DECIMAL = 131_072, 38
+MAX_SCALE = 131_072
 EPOCH, MICROSECOND = datetime(1970, 1, 1), timedelta(microseconds=1)
-ORDINARY_MICROSECONDS = range((datetime.min - EPOCH) // MICROSECOND, (datetime.max - EPOCH) // MICROSECOND + 1)
+FIRST_US, LAST_US = (datetime.min - EPOCH) // MICROSECOND, (datetime.max - EPOCH) // MICROSECOND
 _UNROUNDED = Context(prec=MAX_PREC, Emax=MAX_EMAX)
 LAST_ORDINAL = date.max.toordinal()
 EWKB_HAS_SRID = 0x2000_0000
@@ -224,8 +224,7 @@ def _described(schema: ConnectSchema) -> ColumnEncoding:
         return _described(schema.items)._replace(is_array=True)
     if schema.name == "org.apache.kafka.connect.data.Decimal" and "scale" in schema.parameters:
         scale = int(schema.parameters["scale"])
-        # MySQL's BIGINT UNSIGNED has no precision in its schema.
-        precision = int(schema.parameters.get("connect.decimal.precision", 0 if scale else WIDEST_DECIMAL))
+        precision = int(schema.parameters.get("connect.decimal.precision", 0))
         return ColumnEncoding("decimal", scale, decimals="precise", precision=precision)
     if schema.name == "io.debezium.data.Bits" and "length" in schema.parameters:
         length = int(schema.parameters["length"])
@@ -250,8 +249,8 @@ def row_value(value: Any, encoding: ColumnEncoding) -> Any:
     if encoding.is_array:
         return value if type(value) is str else _array(value, encoding)
     name = encoding.name
-    if name == "timestamptz" and type(value) is str and UTC_TIMESTAMP.fullmatch(value):  # the fast path
-        return f"{value[:19]}{value[19:-1].rstrip('0').rstrip('.')}+00:00"
+    if name in FAST_PATHS and (converted := FAST_PATHS[name](value, encoding)) is not None:
+        return converted
     text = READERS[name](value, encoding)
     if name in ("decimal", "float", "number", "year"):
         return msgspec.Raw(text) if JSON_NUMBER.fullmatch(text) else text
@@ -263,6 +262,41 @@ def row_value(value: Any, encoding: ColumnEncoding) -> Any:
         text = text.replace(" ", "T", 1)
         return f"{text}:00" if name == "timestamptz" and text[-3:-2] in ("+", "-") else text
     return text
+
+
+def _ordinary_date(value: Any, _: ColumnEncoding) -> str | None:
+    is_ordinary = type(value) is int and 0 < value + EPOCH_ORDINAL <= LAST_ORDINAL
+    return date.fromordinal(value + EPOCH_ORDINAL).isoformat() if is_ordinary else None
+
+
+def _ordinary_timestamp(value: Any, encoding: ColumnEncoding) -> str | None:
+    unit_us = (encoding.size or 0) // 1000
+    if type(value) is not int or not unit_us or not FIRST_US <= (time_us := value * unit_us) <= LAST_US:
+        return None
+    text = (EPOCH + MICROSECOND * time_us).isoformat()
+    return text.rstrip("0") if "." in text else text
+
+
+def _ordinary_zoned_timestamp(value: Any, _: ColumnEncoding) -> str | None:
+    if type(value) is not str or not UTC_TIMESTAMP.fullmatch(value):
+        return None
+    return f"{value[:19]}{value[19:-1].rstrip('0').rstrip('.')}+00:00"
+
+
+def _ordinary_decimal(value: Any, encoding: ColumnEncoding) -> msgspec.Raw | None:
+    # NAN and the infinities have lengths that base64 never has.
+    if type(value) is not str or len(value) % 4 or encoding.decimals != "precise" or encoding.size is None:
+        return None
+    return msgspec.Raw(_scaled(value, encoding.size))
+
+
+FAST_PATHS: dict[str, Callable[[Any, ColumnEncoding], Any]] = {
+    "date": _ordinary_date,
+    "timestamp": _ordinary_timestamp,
+    "timestamptz": _ordinary_zoned_timestamp,
+    "decimal": _ordinary_decimal,
+}
+"""Each returns the ``row_value`` of the most frequent values without PostgreSQL's text, and None for the others."""
 
 
 def _array(values: Any, encoding: ColumnEncoding) -> str:
@@ -319,6 +353,10 @@ def _decimal(value: Any, encoding: ColumnEncoding) -> str:
             raise Undetermined(f"has {value!r:.60}, which may be digits or base64. Set decimals as in the source.")
     if scale is None:
         raise Undetermined("is a decimal of unknown scale. Give the destination's column the source's scale.")
+    return _scaled(value, scale)
+
+
+def _scaled(value: str, scale: int) -> str:
     data = a2b_base64(value, strict_mode=True)
     if not data or abs(scale) > MAX_SCALE:
         raise ValueError("it is no decimal")
@@ -355,8 +393,6 @@ def _year(year: int) -> tuple[str, str]:
 def _date(value: Any, _: ColumnEncoding) -> str:
     if type(_checked(value, int, str)) is str:
         return str(value)
-    if 0 < value + EPOCH_ORDINAL <= LAST_ORDINAL:
-        return date.fromordinal(value + EPOCH_ORDINAL).isoformat()
     return next((text for text, days in INFINITE_DAYS.items() if days == value), None) or "".join(_day(value))
 
 
@@ -386,11 +422,7 @@ def _timestamp(value: Any, encoding: ColumnEncoding) -> str:
         return str(value)
     if value in INFINITIES:
         return INFINITIES[value]
-    nanoseconds = _nanoseconds(value, encoding)
-    if not nanoseconds % 1000 and nanoseconds // 1000 in ORDINARY_MICROSECONDS:  # the fast path
-        text = (EPOCH + MICROSECOND * (nanoseconds // 1000)).isoformat(" ")
-        return text.rstrip("0") if "." in text else text
-    days, nanoseconds = divmod(nanoseconds, MICROSECONDS_IN_DAY * 1000)
+    days, nanoseconds = divmod(_nanoseconds(value, encoding), MICROSECONDS_IN_DAY * 1000)
     day, era = _day(days)
     return f"{day} {_clock(nanoseconds)}{era}"
 

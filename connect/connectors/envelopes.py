@@ -173,6 +173,7 @@ class _ColumnReader:
 
     def __init__(self, target: _Target, table: bytes | None, schema: bytes, field: str | None, connector: str) -> None:
         self.schema = msgspec.Raw(schema)
+        self.prefix = b'{"schema":%b,' % schema  # as Kafka's JsonConverter writes it
         self._target, self._wanted = target, dict(target.columns)
         self._sent = {} if table is None else parse_table(table).columns
         self._embedded = embedded_encodings(schema, field, connector)
@@ -243,7 +244,7 @@ class _EventReader:
         """Return the key, value and headers of an event's row. Raises Undetermined, or one of INVALID."""
         if headers != self._headers:
             self._read_headers(headers)
-        outer = _TOMBSTONE if value is None else _decode_event(value)
+        outer = _TOMBSTONE if value is None else self._decode(value)
         event = outer.payload or outer
         if event.op not in ROW_OPERATIONS:
             self._check_truncate(event)
@@ -264,6 +265,14 @@ class _EventReader:
             rows = self._rows = _column_reader(self._target, self._table, bytes(outer.schema), "after", connector)
         headers = self._with_key[names] + self._convert(rows, event.after)
         return _encode(fields), _encode(event.after), headers
+
+    def _decode(self, value: bytes) -> _Event:
+        rows = self._rows
+        if rows is None or not value.startswith(rows.prefix):
+            return _decode_event(value)
+        event = _decode_event(b"{" + value[len(rows.prefix) :])  # the schema is most of the text
+        event.schema = rows.schema
+        return event
 
     def _check_truncate(self, event: _Event) -> None:
         if event.op != "t":

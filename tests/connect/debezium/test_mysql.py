@@ -12,6 +12,7 @@ from psycopg.types.string import TextLoader
 
 from ottla.client.testing import cluster
 from ottla.connect.connectors.iceberg.catalog import CatalogAccess, open_catalog
+from ottla.connect.tasks.dead_letters import dead_letter_topic
 from tests.connect.postgres_server import binaries, postgres
 from tests.connect.servers import running
 from tests.helpers.polling import wait_until
@@ -150,4 +151,4 @@ def test_both_copies_equal_mysql(reader):
     wait_until(lambda: len(in_postgres(reader, "zeros")) == 2)
     assert {row[1:] for row in in_postgres(reader, "zeros")} == {(None, date(1970, 1, 1))}
     for sink in ("reports", "lake"):
-        reader.enter(f"ottla consume dlq.{sink}", '..."op":"t"...', ["poll"])
+        reader.enter(f"ottla consume {dead_letter_topic(sink)}", '..."op":"t"...', ["poll"])
