@@ -5,12 +5,15 @@ from contextlib import contextmanager, suppress
 
 from ottla.client import Client, NotAuthorized
 from ottla.client.administration.offset_targets import changes, check_to, partitions_of
+from ottla.client.grants import to_consume
+from ottla.client.spi.cluster import require_all
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.messages import eprint, visible
 from ottla.connect.tasks.offsets_topic import is_sink_entry
 from ottla.connect.tasks.sink import resolution
 from ottla.connect.tasks.sink.resolution import Requests
 from ottla.connect.tasks.source.offset_store import positions_if_any
+from ottla.connect.tasks.source.resolution import accept_stops, pending_stops
 from ottla.connect.workers.configs import ConfigRecords, Configs, TargetState, targeted
 from ottla.connect.workers.groups import WorkerGroup, group_of
 from ottla.connect.workers.overview import change
@@ -48,6 +51,12 @@ def resolve(
     if not commits:
         hint = "Check its name, and for a source --group. --to, --adopt and -t are for sinks that have started once."
         raise NotFound(f"no connector {name} has a position{' in these topics' * bool(topics)}", hint=hint)
+    with_client(
+        servers,
+        lambda client: require_all(
+            client.cluster, f"resolving {name}", to_consume(dict(commits.keys()), f"connect-{name}")
+        ),
+    )
     if to:
         requests = with_client(servers, lambda client: _moves(client, commits, to))
         lines = [resolution.explained_move(key, commits.get(key), it.offset or 0) for key, it in requests.items()]
@@ -72,8 +81,6 @@ async def _is_source(client: Client, name: str, workers: WorkerGroup) -> bool:
 
 
 def _resolve_source(name: str, servers: str, workers: WorkerGroup, *, dry_run: bool, yes: bool) -> None:
-    from ottla.connect.tasks.source.resolution import accept_stops, pending_stops
-
     lines = with_client(servers, lambda client: pending_stops(client, name, workers.name, workers.offsets))
     if _is_confirmed(name, lines, dry_run=dry_run, yes=yes):
         with_client(servers, lambda client: accept_stops(client, name, workers.name, workers.offsets))

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 from ottla.client import ConfigError
 from ottla.client.spi.origins import TopicOrigin
@@ -10,6 +10,7 @@ from ottla.client.spi.records import TopicPartitionKey
 
 from ..checkpoints import Checkpoint
 from ..connector import Sink
+from ..errors import CheckpointConflict
 from ..model import Bad, Batch, Origin, Record
 from ..tasks.progress import TaskProgress
 from ..tasks.sink.decision import Commit, Log
@@ -96,6 +97,14 @@ class MemoryInputs(SinkInputs):
         await self.begin()
         yield self
 
+    async def write_next(self) -> None:
+        """Write the next batch, without a commit. The destination's content shows whether an error was right."""
+        task = SinkTask(self.sink, self.join, self._cluster.write_dead_letters)
+        task._inputs = self
+        with suppress(Exception):
+            if self._records:
+                await task._write_part(await self.read())
+
     async def run(self, kill_at: int | None = None, before_close: Callable[[], Awaitable[None]] | None = None) -> bool:
         """Run the sink until it has written all records. Returns False if it was killed before that."""
         task = SinkTask(self.sink, self.join, self._cluster.write_dead_letters)
@@ -112,6 +121,8 @@ class MemoryInputs(SinkInputs):
             running.cancel()
             await asyncio.wait([running])
         error = None if running.cancelled() else running.exception()
+        if isinstance(error, CheckpointConflict):
+            raise AssertionError("the sink has not stored a checkpoint, perhaps of a batch without records") from error
         if error is not None and not isinstance(error, Killed):
             raise error
         return is_done
