@@ -181,6 +181,7 @@ class _ColumnReader:
         self.json_columns: set[str] = set()
         self.headers: Headers = ()
         types = {} if table is not None else column_types(self._embedded, with_sizes=target.declares_table)
+        types |= {name: "bytea" for name in types if types[name] == "point" and self._learn(name)[1].name == "bytes"}
         if types and target.declares_table:
             # Partial, so that no column is dropped: unlike postgres-source, Debezium copies no rows after a rename.
             self.headers = ((TABLE, _encode(TableHeader("debezium", "", "the table", columns=types, is_partial=True))),)
