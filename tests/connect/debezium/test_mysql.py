@@ -12,6 +12,7 @@ from psycopg.types.string import TextLoader
 
 from ottla.client.testing import cluster
 from ottla.connect.connectors.iceberg.catalog import CatalogAccess, open_catalog
+from ottla.connect.tasks.dead_letters import dead_letter_topic
 from tests.connect.postgres_server import binaries, postgres
 from tests.connect.servers import running
 from tests.helpers.polling import wait_until
@@ -23,6 +24,8 @@ from .mysql_types import KEY_TYPES, TYPES, single
 pytestmark = [pytest.mark.real_system, pytest.mark.nightly]
 TABLES = {"kinds": list(TYPES), "keyed": KEY_TYPES}
 STREAMED, LAST = 10, 99
+CHANGED_BY_THE_SNAPSHOT = {(3, "FLOAT"): single(1.23457), (2, "YEAR"): 2000}
+"""What Debezium itself changes, by the row and the type. The guide lists these."""
 
 
 @pytest.fixture
@@ -133,7 +136,7 @@ def test_both_copies_equal_mysql(reader):
     differences = {}
     for table in TABLES:
         expected = cells(table, in_mysql(reader, table))
-        expected |= {(3, "FLOAT"): single(1.23457)} if table == "kinds" else {}  # as the guide says of the snapshot
+        expected |= {at: value for at, value in CHANGED_BY_THE_SNAPSHOT.items() if at in expected}
         for read in (in_postgres, in_iceberg):
             wait_until(lambda read=read, table=table: (LAST, 2006) in [(it[0], it[-1]) for it in read(reader, table)])
             copied = cells(table, rows := read(reader, table))
@@ -148,4 +151,4 @@ def test_both_copies_equal_mysql(reader):
     wait_until(lambda: len(in_postgres(reader, "zeros")) == 2)
     assert {row[1:] for row in in_postgres(reader, "zeros")} == {(None, date(1970, 1, 1))}
     for sink in ("reports", "lake"):
-        reader.enter(f"ottla consume dlq.{sink}", '..."op":"t"...', ["poll"])
+        reader.enter(f"ottla consume {dead_letter_topic(sink)}", '..."op":"t"...', ["poll"])
