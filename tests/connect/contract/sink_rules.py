@@ -110,7 +110,8 @@ class Judge:
         self._keys = {}  # of each v that the sink's topics have ever had
         self._had = Counter()  # how often the destination had each v when it was last judged or replaced
         self._excused = set()  # may be missing
-        self._sought = set()  # may be missing after a warning
+        self._sought = set()  # passed by a seek, of which a sink must warn if it has a checkpoint in that partition
+        self._gone = set()  # may be missing after a warning of the lost destination
         self._skipped = set()  # must be missing, as announced
         self._repeated = Counter()  # must be there so often, as announced
         self._is_new = True  # it has no position, so it begins at the oldest record
@@ -142,7 +143,7 @@ class Judge:
         if self._cannot_detect("keeps its gap"):
             self._excused |= written
         elif self._cannot_detect("only warns of its gap"):
-            self._sought |= written
+            self._gone |= written
 
     def announce(self, log, rows, output):
         """Take what ``ottla connect resolve`` has printed as the rule for the next run."""
@@ -170,10 +171,12 @@ class Judge:
     def missing(self, log, rows, warnings):
         """Return what the sink has still to do."""
         lacking = {v for v in self._lacking(log, rows) - self._excused if not log[v].is_compacted}
-        if any(re.search("it skips|has lost its position", line) for line in warnings):
-            lacking -= self._sought
+        said, begun = " ".join(warnings), {log[v][:2] for v in self._had if v in log}
+        lacking -= {v for v in self._sought & lacking if "it skips" in said or log[v][:2] not in begun}
+        if "has lost its position" in said:
+            lacking -= self._gone
         is_new = self._is_new or self._cannot_detect("only warns of deleted records")
-        if is_new and any("deleted" in line for line in warnings):
+        if is_new and "deleted" in said:
             lacking = {v for v in lacking if not log[v].is_trimmed}
         due = (
             () if self._row.upserts or self._row.strategy == IDENTITY else self._repeated - Counter(v for _, v in rows)
@@ -199,6 +202,7 @@ class Judge:
         assert not described(faults, log), described(faults, log)
         self._excused = (self._excused - log.keys()) | self._lacking(log, rows)
         self._had, self._sought, self._skipped, self._repeated, self._is_new = found, set(), set(), Counter(), False
+        self._gone.clear()
         self._recent.clear()
 
 

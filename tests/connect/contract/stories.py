@@ -87,7 +87,7 @@ class Cell:
         return worker
 
     def warnings(self):
-        return [*self.said, *(line for worker in self.workers for line in worker.refresh().warnings)]
+        return [*self.said, *(line for worker in self.workers + self.paused for line in worker.refresh().warnings)]
 
     async def end(self, worker, number=signal.SIGTERM):
         await worker.end(number)

@@ -18,6 +18,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from ottla.client import ConfigError
+from ottla.client.group import classic_membership
 from ottla.connect import Sink, Source, run
 from ottla.connect.configuration import check_connector
 from ottla.connect.connector import Connector
@@ -31,7 +32,7 @@ INTERVALS = {
     "REFRESH_S": 1.0,
     "PAUSE_MIN_S": 0.1,
     "PAUSE_MAX_S": 1.0,
-    "SESSION_S": 60.0,  # a busy machine must cause no rebalance; the test removes dead members itself
+    "SESSION_S": 12.0,  # a busy machine must cause no rebalance; the test removes dead members itself
     "OFFSETS_PARTITIONS": 1,
 }
 """They replace the constants of these names in all modules of Connect."""
@@ -44,7 +45,7 @@ def shorten_intervals():
     for name, module in list(sys.modules.items()):
         if name.startswith("ottla.connect."):
             vars(module).update({key: value for key, value in INTERVALS.items() if key in vars(module)})
-    importlib.import_module("ottla.client.group.classic_membership").HEARTBEAT_S_MAX = 0.3
+    classic_membership.HEARTBEAT_S_MAX, classic_membership.METADATA_AGE_S = 0.3, 1.0
     Sink.batch_s = 0.02
 
 
