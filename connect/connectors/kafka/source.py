@@ -13,6 +13,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient
 
 from ottla.client import Client, ConfigError, OttlaError
+from ottla.client.spi.origins import origin_of
 from ottla.common.connect_topics import OWN_OFFSETS_PREFIX
 
 from ... import clock
@@ -429,6 +430,12 @@ class _Reading:
             return True
         if position.get(COPY_ID, current_id) in (current_id, *self._source.inherited_topic_ids):
             return False
+        if (
+            self._source.has_transforms
+            and self._source.inherited_topic_ids
+            and await origin_of(client.cluster, current_id)
+        ):
+            return False  # its records may be routed elsewhere, and the task has checked the topics that have them
         async with client.consumer(here) as consumer:
             async for _ in consumer.read_to_end():
                 raise self._copy_again(

@@ -98,9 +98,17 @@ def topic_change(output: Output, setting: str, topic: TopicState, offsets: Topic
         return Change.LOST_RECORDS
     if output.tables and topic.partitions != len(output.ends):
         return Change.GROWN
-    if is_same and offsets.origin is not None and offsets.origin.topic_id == output.offsets_id:
-        return Change.OLDER_POSITION
-    return Change.NONE
+    return Change.OLDER_POSITION if _is_ahead(output, topic, offsets) else Change.NONE
+
+
+def _is_ahead(output: Output, topic: TopicState, offsets: TopicState) -> bool:
+    """Whether the positions come from an earlier cut than the topic, which may then have records after them."""
+    if offsets.origin is None:
+        return False
+    if topic.topic_id == output.topic_id or (origin := topic.origin) is None:
+        return offsets.origin.topic_id == output.offsets_id
+    has_more = any(origin.fork(number) > end + 1 for number, end in enumerate(output.ends))  # 1 for the commit marker
+    return has_more and origin.time_ms > offsets.origin.time_ms
 
 
 def is_same_cut(topic: TopicState, other: TopicState) -> bool:

@@ -153,6 +153,11 @@ def test_origins(found, change):
     assert origin_change(UnitOrigin(1, 3, 5, (7, 8)), found) is change
 
 
+def test_a_topic_from_a_later_backup_than_the_positions():
+    topic = TopicState("x", 2, TopicOrigin("c", "a", (20, 0), time_ms=8))
+    assert topic_change(WRITTEN, "", topic, TopicState("o", 1, LATER_COPY)) is Change.OLDER_POSITION
+
+
 def test_an_annotation_is_no_position():
     assert position_of(annotation_value(WRITTEN)) is None
 
