@@ -52,6 +52,11 @@ class Decision(msgspec.Struct, frozen=True):
     offset: int
     reached: int = 0
     is_accepted: bool = False
+    deleted: int = 0  # the offsets before ``offset`` that a stop would write, if the log still had them
+
+    def not_before(self, start: int) -> "Decision":
+        deleted = max(0, start - self.offset)
+        return replace(self, offset=self.offset + deleted, deleted=self.deleted + deleted)
 
 
 class Commit(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -209,7 +214,7 @@ def decide(traits: Traits, own: Checkpoint, log: Log, commit: Commit, stored: Ch
         )
     earlier = commit.stop
     if found.rule in STOPS:
-        found = replace(found, offset=min(max(found.offset, log.start), log.end))
+        found = replace(found, offset=min(found.offset, log.end)).not_before(log.start)
     elif found.offset < log.start:
         found = Decision(Rule.DELETED, log.start, found.offset)
     elif found.offset > log.end or (earlier and (earlier.rule, earlier.reached) == (Rule.BEYOND_END, found.offset)):

@@ -302,7 +302,7 @@ class SinkGroupInputs(SinkInputs):
         if not consumer.assignment:
             return consumer.member_id is None or self._progress.now_s() < self._joined_by_s
         is_holding = has_unfinished(consumer) if self._reader.is_fetching else self._is_reading  # records in flight
-        return bool(self._reader.buffered or self._reader.merge) or is_holding or has_backlog(consumer)
+        return bool(self._reader.buffered or self._reader.merge.has_records()) or is_holding or has_backlog(consumer)
 
     def _report_transactions(self) -> None:
         now_s = self._progress.now_s()
@@ -323,7 +323,7 @@ class SinkGroupInputs(SinkInputs):
             await asyncio.sleep(CHECK_INTERVAL_S / 100 if self._has_new_topic else CHECK_INTERVAL_S)
             self._report_transactions()
             with suppress(OttlaError):  # it is tried again, and the sink's own commits report errors
-                if self._reader.is_fetching and not self._reader.merge:
+                if self._reader.is_fetching and not self._reader.merge.has_records():
                     await self.positions.advance(finished_offsets(self.consumer, self._running()))
                 if not self._has_new_topic:
                     self._has_new_topic = await subscription.is_outdated()

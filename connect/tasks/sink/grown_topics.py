@@ -57,6 +57,9 @@ class TimestampMerge:
     def __bool__(self) -> bool:
         return bool(self._ends or self._merged)
 
+    def has_records(self) -> bool:
+        return bool(self._merged) or any(self._queues.values())
+
     def begin(self, topic: str, ends: Mapping[int, int]) -> None:
         self._ends[topic], self._cuts[topic] = dict(ends), 0
 

@@ -25,12 +25,13 @@ _TEXTS = {
     Rule.OTHER_TOPIC: (
         "the destination has offsets of another {where}: the topic was deleted and created again, or is in another "
         "cluster.",
-        f"The sink writes {{where}} from offset {{offset}}, and skips nothing. {_STAYS}",
+        f"The sink writes {{where}} from offset {{offset}}, and skips {{skipped}}. {_STAYS}",
     ),
     Rule.UNKNOWN_OWNER: (
         "the destination is at offset {reached} of {where}, but that may be the position of another sink, or in an "
         "earlier topic of this name. If you have only renamed the sink, use --adopt.",
-        "The sink writes {where} from offset {offset}. If the position was its own, it repeats the offsets {range}.",
+        "The sink writes {where} from offset {offset}, and skips {skipped}. If the position was its own, it repeats "
+        "the offsets {range}.",
     ),
     Rule.UNKNOWN_HISTORY: (
         "the destination has records of {where} from another copy than the one from which the topic was restored or "
@@ -41,8 +42,8 @@ _TEXTS = {
     Rule.FORKED: (
         "the destination {has} the offsets {range} of {where}, which were written before a restore, promotion or "
         "failback. The topic now lacks records among them, or has others at their offsets.",
-        "The sink writes {where} from offset {offset}, and skips nothing. The records that the topic has lost stay in "
-        "the destination. Any at the offsets {range} that it has kept are repeated.",
+        "The sink writes {where} from offset {offset}, and skips {skipped}. The records that the topic has lost stay "
+        "in the destination. Any at the offsets {range} that it has kept are repeated.",
     ),
     Rule.BEYOND_END: (
         "the sink is at offset {reached} of {where}, which ends before it. The topic has lost records.",
@@ -65,14 +66,14 @@ Requests = dict[TopicPartitionKey, Commit]
 
 def explained(key: TopicPartitionKey, stop: Decision) -> tuple[str, str]:
     """Return the cause of a stop, and what the sink does once the stop is accepted."""
-    low, high = sorted((stop.offset, stop.reached))
+    first = stop.offset - stop.deleted if stop.rule is Rule.FORKED else 0  # that the destination lacks
+    low, high = (first, stop.reached) if stop.rule is Rule.FORKED else sorted((stop.offset, stop.reached))
+    skipped = f"the offsets {first} to {stop.offset - 1}" if first < stop.offset else "nothing"
     has, offsets = ("may have", f"from {low} on") if high == ALL else ("has", f"{low} to {high - 1}")
     values = {"where": f"{key[0]}-{key[1]}", "has": has, "range": offsets, "reached": stop.reached}
-    cause, effect = (text.format(offset=stop.offset, **values) for text in _TEXTS[stop.rule])
+    cause, effect = (text.format(offset=stop.offset, skipped=skipped, **values) for text in _TEXTS[stop.rule])
     if high == ALL:
         effect += " Remove those that it recognizes by these offsets first, or new records count as written."
-    elif stop.rule is Rule.FORKED and stop.offset >= stop.reached:
-        effect = f"The sink skips the deleted records before offset {stop.offset} of {values['where']}. {_STAYS}"
     return cause, effect
 
 
@@ -119,8 +120,7 @@ async def group_commits(client: Client, name: str, only: Collection[str] = ()) -
     found = {key: Commit.of(*commit) for key, commit in sorted(stored.items())}
     for (topic, number), commit in found.items():
         if commit.stop is not None:
-            offset = max(commit.stop.offset, logs[topic][number].start_offset or 0)
-            found[topic, number] = replace(commit, stop=replace(commit.stop, offset=offset))
+            found[topic, number] = replace(commit, stop=commit.stop.not_before(logs[topic][number].start_offset or 0))
     return found
 
 
