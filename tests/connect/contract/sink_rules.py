@@ -47,6 +47,12 @@ UNDETECTABLE = (
         "Without its group's offsets, the sink cannot know whether it has written them.",
     ),
     Undetectable(
+        UNREADABLE - AT_LEAST_ONCE,
+        {"fork_again"},
+        "repeats",
+        "A topic remembers one origin, so the ids of earlier copies are lost with the commits that had them.",
+    ),
+    Undetectable(
         {"exact"},
         LOST_DESTINATION,
         "only warns of its gap",
@@ -92,12 +98,11 @@ def effect_in(text):
     """Return the partition that a sentence of the command names, and the offsets that are skipped and repeated."""
     if found := re.match(r"skips the offsets (\d+) to (\d+) of (\S+\d)", text):
         return found[3], range(int(found[1]), int(found[2]) + 1), ()
-    if found := re.match(r"skips the deleted records before offset (\d+) of (\S+\d)", text):
-        return found[2], range(int(found[1])), ()
-    if found := re.match(r"writes (\S+) from offset (\d+)", text):
-        offset, last = int(found[2]), re.search(r"offsets \d+ to (\d+)", text)
+    if found := re.match(r"writes (\S+) from offset (\d+)(?:, and skips the offsets (\d+) to (\d+))?", text):
+        offset, last = int(found[2]), re.search(r"offsets \d+ to (\d+)", text[found.end() :])
+        skipped = range(int(found[3]), int(found[4]) + 1) if found[3] else ()
         repeated = range(offset, int(last[1]) + 1 if last else 2**62) if "repeat" in text else ()
-        return found[1], range(offset) if re.search("skips the (deleted )?records before", text) else (), repeated
+        return found[1], range(offset) if "skips the records before" in text else skipped, repeated
     if found := re.match(r"begins at offset \d+ of (\S+), and (skips|repeats) \D+(?:(\d+) to (\d+))?", text):
         offsets = range(int(found[3]), int(found[4]) + 1) if found[3] else ()
         return (found[1], offsets, ()) if found[2] == "skips" else (found[1], (), offsets)
@@ -114,7 +119,6 @@ class Judge:
         self._gone = set()  # may be missing after a warning of the lost destination
         self._skipped = set()  # must be missing, as announced
         self._repeated = Counter()  # must be there so often, as announced
-        self._is_new = True  # it has no position, so it begins at the oldest record
 
     def _cannot_detect(self, result):
         listed = (each for each in UNDETECTABLE if each.result == result and self._kind in each.kinds)
@@ -138,7 +142,6 @@ class Judge:
     def lose(self, log, before, rows):
         """The destination had the rows ``before``, and now has ``rows``."""
         self._had, self._skipped, self._repeated = Counter(v for _, v in rows), set(), Counter()
-        self._is_new |= not rows
         written = (log.keys() - self._lacking(log, before)) | {v for _, v in before}
         if self._cannot_detect("keeps its gap"):
             self._excused |= written
@@ -175,9 +178,9 @@ class Judge:
         lacking -= {v for v in self._sought & lacking if "it skips" in said or log[v][:2] not in begun}
         if "has lost its position" in said:
             lacking -= self._gone
-        is_new = self._is_new or self._cannot_detect("only warns of deleted records")
-        if is_new and "deleted" in said:
-            lacking = {v for v in lacking if not log[v].is_trimmed}
+        if "first records were deleted" in said:  # that suffices in a topic of which the destination has nothing
+            topics = () if self._cannot_detect("only warns of deleted records") else dict(begun)
+            lacking = {v for v in lacking if not log[v].is_trimmed or log[v].topic in topics}
         due = (
             () if self._row.upserts or self._row.strategy == IDENTITY else self._repeated - Counter(v for _, v in rows)
         )
@@ -201,7 +204,7 @@ class Judge:
                 faults["repeated"] = {v for v in found if found[v] > max(1, self._had[v], self._repeated[v])}
         assert not described(faults, log), described(faults, log)
         self._excused = (self._excused - log.keys()) | self._lacking(log, rows)
-        self._had, self._sought, self._skipped, self._repeated, self._is_new = found, set(), set(), Counter(), False
+        self._had, self._sought, self._skipped, self._repeated = found, set(), set(), Counter()
         self._gone.clear()
         self._recent.clear()
 

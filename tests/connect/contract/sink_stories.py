@@ -15,7 +15,7 @@ from ottla.protocol.classic_groups import LeaveGroupRequest, LeaveGroupResponse,
 from tests.helpers.polling import freeze, until
 
 from .destinations import SINKS, STORED, Directory
-from .sink_rules import Entry, Judge, is_refusal
+from .sink_rules import FORKS, Entry, Judge, is_refusal
 from .stories import ROUTER, Cell, Refused, Story
 
 
@@ -155,6 +155,8 @@ class SinkStory(Story):
         await self._create()
         for cell in self.cells:
             cell.judge.note(self.log)
+            if self.steps[-1] in FORKS - {"fail_back"} and FORKS.intersection(self.steps[:-1]):
+                cell.recent.append("fork_again")
 
     async def recreate(self):
         await self.delete(self.topics[:1])

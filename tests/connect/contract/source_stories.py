@@ -9,6 +9,7 @@ import asyncio
 import re
 from collections import Counter
 from contextlib import suppress
+from itertools import takewhile
 
 from tests.helpers.polling import until
 
@@ -34,6 +35,12 @@ UNDETECTABLE = (
         CRASHES | OLDER_CLUSTER | {"start"},
         "repeats",
         "The origin gives its position, or gets its acknowledgement, only after the rows.",
+    ),
+    Undetectable(
+        ALL,
+        {"restore_newer_topic"},
+        "repeats",
+        "The topic has records that came after the source's positions, and they look like those of other producers.",
     ),
     Undetectable(
         {"poll", "dlt", "singer"},
@@ -169,6 +176,12 @@ class SourceStory(Story):
         self._send(20)
 
     update = send
+
+    async def restore_topic(self):
+        await super().restore_topic()
+        if OLDER_CLUSTER.intersection(takewhile("backup".__ne__, reversed(self.steps))):
+            for cell in self.cells:
+                cell.recent.append("restore_newer_topic")
 
     async def grow(self):
         for topic in set(self.topics).intersection(await self.site.topics()):

@@ -32,6 +32,8 @@ QUICK = (
 )
 """The connectors and events for each change. All other cells are nightly."""
 WHILE_IDLE = {"recreated", "grown", "emptied", "yesterday", "transactions", "compacted", "topic_deleted"}
+FOUND = ("recreated+overtaken", "cluster_restored+overtaken", "grown idle:restart", "failback+failback")
+"""Pairs in which sinks have been wrong."""
 ROUTED = {"restart", "killed", "zombie", "added_topic", "yesterday", "renamed", "topic_restored", "failback"}
 
 
@@ -49,6 +51,7 @@ def directed_cases():
         yield case(kinds.split(), story, directed(events, *names.split()), id=f"{side}-{kinds.replace(' ', '-')}")
     for side, (story, rows, events) in SIDES.items():
         histories = {name: directed(events, name) for name in events}
+        histories |= {each.replace(" ", "_"): directed(events, *each.split()) for each in FOUND if side == "sinks"}
         histories |= {f"idle_{name}": directed(events, f"idle:{name}") for name in events if name in WHILE_IDLE}
         histories |= {f"routed_{name}": f"route {histories[name]}" for name in events if name in ROUTED}
         for family, kinds in families(rows).items():
