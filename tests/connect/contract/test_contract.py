@@ -8,13 +8,12 @@ import pytest
 from ottla.connect import Sink, Source, Strategy
 from ottla.connect.configuration import BUILT_IN, find_connector
 from ottla.connect.workers import file_stream
-
-from .destinations import SINKS
-from .fixtures import case, families, forks, services
-from .histories import SINK_EVENTS, SOURCE_EVENTS, directed, generated
-from .origins import SOURCES
-from .sink_stories import SinkStory
-from .source_stories import SourceStory
+from tests.connect.contract.destinations import SINKS
+from tests.connect.contract.fixtures import case, families, forks, services
+from tests.connect.contract.histories import SINK_EVENTS, SOURCE_EVENTS, directed, generated
+from tests.connect.contract.origins import SOURCES
+from tests.connect.contract.sink_stories import SinkStory
+from tests.connect.contract.source_stories import SourceStory
 
 __all__ = ["forks", "services"]  # fixtures
 
