@@ -24,6 +24,7 @@ QUICK = (
     ("sinks", "upsert by_id plain", "cluster_restored poison+transactions"),
     ("sinks", "iceberg parquet_objects exact", "zombie recreated_renamed"),
     ("sinks", "sqlite by_checkpoint by_group", "rewound skipped two_tasks cluster_new"),
+    ("sinks", "objects sqlite", "cluster_restored+overtaken moved_back outage grown idle:restart"),
     ("sinks", "singer file_stream", "recreated+killed"),
     ("sources", "files postgres poll", "topic_restored other_origin"),
     ("sources", "sqlite redis guide", "topic_deleted+killed origin_replaced"),

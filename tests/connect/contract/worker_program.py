@@ -33,6 +33,7 @@ INTERVALS = {
     "PAUSE_MIN_S": 0.1,
     "PAUSE_MAX_S": 1.0,
     "SESSION_S": 12.0,  # a busy machine must cause no rebalance; the test removes dead members itself
+    "TRANSACTION_S": 12.0,  # the open transaction of a killed source delays the start of the others
     "OFFSETS_PARTITIONS": 1,
 }
 """They replace the constants of these names in all modules of Connect."""
