@@ -162,7 +162,7 @@ class OutputTopics:
             Change.LOST_RECORDS: f"after a restore, promotion or failback, {topic} lacks {records}",
             Change.GROWN: f"{topic} has {state.partitions} partitions now, so a row's older versions may be in another "
             "partition than its newest",
-            Change.OLDER_POSITION: f"its positions come from an earlier backup or cut than {topic}, so records there may be repeated",
+            Change.OLDER_POSITION: f"its positions are older than {topic}, so records there may be repeated",
         }[change]
 
     def _warn(self, cause: str, *, has_gap: bool = True) -> None:
