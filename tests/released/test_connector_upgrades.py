@@ -21,8 +21,8 @@ RELEASE = "c749584b"
 NAMES = {
     "files": "{output}-{partition}.jsonl",
     "objects": "all/{output}/{partition}/{offset:019}.jsonl",
-    "parquet": "{output}/{partition}/{offset:019}.parquet",
-    "parquet_objects": "all/{output}/{partition}/{offset:019}.parquet",
+    "parquet": "{output}/{partition}/{previous_end:019}.parquet",
+    "parquet_objects": "all/{output}/{partition}/{previous_end:019}.parquet",
     "redis": "{output}-{partition} {end}-0",
     "http": "{topic}-{partition}-{offset}",
     "opensearch": "{key} version {end}",
@@ -62,7 +62,9 @@ class SinkUpgrades(Upgrades, SinkStory):
             for name, rows in cell.place.outputs().items() if cell.kind in NAMES else ():
                 first = self.log[rows[0][1]]
                 output = "output" if self.is_routed else first.topic
-                assert name == NAMES[cell.kind].format(output=output, end=first.offset + 1, **first._asdict())
+                ends = [each.offset + 1 for each in self.log.values() if each[:2] == first[:2] and each < first]
+                offsets = {"end": first.offset + 1, "previous_end": max(ends, default=first.offset)}
+                assert name == NAMES[cell.kind].format(output=output, **offsets, **first._asdict())
 
         await super().run()
         await self.each(check_names)
@@ -77,7 +79,7 @@ SINK_HISTORIES = HISTORIES | {
     "never_committed": "send kill_before_commit upgrade send run",
     "rolled_back_uncommitted": "send run upgrade send kill_before_commit roll_back send run upgrade send run",
     "empty_partition": "send_one run upgrade run grow send run",
-    "transactions": "send transact abort run upgrade transact run roll_back transact run",
+    "transactions": "send transact abort run transact run upgrade transact run roll_back transact run",
     "side_by_side": "send start upgrade second_task send start send kill_one send run",
 }
 RELEASED_SINKS = [kind for kind, row in SINKS.items() if "custom_sinks" not in row.use]

@@ -47,6 +47,12 @@ UNDETECTABLE = (
         "Without its group's offsets, the sink cannot know whether it has written them.",
     ),
     Undetectable(
+        ALL,
+        {"rename", "expire"},
+        "only warns of deleted records in a partition that it has never written",
+        "Such a partition has no checkpoint, so only the group knew whether they were deleted before the sink began.",
+    ),
+    Undetectable(
         UNREADABLE - AT_LEAST_ONCE,
         {"fork_again"},
         "repeats",
@@ -181,6 +187,8 @@ class Judge:
         if "first records were deleted" in said:  # that suffices in a topic of which the destination has nothing
             topics = () if self._cannot_detect("only warns of deleted records") else dict(begun)
             lacking = {v for v in lacking if not log[v].is_trimmed or log[v].topic in topics}
+            if self._cannot_detect("only warns of deleted records in a partition that it has never written"):
+                lacking = {v for v in lacking if not log[v].is_trimmed or log[v][:2] in begun}
         due = (
             () if self._row.upserts or self._row.strategy == IDENTITY else self._repeated - Counter(v for _, v in rows)
         )
