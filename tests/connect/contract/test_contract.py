@@ -32,6 +32,8 @@ QUICK = (
 )
 """The connectors and events for each change. All other cells are nightly."""
 WHILE_IDLE = {"recreated", "grown", "emptied", "yesterday", "transactions", "compacted", "topic_deleted"}
+FEW = {"killed", "poison", "outage", "recreated", "topic_restored", "topic_deleted", "other_origin", "origin_replaced"}
+"""The single events for dlt, whose runs take seconds, and for the second name of the search sink."""
 FOUND = ("recreated+overtaken", "cluster_restored+overtaken", "grown idle:restart", "failback+failback")
 """Pairs in which sinks have been wrong."""
 ROUTED = {"restart", "killed", "zombie", "added_topic", "yesterday", "renamed", "topic_restored", "failback"}
@@ -56,7 +58,8 @@ def directed_cases():
         histories |= {f"routed_{name}": f"route {histories[name]}" for name in events if name in ROUTED}
         for family, kinds in families(rows).items():
             for name, history in histories.items():
-                yield case(kinds, story, history, id=f"{side}-{family}-{name}", nightly=True)
+                if name in FEW or family not in ("dlt", "elasticsearch"):
+                    yield case(kinds, story, history, id=f"{side}-{family}-{name}", nightly=True)
 
 
 @pytest.mark.parametrize(("kinds", "story", "history"), list(directed_cases()))
