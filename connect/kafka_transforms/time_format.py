@@ -1,7 +1,7 @@
 """Java's date patterns, for TimestampConverter and TimestampRouter."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any
@@ -93,15 +93,15 @@ class TimeFormat:
         if self._digits is None:
             return None
         try:
-            matches: list[Any] = list(map(self._digits.fullmatch, texts))
-            if not all(matches):
-                return None
+            matches: Iterator[Any] = map(self._digits.fullmatch, texts)
             if self._suffix is None:
-                texts = [self._iso.format(*found.groups()) for found in matches]
+                texts = [self._iso.format(*groups) for groups in map(re.Match.groups, matches)]
+            elif not all(matches):
+                return None
             elif self._suffix:
                 texts = [text + self._suffix for text in texts]
             return [round(time.timestamp() * 1000) for time in map(datetime.fromisoformat, texts)]
-        except (TypeError, ValueError):
+        except (TypeError, ValueError):  # no text, no match, or no such day
             return None
 
     def read(self, text: str) -> int:

@@ -330,7 +330,7 @@ def timestamp_converter(part: KeyOrValue, options: TransformOptions) -> Step:
     format_, factor = TimeFormat(pattern), PRECISIONS[precision]
     writers: dict[str, Callable[[int], Any]] = {
         "string": format_.write,
-        "unix": lambda time_ms: round(time_ms / factor),
+        "unix": int if factor == 1 else lambda time_ms: round(time_ms / factor),
         "Date": lambda time_ms: time_ms - time_ms % DAY_MS,
         "Time": lambda time_ms: time_ms % DAY_MS,
         "Timestamp": int,

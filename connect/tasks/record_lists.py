@@ -1,9 +1,9 @@
 """The form in which transforms get a batch: one list for each field of its records."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
-from itertools import chain, compress, groupby
-from operator import attrgetter, eq
+from collections.abc import Callable, Collection, Iterable, Sequence
+from itertools import chain, compress, dropwhile, groupby
+from operator import attrgetter, eq, itemgetter
 from typing import Any, NamedTuple, TypeVar
 
 from ..model import Headers, Record
@@ -74,6 +74,18 @@ def map_runs(function: Callable[[T], R], items: Sequence[T]) -> list[R]:
     if not any(map(eq, items, items[1:SAMPLE])):
         return list(map(function, items))
     return [result for item, run in groupby(items) for result in (function(item),) for _ in run]
+
+
+def shared_prefix(headers: Sequence[Headers], names: Collection[str]) -> Headers | None:
+    """Return headers with which all these records begin, if none of their further ones has one of ``names``."""
+    if is_uniform(headers):
+        return headers[0]
+    if not is_uniform(list(map(len, headers))):
+        return None
+    pairs, count = list(chain.from_iterable(headers)), len(headers[0])
+    columns = list(dropwhile(is_uniform, (pairs[number::count] for number in range(count))))
+    is_complete = set(map(itemgetter(0), chain.from_iterable(columns))).isdisjoint(names)
+    return headers[0][: count - len(columns)] if is_complete else None
 
 
 def equal_rows(columns: Sequence[Sequence[Any]], indexes: Sequence[int]) -> dict[tuple[Any, ...], Sequence[int]]:

@@ -21,7 +21,7 @@ from ottla.client.table_headers import BLOBS, KEY, NULLS, TABLE, UNSET, header, 
 
 from ..model import Headers
 from .encoding import encoded
-from .record_lists import equal_rows, is_uniform, taken
+from .record_lists import equal_rows, is_uniform, shared_prefix, taken
 
 log = logging.getLogger("ottla.connect")
 
@@ -73,11 +73,16 @@ class HeaderCorrector:
     def correct(self, rows: ChangedRows, headers: Sequence[Headers]) -> tuple[list[Headers], dict[int, Exception]]:
         """Return the transformed records' ``headers`` without stale ones, and by index the errors of invalid ones."""
         numbers, signatures = self._signatures(rows)
-        if len(headers) > 2 and is_uniform(numbers) and is_uniform(headers):
-            # The fast path. The first row may show a rename, so it is the second that stands for the rest.
-            corrected, errors = self._each(rows, headers[:2], numbers[:2], signatures)
-            if not errors:
-                return corrected + corrected[1:] * (len(headers) - 2), errors
+        if not signatures:
+            return list(headers), {}
+        with suppress(TypeError, LookupError):  # a function has returned malformed headers
+            if len(headers) > 2 and is_uniform(numbers) and (prefix := shared_prefix(headers, ROW_HEADERS)):
+                # The fast path. The first row may show a rename, so it is the second that stands for the rest.
+                (first, rest), errors = self._each(rows, [headers[0], prefix], numbers[:2], signatures)
+                if not errors and (size := len(prefix)) < len(headers[0]):
+                    return [first, *[rest + own[size:] for own in headers[1:]]], {}
+                if not errors:
+                    return [first] + [rest] * (len(headers) - 1), {}
         return self._each(rows, headers, numbers, signatures)
 
     def _each(
@@ -85,7 +90,7 @@ class HeaderCorrector:
     ) -> tuple[list[Headers], dict[int, Exception]]:
         corrected, errors = list(headers), dict[int, Exception]()
         last: dict[int, tuple[Headers, Headers, Correction]] = {}  # by the number of the signature
-        for index, number in enumerate(numbers) if signatures else ():
+        for index, number in enumerate(numbers):
             if number < 0:
                 continue
             own, known = headers[index], last.get(number)

@@ -24,7 +24,7 @@ from ottla.client.table_headers import (
 )
 
 from ...model import Columns, Headers
-from ...tasks.record_lists import is_uniform, map_runs
+from ...tasks.record_lists import is_uniform, map_runs, shared_prefix
 from ..debezium import UNAVAILABLE, Decimals
 from ..envelopes import InvalidEvent, unwrap
 from .column_types import JSONS, NUMBERS, TIMESTAMP, TIMESTAMPTZ, parse_type
@@ -96,7 +96,7 @@ class RecordError(Exception):
 
 def runs_of(records: Columns) -> Iterator[RecordRun]:
     """Split a partition's records into runs whose headers describe the same table layout. Raises RecordError."""
-    return _runs(records, map_runs(_relevant, records.headers))
+    return _runs(records, _described(records))
 
 
 def _runs(records: Columns, described: Sequence[Headers]) -> Iterator[RecordRun]:
@@ -132,7 +132,7 @@ def long_runs_of(records: Columns) -> Iterator[RecordRun]:
     Such a row declares none for its null fields, so each could be a run of its own. The records of one key keep their
     order. Those of different keys have none to keep, since they may just as well be in different partitions.
     """
-    described = map_runs(_relevant, records.headers)
+    described = _described(records)
     if is_uniform(described):
         yield from _runs(records, described)
         return
@@ -157,6 +157,11 @@ def long_runs_of(records: Columns) -> Iterator[RecordRun]:
     for indexes in runs:
         lists: list[Any] = [[column[index] for index in indexes] for column in records[2:]]
         yield RecordRun(shapes[numbers[indexes[0]]], Columns(records.topic, records.partition, *lists))
+
+
+def _described(records: Columns) -> list[Headers]:
+    prefix = shared_prefix(records.headers, _HEADERS)
+    return map_runs(_relevant, records.headers) if prefix is None else [_relevant(prefix)] * len(records.headers)
 
 
 def _relevant(headers: Headers) -> Headers:
