@@ -8,13 +8,12 @@ import pytest
 from ottla.connect import Sink, Source, Strategy
 from ottla.connect.configuration import BUILT_IN, find_connector
 from ottla.connect.workers import file_stream
-
-from .destinations import SINKS
-from .fixtures import case, families, forks, services
-from .histories import SINK_EVENTS, SOURCE_EVENTS, directed, generated
-from .origins import SOURCES
-from .sink_stories import SinkStory
-from .source_stories import SourceStory
+from tests.connect.contract.destinations import SINKS
+from tests.connect.contract.fixtures import case, families, forks, services
+from tests.connect.contract.histories import SINK_EVENTS, SOURCE_EVENTS, directed, generated
+from tests.connect.contract.origins import SOURCES
+from tests.connect.contract.sink_stories import SinkStory
+from tests.connect.contract.source_stories import SourceStory
 
 __all__ = ["forks", "services"]  # fixtures
 
@@ -25,6 +24,7 @@ QUICK = (
     ("sinks", "upsert by_id plain", "cluster_restored poison+transactions"),
     ("sinks", "iceberg parquet_objects exact", "zombie recreated_renamed"),
     ("sinks", "sqlite by_checkpoint by_group", "rewound skipped two_tasks cluster_new"),
+    ("sinks", "objects sqlite", "cluster_restored+overtaken moved_back outage grown idle:restart"),
     ("sinks", "singer file_stream", "recreated+killed"),
     ("sources", "files postgres poll", "topic_restored other_origin"),
     ("sources", "sqlite redis guide", "topic_deleted+killed origin_replaced"),
@@ -32,6 +32,8 @@ QUICK = (
 )
 """The connectors and events for each change. All other cells are nightly."""
 WHILE_IDLE = {"recreated", "grown", "emptied", "yesterday", "transactions", "compacted", "topic_deleted"}
+FOUND = ("recreated+overtaken", "cluster_restored+overtaken", "grown idle:restart", "failback+failback")
+"""Pairs in which sinks have been wrong."""
 ROUTED = {"restart", "killed", "zombie", "added_topic", "yesterday", "renamed", "topic_restored", "failback"}
 
 
@@ -49,6 +51,7 @@ def directed_cases():
         yield case(kinds.split(), story, directed(events, *names.split()), id=f"{side}-{kinds.replace(' ', '-')}")
     for side, (story, rows, events) in SIDES.items():
         histories = {name: directed(events, name) for name in events}
+        histories |= {each.replace(" ", "_"): directed(events, *each.split()) for each in FOUND if side == "sinks"}
         histories |= {f"idle_{name}": directed(events, f"idle:{name}") for name in events if name in WHILE_IDLE}
         histories |= {f"routed_{name}": f"route {histories[name]}" for name in events if name in ROUTED}
         for family, kinds in families(rows).items():
