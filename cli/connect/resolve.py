@@ -18,8 +18,8 @@ from ottla.connect.workers.configs import ConfigRecords, Configs, TargetState, t
 from ottla.connect.workers.groups import WorkerGroup, group_of
 from ottla.connect.workers.overview import change
 
-from ..manage.groups import parse_targets
 from ..options import confirm
+from ..records.positions import parse_targets
 from ..sdk import advised, run_async, with_client
 from .run import restart_in_workers
 

@@ -15,7 +15,7 @@ from ..cluster.status import updates
 from ..incomplete import leaderless_partitions
 from ..options import confirm
 from ..output import Output, show_document, show_rows, show_table
-from ..records.positions import parse_position
+from ..records.positions import parse_targets
 from ..sdk import with_client
 from .queues import count_dead_letters, dead_letters_text
 
@@ -33,7 +33,6 @@ SPARE_COLUMNS = ("committed", "end")
 NO_OFFSETS = "Its next consumers then skip or repeat records."
 SEEK_COLUMNS = ("topic", "partition", "committed", "new", "lag")
 FORGET_COLUMNS = ("topic", "partition", "committed")
-_EXACT = re.compile(r"(?P<topic>[a-zA-Z0-9._-]{1,249}):(?P<partition>[0-9]{1,9}):(?P<offset>[0-9]{1,19})")
 _WHAT = re.compile(r"(?P<topic>[a-zA-Z0-9._-]{1,249})(:(?P<partition>[0-9]{1,9}))?")
 
 
@@ -131,35 +130,6 @@ def remove(servers: str, name: str, *, dry_run: bool, yes: bool, output: Output)
     confirm(f"Delete group {name} with all its committed offsets, or its progress in queues? {NO_OFFSETS}", yes)
     _of_group(servers, name, lambda client: client.admin.delete_group(name), needs=needs)
     eprint(f"Removed {name}.")
-
-
-def parse_targets(to: Sequence[str]) -> "dict[TopicPartitionKey, int | str] | str":
-    """Parse ``--to`` into offsets by partition, or into one position for all partitions. Raises UsageProblem."""
-    exact: dict[TopicPartitionKey, int | str] = {}
-    for text in to:
-        if (found := _EXACT.fullmatch(text)) and not re.fullmatch(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d", text):
-            topic_partition = found["topic"], int(found["partition"])
-            if topic_partition in exact:
-                raise UsageProblem(
-                    f"--to names {topic_partition[0]}:{topic_partition[1]} twice",
-                    hint="Give each partition one offset.",
-                )
-            exact[topic_partition] = int(found["offset"])
-        elif re.match(r"\d{4}-\d\d-\d\d($|[T ])", text):
-            raise UsageProblem(f"--to {text!r} lacks the @ of a time", hint=f"Write --to {'@' + text!r}")
-        elif len(to) > 1 or (":" in text and not text.startswith("@")):
-            raise UsageProblem(f"--to {text!r} is not TOPIC:PARTITION:OFFSET, and only that may be repeated")
-    if exact:
-        return exact
-    try:
-        position = parse_position(to[0], "--to")
-    except UsageProblem as problem:
-        if to[0].startswith("@"):
-            raise
-        raise UsageProblem(f"--to {to[0]!r} is not start, end, @TIME or TOPIC:PARTITION:OFFSET") from problem
-    if isinstance(position, int):
-        raise UsageProblem("an offset needs a partition", hint="Write --to TOPIC:PARTITION:OFFSET.")
-    return position if isinstance(position, str) else to[0]
 
 
 def _parse_what(text: str) -> "str | TopicPartitionKey":

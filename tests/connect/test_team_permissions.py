@@ -140,7 +140,9 @@ async def test_a_team_is_told_how_its_workers_continue_at_the_positions_of_the_d
             assert "--reset" not in str(refused.value)
         with pytest.raises(NotAuthorized, match=r"Check the name conect: ops\.x has positions in connect"):
             await offsets_commands._check_may_move(team, "ops.x", group_of("conect"), group)
-        monkeypatch.setattr(offsets_commands, "_restart", restart := Mock(wraps=offsets_commands._restart))
+        monkeypatch.setattr(
+            offsets_commands, "restart_in_workers", restart := Mock(wraps=offsets_commands.restart_in_workers)
+        )
         assert await shared.command("ops", move) == 0
         assert [each.args[2].name for each in restart.call_args_list] == ["connect", "ops.w"]
         said = capsys.readouterr().err

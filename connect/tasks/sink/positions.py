@@ -145,7 +145,10 @@ class SinkPositions:
             stored = loaded = None  # it stays for its owner
         own = replace(own, slot=loaded.slot if loaded else rules.free_slot(found))
         current = rules.next_checkpoint(traits, own, partition, commit, stored, decision)
-        return _Position(decision, current, loaded, list(warnings(current, partition, commit, stored, decision)))
+        said = list(warnings(current, partition, commit, stored, decision))
+        if self.is_stored and decision.rule is Rule.GROUP and commit.is_seek and decision.offset > partition.start:
+            said.append(f"the destination has no checkpoint of {own.topic}, so it begins at the offsets of its group.")
+        return _Position(decision, current, loaded, said)
 
     async def _stop_if_needed(self, topic: InputTopic, begun: Mapping[TopicPartitionKey, _Position]) -> None:
         stops = {key: it.decision for key, it in begun.items() if it.decision.rule in STOPS}

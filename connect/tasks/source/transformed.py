@@ -82,6 +82,8 @@ def _pieces(records: Records) -> Iterator[Records]:
 
 def _lists(records: Records, *, as_text: bool) -> RecordLists:
     """Convert Records. A user's function gets their keys and values as text, as it does by iterating over them."""
+    if type(records) is not Records:  # such as the lines of a file, which have no keys and need not be text
+        return RecordLists.of(list(records))
     count = len(records)
     values: Sequence[Any] = list(map(bytes.decode, records.values)) if as_text else records.values
     keys, unset = list(map(bytes.decode, records.keys)), [None] * count

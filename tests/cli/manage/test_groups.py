@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from ottla.cli.main import run
-from ottla.cli.manage.groups import parse_targets
 from ottla.cli.problems import EXIT_DONE, EXIT_FAILED, EXIT_NOT_FOUND, EXIT_USAGE
+from ottla.cli.records.positions import parse_targets
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.common.command_errors import UsageProblem

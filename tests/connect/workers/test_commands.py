@@ -175,11 +175,14 @@ def test_a_refused_sink_is_reported_with_the_code_of_the_store_until_it_writes(
 
     class Store(BaseHTTPRequestHandler):
         def do_HEAD(self) -> None:
-            self.send_error(404)
+            self.send_error(403)  # the login may only write
+
+        do_GET = do_HEAD
 
         def do_PUT(self) -> None:
             self.rfile.read(int(self.headers["Content-Length"]))
-            body = b"" if is_repaired.is_set() else b"<Error><Code>ExpiredToken</Code></Error>"
+            is_accepted = is_repaired.is_set() or self.path.endswith(".checkpoint")
+            body = b"" if is_accepted else b"<Error><Code>ExpiredToken</Code></Error>"
             self.send_response(400 if body else 200)
             self.send_header("ETag", '"1"')
             self.send_header("Content-Length", str(len(body)))
