@@ -101,7 +101,7 @@ class OutputTopics:
             for topic, change in changes.items()
             if change is Change.DELETED or (change is Change.LOST_RECORDS and states[topic].is_compacted)
         }
-        lost = {}
+        lost: dict[str, tuple[Action, str]] = {}
         for topic, change in changes.items():
             would_repeat = topic not in harmless or not harmless.issuperset(self._sharing_units(topic))
             action = decide(change, self._recovery, would_repeat=would_repeat)
