@@ -16,7 +16,7 @@ KEYS = [b"%d" % number for number in range(400)]
 
 
 class Versions(Sink):
-    batch_records = 150
+    batch_records = 700
 
     def __init__(self):
         self.versions = {key: [] for key in KEYS}
