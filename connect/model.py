@@ -75,8 +75,13 @@ class Records:
         return len(self.values)
 
     def __iter__(self) -> Iterator[Record]:
-        for key, value in zip(self.keys, self.values, strict=True):
-            yield Record(self.topic, value.decode(), key.decode(), self.headers)
+        for key, value in zip(self.as_fields(self.keys), self.as_fields(self.values), strict=True):
+            yield Record(self.topic, value, key, self.headers)
+
+    @staticmethod
+    def as_fields(items: list[bytes]) -> Sequence[Any]:
+        """Return keys or values as single records have them: as text."""
+        return list(map(bytes.decode, items))
 
 
 class SplitPosition(dict[str, Any]):

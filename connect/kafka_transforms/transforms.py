@@ -63,12 +63,16 @@ class TransformOptions:
 
 _JSON = msgspec.json.Decoder(float_hook=Decimal)  # floats would lose digits
 
+_MAY_BE_JSON = re.compile(rb'\s*(?:[{\["]|(?:[-+.0-9eE]+|true|false|null)\s*\Z)')
+
 Rows = Sequence[dict[str, Any]]
 
 
 def _decoded(given: Any) -> Any:
     if not isinstance(given, (bytes, str)):
         return given
+    if type(given) is bytes and not _MAY_BE_JSON.match(given):  # for lines of text, an exception each would be slow
+        return given.decode("utf-8", "replace")
     try:
         return _JSON.decode(given)
     except (msgspec.DecodeError, UnicodeDecodeError):

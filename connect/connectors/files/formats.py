@@ -36,8 +36,9 @@ class NoColumn(Unreadable):
 class Lines(Records):
     """Records without keys, whose values are any bytes."""
 
-    def __iter__(self) -> Iterator[Record]:
-        return (Record(self.topic, value, None, self.headers) for value in self.values)
+    @staticmethod
+    def as_fields(items: list[bytes]) -> list[bytes]:
+        return items
 
 
 @dataclass

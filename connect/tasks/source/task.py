@@ -508,6 +508,8 @@ class SourceTask(BaseTask):
             return run.is_dropped
         if self._routed_topics is not None:
             await self._routed_topics.route(*run.first())
+            if self._routed_topics.is_compacted(records.topics[0]) and None in records.keys:
+                return False
         if is_sent := outputs.send_lists(records):
             self._sent += records.size
         return is_sent

@@ -33,7 +33,7 @@ class DerivedRun(NamedTuple):
             return None
         records = result.records._replace(keys=result.keys, values=result.values).part(*self._outputs())
         is_plain = records.timestamps_ms.count(None) == records.partitions.count(None) == records.size
-        return records if is_plain and is_uniform(records.topics) and None not in records.keys else None
+        return records if is_plain and is_uniform(records.topics) else None
 
     def first(self) -> tuple[Record, Record]:
         """Return the input of the first derived record, and that record."""
@@ -80,13 +80,11 @@ def _pieces(records: Records) -> Iterator[Records]:
         yield replace(records, keys=records.keys[part], values=records.values[part], position=position)
 
 
-def _lists(records: Records, *, as_text: bool) -> RecordLists:
-    """Convert Records. A user's function gets their keys and values as text, as it does by iterating over them."""
-    if type(records) is not Records:  # such as the lines of a file, which have no keys and need not be text
-        return RecordLists.of(list(records))
+def _lists(records: Records, *, for_functions: bool) -> RecordLists:
+    """Convert Records. A user's function gets their keys and values as it does by iterating over them."""
     count = len(records)
-    values: Sequence[Any] = list(map(bytes.decode, records.values)) if as_text else records.values
-    keys, unset = list(map(bytes.decode, records.keys)), [None] * count
+    values: Sequence[Any] = records.as_fields(records.values) if for_functions else records.values
+    keys, unset = records.as_fields(records.keys), [None] * count
     return RecordLists([records.topic] * count, values, keys, [records.headers] * count, unset, unset, unset, unset)
 
 
@@ -95,7 +93,7 @@ def _applied(chain: Chain, chunk: Sequence[tuple[Any, Any]]) -> Iterator[tuple[A
     entries: list[Any] = [entry for _, entry in chunk if isinstance(entry, (Record, Records))]
     for kind, group in groupby(entries, type):
         if issubclass(kind, Records):
-            parts += ((True, _lists(records, as_text=not chain.is_built_in)) for records in group)
+            parts += ((True, _lists(records, for_functions=not chain.is_built_in)) for records in group)
         else:
             parts.append((False, RecordLists.of(group)))
     given = RecordLists.joined([lists for _, lists in parts])

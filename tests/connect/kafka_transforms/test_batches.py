@@ -9,6 +9,7 @@ from random import Random
 import pytest
 
 from ottla.connect import Bad, Batch, Record, Sink, Source
+from ottla.connect.connectors.files.formats import Lines
 from ottla.connect.kafka_transforms.time_format import TimeFormat
 from ottla.connect.model import Position, Records
 from ottla.connect.tasks import row_headers
@@ -89,6 +90,14 @@ async def test_a_source_writes_the_results_of_single_records(seed):
     assert list(map(shown, store.records)) == [part for each in results if isinstance(each, list) for part in each]
     assert dead == [(record, each) for record, each in zip(records, results, strict=True) if isinstance(each, str)]
     assert task.records == len(store.records)
+
+
+@pytest.mark.parametrize("functions", [[], [lambda record: Record("t", record.value + b" ")]])
+def test_the_lines_of_a_file_are_transformed_in_bulk(functions):
+    lines = Lines("t", [None] * 3, [b"2024-01-01 up", b"\xff", b"1.50"])
+    transform = chain([*functions, *kafka("HoistField$Value", field="line")])
+    [(_, _, run)] = in_sources.transformed(transform, [("", lines, None)])
+    assert [[shown(record)] for record in run.in_bulk().records()] == one_by_one(transform, lines)
 
 
 def test_the_position_of_a_long_run_follows_its_last_record():
