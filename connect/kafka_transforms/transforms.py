@@ -63,12 +63,16 @@ class TransformOptions:
 
 _JSON = msgspec.json.Decoder(float_hook=Decimal)  # floats would lose digits
 
+_MAY_BE_JSON = re.compile(rb'\s*(?:[{\["]|(?:[-+.0-9eE]+|true|false|null)\s*\Z)')
+
 Rows = Sequence[dict[str, Any]]
 
 
 def _decoded(given: Any) -> Any:
     if not isinstance(given, (bytes, str)):
         return given
+    if type(given) is bytes and not _MAY_BE_JSON.match(given):  # for lines of text, an exception each would be slow
+        return given.decode("utf-8", "replace")
     try:
         return _JSON.decode(given)
     except (msgspec.DecodeError, UnicodeDecodeError):
@@ -330,7 +334,7 @@ def timestamp_converter(part: KeyOrValue, options: TransformOptions) -> Step:
     format_, factor = TimeFormat(pattern), PRECISIONS[precision]
     writers: dict[str, Callable[[int], Any]] = {
         "string": format_.write,
-        "unix": lambda time_ms: round(time_ms / factor),
+        "unix": int if factor == 1 else lambda time_ms: round(time_ms / factor),
         "Date": lambda time_ms: time_ms - time_ms % DAY_MS,
         "Time": lambda time_ms: time_ms % DAY_MS,
         "Timestamp": int,
