@@ -27,7 +27,7 @@ from .tasks.source.unit_origins import settings_checksum
 from .tasks.supervisor import ConnectorStatus, Supervisor, code_of, has_recovered
 from .tasks.transforms import chain
 from .topic_selection import TopicSelection
-from .workers.groups import WorkerGroup, completing_hints, group_of
+from .workers.groups import WorkerGroup, completed_hint, completing_hints, group_of
 
 log = logging.getLogger("ottla.connect")
 
@@ -147,6 +147,8 @@ def make_task(
     connector, transform = each.make(), chain(each.transforms)
     connector.attach(client)
     progress = progress or TaskProgress(each.name)
+    if group_topics:
+        progress.completed_hint = partial(completed_hint, each.name, WorkerGroup(offset_store.group, *group_topics))
     of_group = (f"{offset_store.group}-{kind}" for kind in ("configs", "status", "work"))
     internal = {
         *of_group,

@@ -11,6 +11,7 @@ from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.messages import eprint, visible
 from ottla.connect.tasks.offsets_topic import is_sink_entry
 from ottla.connect.tasks.sink import resolution
+from ottla.connect.tasks.sink.decision import Commit
 from ottla.connect.tasks.sink.resolution import Requests
 from ottla.connect.tasks.source.offset_store import positions_if_any
 from ottla.connect.tasks.source.resolution import accept_stops, pending_stops
@@ -44,19 +45,14 @@ def resolve(
     if to and adopt:
         raise UsageProblem("give either --to or --adopt")
     workers = group_of(group)
-    if not (to or adopt or topics) and with_client(servers, lambda client: _is_source(client, name, workers)):
+    if with_client(servers, lambda client: _is_source(client, name, workers)):
+        if to or adopt or topics:
+            raise UsageProblem(f"{name} is a source", hint="--to, --adopt and -t are for sinks.")
         _resolve_source(name, servers, workers, dry_run=dry_run, yes=yes)
         return
-    commits = with_client(servers, lambda client: resolution.group_commits(client, name, topics))
-    if not commits:
-        hint = "Check its name, and for a source --group. --to, --adopt and -t are for sinks that have started once."
-        raise NotFound(f"no connector {name} has a position{' in these topics' * bool(topics)}", hint=hint)
-    with_client(
-        servers,
-        lambda client: require_all(
-            client.cluster, f"resolving {name}", to_consume(dict(commits.keys()), f"connect-{name}")
-        ),
-    )
+    if to and isinstance(exact := parse_targets(to), dict):
+        topics = topics or sorted({topic for topic, _ in exact})
+    commits = with_client(servers, lambda client: _commits(client, name, topics))
     if to:
         requests = with_client(servers, lambda client: _moves(client, commits, to))
         lines = [resolution.explained_move(key, commits.get(key), it.offset or 0) for key, it in requests.items()]
@@ -72,6 +68,17 @@ def resolve(
             requests = with_client(servers, lambda client: resolution.adopting(client, name, topics))
         with_client(servers, lambda client: resolution.request(client, name, requests))
     _restart(name, servers, workers)
+
+
+async def _commits(client: Client, name: str, topics: Sequence[str]) -> Requests:
+    commits = await resolution.group_commits(client, name, topics)
+    if not commits:
+        hint = "Check its name, and for a source --group. For a sink that has not run yet, name its topics with -t."
+        raise NotFound(f"no connector {name} has a position", hint=hint)
+    await require_all(client.cluster, f"resolving {name}", to_consume(dict(commits.keys()), f"connect-{name}"))
+    if new := {topic for topic, _ in commits} - {key[0] for key, it in commits.items() if it != Commit()}:
+        eprint(f"No sink {name} has read {', '.join(sorted(new))} yet. This applies to its first start.")
+    return commits
 
 
 async def _is_source(client: Client, name: str, workers: WorkerGroup) -> bool:
@@ -92,7 +99,7 @@ async def _moves(client: Client, commits: Requests, to: Sequence[str]) -> Reques
     topics = sorted({topic for topic, _ in commits})
     targets = target if isinstance(target, dict) else dict.fromkeys(await partitions_of(client.cluster, topics), target)
     if unread := sorted({topic for topic, _ in targets} - {*topics}):
-        raise NotFound(f"the sink has no position in {', '.join(unread)}", hint=f"Name one of {', '.join(topics)}.")
+        raise UsageProblem(f"--to names {', '.join(unread)}, but -t does not", hint="Leave -t out.")
     planned = await changes(client.cluster, targets, {})
     return {
         (it.topic, it.partition): resolution.moving(commits.get((it.topic, it.partition)), it.after, topic_id)

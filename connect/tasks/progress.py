@@ -43,6 +43,7 @@ class TaskProgress:
     """Tracks how far a task lags behind and what it is waiting for. ``watch`` logs both."""
 
     def __init__(self, name: str = "", now_s: Callable[[], float] = time.monotonic) -> None:
+        self.completed_hint: Callable[[str], str] = str  # adds the worker group to the commands in a message
         self.name = name
         self.now_s = now_s
         self._complete_s = now_s()  # everything that the origin had at this time is stored

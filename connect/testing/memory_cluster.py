@@ -44,6 +44,9 @@ class MemoryCluster:
         self._check_alive()
         self.commits |= {key: Commit.of(*each) for key, each in commits.items()}
 
+    async def commit_of(self, name: str, key: TopicPartitionKey) -> Commit:
+        return Commit()
+
     async def log_end(self, key: TopicPartitionKey) -> int:
         return Batch(self.records).ends.get(key, 0)
 

@@ -218,6 +218,10 @@ async def _check_histories(check: _Check) -> None:
         await check.inputs(cluster).run()
         actual = await check.read()
         # The content may include offsets or record ids, which differ now.
+        if isinstance(actual, Mapping) and sorted(map(repr, actual.values())) == sorted(
+            map(repr, check.expected.values())
+        ):
+            continue
         if not (isinstance(actual, list | set | Mapping) and len(actual) == len(check.expected) == len(good)):
             check.compare(actual, f"the topic was {event}, and new records got the same offsets")
 

@@ -8,6 +8,7 @@ import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from shlex import quote
 from typing import NamedTuple
 
@@ -48,9 +49,8 @@ def group_of(text: str = DEFAULT_GROUP) -> WorkerGroup:
     return WorkerGroup(name, configs, offsets, status, f"{name}-work")
 
 
-@contextmanager
-def completing_hints(name: str, group: WorkerGroup) -> Iterator[None]:
-    """Fill in the connector's name and ``--group`` where an error of the block suggests ``ottla connect offsets``.
+def completed_hint(name: str, group: WorkerGroup, advice: str) -> str:
+    """Fill in the connector's name and ``--group`` where a text suggests ``ottla connect offsets`` or ``resolve``.
 
     A connector does not know its worker group, so it cannot write the whole command itself.
     """
@@ -59,16 +59,19 @@ def completing_hints(name: str, group: WorkerGroup) -> Iterator[None]:
         text += f"={group.configs},{group.offsets},{group.status}"
     is_implied = text == DEFAULT_GROUP == os.environ.get("OTTLA_CONNECT_GROUP", DEFAULT_GROUP)
     flag = "" if is_implied else f" --group {quote(text)}"
+    command = rf"(?<=connect offsets )(?:NAME|{re.escape(name)}) (--reset|--move-from \S+)"
+    advice = re.sub(
+        rf"(?<=connect resolve )(?:NAME|{re.escape(name)})(?=$| --to| --adopt)",
+        lambda _: quote(name) + flag,
+        advice,
+    )
+    return re.sub(command, lambda found: f"{name} {found[1]}{flag}", advice)
 
-    def completed(advice: str) -> str:
-        command = rf"(?<=connect offsets )(?:NAME|{re.escape(name)}) (--reset|--move-from \S+)"
-        advice = re.sub(
-            rf"(?<=connect resolve )(?:NAME|{re.escape(name)})(?=$| --to| --adopt)",
-            lambda _: quote(name) + flag,
-            advice,
-        )
-        return re.sub(command, lambda found: f"{name} {found[1]}{flag}", advice)
 
+@contextmanager
+def completing_hints(name: str, group: WorkerGroup) -> Iterator[None]:
+    """Apply ``completed_hint`` to an error of the block."""
+    completed = partial(completed_hint, name, group)
     try:
         yield
     except Exception as error:

@@ -101,7 +101,7 @@ def repeat_rows(table, size):
     rows = conformed(rows, files.plan.arrow)
     for first in range(BATCH, size, BATCH):
         files.write(rows.set_column(0, "id", pc.add(rows["id"], first)))
-    commit(files, stored_position(table, "t", "first"), merges_manifests=True)
+    commit(files, stored_position(table, "t"), merges_manifests=True)
 
 
 def scan_s(table, rounds):

@@ -288,12 +288,12 @@ def next_checkpoint(
     if traits.strategy is Strategy.RECORD_IDS:
         own = replace(own, epoch=epoch + (decision.rule is Rule.BEYOND_END))
         return replace(own, id_suffixes=_id_suffixes(own, log, stored, 0 if decision.rule is Rule.BEYOND_END else fork))
-    if _rewinds(log, stored, decision, fork or 0):
+    if (stored or commit.checkpoint) and _rewinds(log, stored, decision, fork or 0):
         return replace(own, offset=decision.offset, epoch=epoch + 1)
     before = stored or commit.checkpoint or own
     stays = before.is_adopted and (before.topic_id, before.history) == (own.topic_id, own.history)
     was_released = not before.history or (commit.is_released and log.origin is None)
-    offset = min(stored.offset, decision.offset) if stored and stored.offset != LOST else decision.offset
+    offset = stored.offset if stored and decision.rule is Rule.CHECKPOINT else decision.offset
     return replace(own, offset=offset, epoch=epoch, is_adopted=stays or was_released or commit.adopt == own.topic_id)
 
 

@@ -6,8 +6,8 @@ from contextlib import contextmanager, suppress
 
 import msgspec
 
-from ottla.client import Client, GroupConsumer, OttlaError, TopicNotFound
-from ottla.client.spi.cluster import commit_with_metadata, fetch_topic_commits, topic_id_of
+from ottla.client import Client, GroupConsumer, NotAuthorized, OttlaError, TopicNotFound
+from ottla.client.spi.cluster import commit_with_metadata, fetch_group_commits, fetch_topic_commits, topic_id_of
 from ottla.client.spi.origins import TopicOrigin, final_origin, origin_of
 from ottla.client.spi.records import TopicPartitionKey
 
@@ -61,6 +61,12 @@ class GroupCluster:
             now = before and await origin_of(self._client.cluster, topic_id)
             return bool(before and now and now.replaced != before.replaced)
         return False
+
+    async def commit_of(self, name: str, key: TopicPartitionKey) -> Commit:
+        found: dict[int, tuple[int, str]] = {}
+        with suppress(NotAuthorized):
+            found = await fetch_group_commits(self._client.cluster, f"connect-{name}", key[0], [key[1]])
+        return Commit.of(*found.get(key[1], (None, "")))
 
     async def log_end(self, key: TopicPartitionKey) -> int:
         return (await self._client.admin.describe_topic(key[0])).partitions[key[1]].end_offset or 0

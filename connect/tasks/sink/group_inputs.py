@@ -143,7 +143,7 @@ class SinkGroupInputs(SinkInputs):
         self._reader = BatchReader(self.consumer, sink, readable)
         write_passed = partial(_write_dead_letters, client, sink, progress)
         self._cluster = GroupCluster(client, self.consumer, name, offsets, write_passed)
-        self.positions = SinkPositions(sink, self._cluster, transforms)
+        self.positions = SinkPositions(sink, self._cluster, transforms, progress.completed_hint)
         self._verify_every_s = sink.batch_s + VERIFY_S
         self._verify_s = progress.now_s() + self._verify_every_s
         self._client, self._sink, self._progress = client, sink, progress

@@ -58,7 +58,7 @@ class HeldTopics:
         before = self._holds.get(topic) or _Hold("", "", 0, None)
         longest_s = HELD_PAUSE_MAX_S if isinstance(error, DestinationError) and not is_costly else PAUSE_MAX_S
         retry_s = self._progress.now_s() + exponential_s(before.failures, PAUSE_MIN_S, longest_s)
-        reason = hide(str(error) or type(error).__name__)
+        reason = self._progress.completed_hint(hide(str(error) or type(error).__name__))
         if reason != before.reason:
             log.warning("%s holds the topic %s, and writes the others: %s", self._progress.name, topic, reason)
         self._holds[topic] = _Hold(reason, code_of(error), before.failures + 1, retry_s, unwritten or before.unwritten)

@@ -7,7 +7,7 @@ Invariant: a task stores a changed checkpoint, and then commits, before it write
 """
 
 import logging
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
@@ -46,6 +46,9 @@ class SinkCluster(Protocol):
     async def commit(self, commits: Mapping[TopicPartitionKey, tuple[int, str]]) -> None:
         """Commit offsets with their metadata, for those partitions that the task still has."""
 
+    async def commit_of(self, name: str, key: TopicPartitionKey) -> Commit:
+        """Return the commit of another sink, if it has one that the task may see."""
+
     async def log_end(self, key: TopicPartitionKey) -> int:
         """Fetch the end offset of a partition again."""
 
@@ -74,11 +77,15 @@ class _Position:
 class SinkPositions:
     """The positions of one task of a sink. ``transforms`` has the settings of its transforms."""
 
-    def __init__(self, sink: Sink, cluster: SinkCluster, transforms: object = None) -> None:
+    def __init__(
+        self, sink: Sink, cluster: SinkCluster, transforms: object = None, completed_hint: Callable[[str], str] = str
+    ) -> None:
         self._sink, self._cluster, self._traits = sink, cluster, traits_of(sink)
         self._store = sink if sink.checkpoint_strategy else ReleasedSink(sink)
         self.is_stored = self._traits.strategy is Strategy.STORED_CHECKPOINT
-        if (identity := sink.destination_identity()) is None:
+        self._completed_hint, identity = completed_hint, sink.destination_identity()
+        self._names_outputs = identity is not None  # so that a second sink may start without a confirmation
+        if identity is None:
             settings = {name: getattr(sink, name, None) for name in settings_of(type(sink))}
             plain = (str, int, float, list, tuple, dict)
             identity = type(sink).__name__, {name: it for name, it in settings.items() if isinstance(it, plain)}
@@ -89,7 +96,7 @@ class SinkPositions:
     async def begin(self, name: str, topic: InputTopic) -> dict[int, int]:
         """Return the offset at which each partition of a topic begins. Raises ConfigError if the sink must stop."""
         sink, origin = self._sink, next(iter(topic.logs.values())).origin
-        if sink.topic_ids.get(name, topic.topic_id) != topic.topic_id:
+        if sink.topic_ids.get(name, topic.topic_id) != topic.topic_id and not (origin or self.is_stored):
             text = "%s: %s was created again. Records of the old one that it had not read are lost."
             log.warning(text, sink.connector_name, name)
         sink.topic_ids = {**sink.topic_ids, name: topic.topic_id}
@@ -117,7 +124,7 @@ class SinkPositions:
 
     def _report(self, begun: Collection[_Position]) -> None:
         for warning in dict.fromkeys(each for position in begun for each in position.warnings):
-            log.warning("%s: %s", self._sink.connector_name, warning)
+            log.warning("%s: %s", self._sink.connector_name, self._completed_hint(warning))
         skips = (it.decision for it in begun if it.decision.rule in (Rule.SKIPPED, Rule.DELETED))
         self._sink.skipped_records += sum(each.offset - each.reached for each in skips)
 
@@ -138,17 +145,37 @@ class SinkPositions:
             partition = partition._replace(
                 end=max(partition.end, await self._cluster.log_end((own.topic, own.partition)))
             )
+        if commit.offset is None and loaded is not None and loaded.offset < partition.start:
+            commit = await self._inherit(rules.choose(own, partition, commit, known) or loaded, loaded, commit)
+        return self._position(own, partition, commit, found, loaded, stored)
+
+    def _position(
+        self,
+        own: Checkpoint,
+        partition: Log,
+        commit: Commit,
+        found: Sequence[Checkpoint],
+        loaded: Checkpoint | None,
+        stored: Checkpoint | None,
+    ) -> _Position:
+        """Decide for a sink that has ``loaded`` its checkpoint among ``found``. ``stored`` is that with its history."""
+        traits = self._traits
         if loaded is None and commit.is_released and any(each.owner for each in found):
             commit = replace(commit, written=None, partitions=1)  # two sinks shared a position, and the other has it
+        if commit.offset is None and loaded is None and found and not self._names_outputs:
+            stored = replace(own, offset=max(found[0].offset, 1), topic_id="")  # it may be this sink's
         decision = rules.decide(traits, own, partition, commit, stored)
-        if decision.rule is Rule.UNKNOWN_OWNER and stored is not None and stored.topic_id:
+        if decision.rule is Rule.UNKNOWN_OWNER and (loaded is None or (stored and stored.topic_id)):
             stored = loaded = None  # it stays for its owner
         own = replace(own, slot=loaded.slot if loaded else rules.free_slot(found))
         current = rules.next_checkpoint(traits, own, partition, commit, stored, decision)
-        said = list(warnings(current, partition, commit, stored, decision))
-        if self.is_stored and decision.rule is Rule.GROUP and commit.is_seek and decision.offset > partition.start:
-            said.append(f"the destination has no checkpoint of {own.topic}, so it begins at the offsets of its group.")
-        return _Position(decision, current, loaded, said)
+        said = warnings(current, partition, commit, stored, decision, is_stored=self.is_stored)
+        return _Position(decision, current, loaded, list(said))
+
+    async def _inherit(self, former: Checkpoint, loaded: Checkpoint, commit: Commit) -> Commit:
+        """Take over the commit of a renamed sink, which may have passed markers that are now deleted."""
+        passed = await self._cluster.commit_of(former.owner, (loaded.topic, loaded.partition))
+        return replace(passed, stop=commit.stop, adopt=commit.adopt) if passed.written == loaded.offset else commit
 
     async def _stop_if_needed(self, topic: InputTopic, begun: Mapping[TopicPartitionKey, _Position]) -> None:
         stops = {key: it.decision for key, it in begun.items() if it.decision.rule in STOPS}
@@ -168,7 +195,7 @@ class SinkPositions:
                 first = max(commit.offset, topic.logs[key[1]].start)
                 await self._cluster.dead_letter(key, range(first, min(commit.suspects_end, current.offset)))
             if self._store is not self._sink:
-                has_changed = stored is not None and stored.offset != current.offset
+                has_changed = stored is not None and stored.offset > current.offset
             else:
                 has_changed = (
                     replace(stored, partial_end=0, output_end=None) != current if stored else current.epoch > 0

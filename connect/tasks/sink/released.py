@@ -61,7 +61,7 @@ class ReleasedSink(Sink):
         ahead = await call(self._sink.write, batch) or {}
         found = {} if batch else await self._offsets(batch)
         if any(found.get(key, 0) > end for key, end in batch.ends.items()):
-            hint = "Give it another destination, or let it store checkpoints."
+            hint = "Give it another destination. To withdraw a move, move it to its former offsets."
             raise ConfigError("the sink cannot rewind, since it ignores the ends of an empty batch.", hint=hint)
         return {**routed, **ahead}
 

@@ -77,7 +77,9 @@ def explained(key: TopicPartitionKey, stop: Decision) -> tuple[str, str]:
     return cause, effect
 
 
-def warnings(own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint | None, decision: Decision) -> Iterator[str]:
+def warnings(
+    own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint | None, decision: Decision, *, is_stored: bool
+) -> Iterator[str]:
     """Yield what an operator must know about a sink that continues."""
     # Complexity: a flat table of conditions and messages.
     where, rule, offset, before = f"{own.topic}-{own.partition}", decision.rule, decision.offset, commit.checkpoint
@@ -92,16 +94,20 @@ def warnings(own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint | Non
         yield f"{problem} Unless it was merged or moved on purpose, run: {move}{max(stored.output_end, log.start)}"
     elif rule is Rule.CHECKPOINT and commit.is_seek and commit.offset != offset:
         yield f"the destination has {where} up to offset {offset}. To repeat records, run: {move}{commit.offset}"
-    elif rule is Rule.CHECKPOINT and offset < (commit.written or 0):
+    elif rule is Rule.CHECKPOINT and offset < (commit.written or 0) and stored is not None and stored.destination:
         yield f"the destination has lost the offsets from {offset} of {where} on, so they are written again."
     elif rule is Rule.CHECKPOINT and commit.written is None and offset > decision.reached + 1:
         yield f"it continues at offset {offset} of {where}. If files are missing, run: {move}{decision.reached}"
     elif before is not None and before.destination != own.destination and offset > log.start:
-        yield f"its settings have changed. A new destination lacks the earlier records, until you run: {refill}"
-    elif rule in (Rule.NEW, Rule.GROUP) and (before := stored or before) and before.topic_id != own.topic_id:
+        yield f"its settings have changed. Only if they name a new destination, write all records again: {refill}"
+    elif not is_stored and (before := stored or before) and before.topic_id != own.topic_id:
         yield f"{own.topic} was created again, restored or promoted. The destination may have records that it lacks."
-    if stored is not None and stored.owner not in ("", own.owner) and stored.partial_end != ALL:
+    if is_stored and rule is Rule.GROUP and commit.is_seek and offset > log.start:
+        yield f"the destination has no checkpoint of {own.topic}, so it begins at the offsets of its group."
+    if stored is not None and stored.owner not in ("", own.owner) and is_stored:
         yield f"it continues {own.topic} where the sink {stored.owner} has left it. Do not run both."
+    elif stored is not None and stored.destination and rule is Rule.NEW and stored.topic_id == own.topic_id:
+        yield f"it sends {own.topic} again, with the record ids that the sink {stored.owner} has used."
     if rule is Rule.NEW and own.slot:
         yield f"another sink has written {own.topic} to the destination. This one writes it from its beginning."
     if rule in (Rule.NEW, Rule.LOST, Rule.RECREATED) and offset == log.start > 0:
@@ -112,12 +118,13 @@ def warnings(own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint | Non
 
 
 async def group_commits(client: Client, name: str, only: Collection[str] = ()) -> Requests:
-    """Return a sink's commits in some or all topics. Their stops take account of records that were deleted since."""
+    """Return a sink's commits in all topics, or in each partition of some. Stops count records deleted since."""
     group = await group_if_any(client.admin, f"connect-{name}")
-    topics = sorted({each.topic for each in group.partitions if not only or each.topic in only}) if group else []
+    topics = sorted(only or {each.topic for each in (group.partitions if group else ())})
     logs = {topic: (await client.admin.describe_topic(topic)).partitions for topic in topics}
     stored = await commits_of(client.cluster, f"connect-{name}", {topic: len(logs[topic]) for topic in topics})
-    found = {key: Commit.of(*commit) for key, commit in sorted(stored.items())}
+    found = {(topic, number): Commit() for topic in only for number in range(len(logs[topic]))}
+    found |= {key: Commit.of(*commit) for key, commit in sorted(stored.items())}
     for (topic, number), commit in found.items():
         if commit.stop is not None:
             found[topic, number] = replace(commit, stop=commit.stop.not_before(logs[topic][number].start_offset or 0))
@@ -144,7 +151,7 @@ def explained_move(key: TopicPartitionKey, commit: Commit | None, offset: int) -
     if before.is_seek:
         return f"{begins}. It skips earlier records that the destination lacks, and repeats later ones that it has."
     if offset < reached:
-        return f"{begins}, and repeats the offsets {offset} to {reached - 1}."
+        return f"{begins}, and repeats the offsets {offset} to {reached - 1}, unless it has skipped them."
     return f"{begins}, and skips " + (f"the offsets {reached} to {offset - 1}." if offset > reached else "nothing.")
 
 
@@ -158,10 +165,11 @@ async def adopting(client: Client, name: str, topics: Collection[str]) -> Reques
 async def until_stopped(client: Client, name: str, *, is_stopping: bool) -> None:
     """Wait until a sink's group has no members. Raises OttlaError if the sink keeps running."""
     for _ in range(int((STOPPING_S if is_stopping else KILLED_S) / PAUSE_S)):
-        if not (await client.admin.describe_group(f"connect-{name}")).members:
+        if (group := await group_if_any(client.admin, f"connect-{name}")) is None or not group.members:
             return
         await asyncio.sleep(PAUSE_S)
-    raise OttlaError(f"{name} still runs.", hint="Stop its process, or name its workers with --group. Then try again.")
+    hint = "Stop it, and try again. In workers the command does that, given --group and write on their config topic."
+    raise OttlaError(f"{name} still runs.", hint=hint)
 
 
 async def request(client: Client, name: str, requests: Requests) -> None:

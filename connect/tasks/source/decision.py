@@ -94,6 +94,8 @@ def topic_change(output: Output, setting: str, topic: TopicState, offsets: Topic
         return Change.DELETED
     # A cut never divides a transaction, so positions that were copied at the same cut match the topic.
     is_copied_together = output.offsets_id != offsets.topic_id and is_same_cut(topic, offsets)
+    if topic.origin and offsets.origin and offsets.origin.topic_id == output.offsets_id:
+        is_copied_together &= topic.origin.topic_id == output.topic_id  # or it had been replaced before the cut
     if not is_copied_together and lost_offsets(output, topic):
         return Change.LOST_RECORDS
     if output.tables and topic.partitions != len(output.ends):

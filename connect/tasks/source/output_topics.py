@@ -67,6 +67,7 @@ class OutputTopics:
         if any(action is Action.STOP for action, _ in lost.values()):
             repeated = ", ".join(sorted({*lost, *(other for topic in lost for other in self._sharing_units(topic))}))
             effect = f"Reading again writes all that the origin still has, and repeats what is in {repeated:.1000}."
+            effect += " Their consumers and sinks get all these records again."
             is_all = any(self._outputs[topic].units is None for topic in lost)
             raise PositionStop(f"{causes}.", effect, None if is_all else [(unit, None) for unit in units])
         log.warning("%s reads again all that its origin still has for these topics: %s.", self._name, causes)

@@ -52,6 +52,9 @@ class UnitOrigins:
         self._source, self._name, self._settings, self._threads = source, name, settings, threads
         self._stored: dict[str, UnitOrigin] = {}
         self._first: dict[bytes, list[int]] = {}  # of the units that this run has read from their beginning
+        # The default fingerprint takes a position for a byte offset. It is one only if it grows faster than a count.
+        self._is_guessed = type(source).origin_fingerprint is Source.origin_fingerprint
+        self._counts: dict[bytes, int] = {}  # what the position of each unit would be as a count of records
         self._warned: set[str] = set()
         self.changes: AnnotationChanges = {}  # for the next transaction
 
@@ -62,6 +65,8 @@ class UnitOrigins:
         """Return whether a unit may be read from its committed position. If not, it is read from the beginning."""
         subject = key.decode()
         stored = self._stored.get(subject)
+        if self._is_guessed and type(position) is int:
+            self._counts[key] = position
         if not is_first and (stored is None or stored.fingerprint is None):
             return True
         found = await self._identified(unit, position, stored, is_stored=True)
@@ -94,6 +99,8 @@ class UnitOrigins:
 
     async def _identified(self, unit: Any, position: Any, stored: UnitOrigin | None, *, is_stored: bool) -> UnitOrigin:
         origin = UnitOrigin(self._settings, first_records=() if stored is None else stored.first_records)
+        if self._is_guessed and not (is_stored and stored is not None and stored.fingerprint is not None):
+            return origin
         fingerprint = await call(self._source.origin_fingerprint, unit, position)
         if fingerprint is None:
             return origin
@@ -115,11 +122,20 @@ class UnitOrigins:
 
     def begin(self, key: bytes) -> None:
         """Note that a unit is read from its beginning."""
+        if self._is_guessed:
+            self._counts[key] = 0
         if self._source.compares_first_records:
             self._first[key] = []
 
     def observe(self, key: bytes, item: Any) -> None:
         """Note an item that ``read`` has yielded."""
+        for each in () if key not in self._counts else item if isinstance(item, list) else [item]:
+            if isinstance(each, Record) and key in self._counts:
+                self._counts[key] += 1
+                if each.position is not None:
+                    # A count may also pass a header, whereas a line of two characters has three bytes.
+                    count = self._counts.pop(key) + (not isinstance(each.value, bytes | str) or len(each.value) > 1)
+                    self._is_guessed &= not (type(each.position) is int and each.position > count)
         if (first := self._first.get(key)) is not None and len(first) < FIRST_RECORDS:
             first += islice(_checksums(item), FIRST_RECORDS - len(first))
 

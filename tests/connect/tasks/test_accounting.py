@@ -13,7 +13,7 @@ import ottla.client as ottla
 from ottla.cli.main import run as command
 from ottla.client import ConfigError
 from ottla.client.table_headers import TABLE, TableHeader
-from ottla.connect import Bad, Record, Source, dead_letters
+from ottla.connect import Bad, Record, Source, Strategy, dead_letters
 from ottla.connect.configuration import check_connector
 from ottla.connect.run import make_task, run
 from ottla.connect.tasks.dead_letters import write_dead_letters
@@ -181,7 +181,50 @@ async def test_a_routed_partition_is_not_taken_for_a_new_destination(client, nam
 
 
 @limited
-async def test_a_deleted_transaction_marker_is_no_gap(client, name):
+async def test_a_sink_is_moved_before_its_first_start_and_keeps_a_skip(client, servers, name, tmp_path):
+    async def skip_and_write(value, renamed=name):
+        await send(client, name, b"skipped")
+        words = f"connect resolve {name} --to end -t {name} -y --servers {','.join(servers)}"
+        assert await asyncio.to_thread(command, words.split()) == 0
+        await drain(client, check_connector(name, settings))
+        await send(client, name, value)
+        await drain(client, check_connector(renamed, settings))
+
+    settings = {"use": "files-sink", "topics": [name], "directory": str(tmp_path)}
+    await skip_and_write(b"a")
+    await skip_and_write(b"b", f"{name}-renamed")
+    assert (tmp_path / f"{name}-0.jsonl").read_text().split() == ["a", "b"]
+
+
+@pytest.mark.parametrize(("option", "values"), [("--adopt", [b"a"]), ("", [b"a", b"a"])])
+@limited
+async def test_a_sink_with_another_name_and_other_settings_stops_once(client, servers, name, option, values):
+    class Tuned(Appending):
+        timeout_s: int = 1
+        checkpoint_strategy = Strategy.STORED_CHECKPOINT
+
+        async def load_checkpoints(self, partitions):
+            return checkpoints.values()
+
+        async def write(self, batch):
+            await super().write(batch)
+            checkpoints.update({new.key: new for _, new in batch.checkpoints})
+
+    sink, checkpoints = Tuned(), {}
+    await send(client, name, b"a")
+    await drain(client, of(f"{name}-former", sink, [name]))
+    sink.timeout_s = 2
+    with pytest.raises(ConfigError, match="another sink"):
+        await drain(client, of(name, sink))
+    words = f"connect resolve {name} {option} -y --servers {','.join(servers)}"
+    assert await asyncio.to_thread(command, words.split()) == 0
+    await drain(client, of(name, sink))
+    assert (sink.values, len(checkpoints)) == (values, len(values))
+
+
+@pytest.mark.parametrize("renamed", ["", "-renamed"])
+@limited
+async def test_a_deleted_transaction_marker_is_no_gap(client, name, renamed):
     sink = Exact()
     async with client.transaction(name) as transaction:
         await transaction.send(name, b"a")
@@ -191,7 +234,7 @@ async def test_a_deleted_transaction_marker_is_no_gap(client, name):
             await asyncio.sleep(0.01)
     await client.admin.delete_records(name, {0: 2})
     await send(client, name, b"b")
-    await drain(client, of(name, sink))
+    await drain(client, of(name + renamed, sink, [name]))
     assert sink.values == [b"a", b"b"]
 
 

@@ -358,6 +358,21 @@ async def test_a_target_that_hangs_is_ended():
 # --- the checks find connectors that break a rule --------------------------------------------------------------------
 
 
+async def test_a_count_of_items_is_not_taken_for_an_offset_in_their_file(tmp_path):
+    class Items(Source):
+        async def units(self):
+            return [str(path)]
+
+        async def read(self, unit, position):
+            for number in range(position or 0, int(path.read_text())):
+                yield Record("t", number, position=number + 1)
+
+    path, store = tmp_path / "export", MemoryOffsetStore()
+    for count in (2, 3):  # the second byte ends a line
+        path.write_text(f"{count}\n")
+        assert len(await testing.read_source(Items(), store)) == count
+
+
 async def test_check_source_finds_a_position_that_outlives_its_origin():
     rows = ["a", "b"]
 

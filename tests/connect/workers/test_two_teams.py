@@ -101,7 +101,7 @@ async def working(shared: Shared, team: str, word: str, directory: Path) -> Asyn
         with shared.login(team):
             task = await stack.enter_async_context(in_background(run(standalone, shared.servers)))
             await shared.has(own, word.encode(), task)
-            await shared.has(f"connect-offsets.{own}-2", b"topic_id", task)
+            await shared.has(f"connect-offsets.{own}-0", b"topic_id", task)
             task = await stack.enter_async_context(in_background(application.run()))
             await shared.has(f"{own}-counts", b"1", task)
         await shared.has(f"{own}-lines", word.encode(), task)

@@ -110,7 +110,7 @@ def test_an_appended_table_has_each_offset_once(lake, processes, kills, read):
                 work_until_killed(paused, produce)
     start()
     total = next(ids)
-    wait_until_none(lambda: total - sum(stored_position(lake.table(topic), topic, "").offsets.values()))
+    wait_until_none(lambda: total - sum(stored_position(lake.table(topic), topic).offsets.values()))
     rows = read(lake.table(topic)).select(["id", "_offset", "_topic_partition"]).sort_by("id").to_pylist()
     assert [tuple(row.values()) for row in rows] == [(number, *divmod(number, PARTITIONS)) for number in range(total)]
 
