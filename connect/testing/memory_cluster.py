@@ -1,8 +1,9 @@
 """Runs a sink's real task and positions on a cluster in memory."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
+from typing import Any
 
 from ottla.client import ConfigError
 from ottla.client.spi.origins import TopicOrigin
@@ -32,7 +33,7 @@ class MemoryCluster:
         self.origins: dict[str, TopicOrigin] = {}
         self.commits: dict[TopicPartitionKey, Commit] = {}
         self.dead_letters: dict[Origin, str] = {}  # the reasons
-        self.is_cut = False
+        self.is_cut, self.failing = False, ""
         self._remembered: dict[tuple[str, str], Checkpoint] = {}
 
     def _check_alive(self) -> None:
@@ -100,13 +101,18 @@ class MemoryInputs(SinkInputs):
         await self.begin()
         yield self
 
-    async def write_next(self) -> None:
-        """Write the next batch, without a commit. The destination's content shows whether an error was right."""
+    async def write_next(self, failing: str = "") -> None:
+        """Write the next batch, without a commit. The destination's content shows whether an error was right.
+
+        With ``failing``, the sink gets an error when it iterates over the batch's "records" or "checkpoints".
+        """
+        self._cluster.failing = failing
         task = SinkTask(self.sink, self.join, self._cluster.write_dead_letters)
         task._inputs = self
         with suppress(Exception):
             if self._records:
                 await task._write_part(await self.read())
+        self._cluster.failing = ""
 
     async def run(self, kill_at: int | None = None, before_close: Callable[[], Awaitable[None]] | None = None) -> bool:
         """Run the sink until it has written all records. Returns False if it was killed before that."""
@@ -131,12 +137,28 @@ class MemoryInputs(SinkInputs):
         return is_done
 
 
+class _Failing(list[Any]):
+    def __iter__(self) -> Iterator[Any]:
+        raise ConnectionError("lost in the middle of a write")
+
+
+class _FailingBatch(Batch):
+    def __init__(self, batch: Batch, failing: str) -> None:
+        vars(self).update(vars(Batch(batch)), read=batch.read or batch, _failing=failing)
+        self._records = _Failing(batch) if failing == "records" else list(batch)
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        super().__setattr__(name, _Failing(value) if name == vars(self)["_failing"] else value)
+
+
 class _CountedPositions(SinkPositions):
     def __init__(self, sink: Sink, cluster: MemoryCluster, writes: int | None) -> None:
         super().__init__(sink, cluster)
         self._memory, self._writes = cluster, writes
 
     async def write(self, batch: Batch, ends: Mapping[TopicPartitionKey, int]) -> Mapping[TopicPartitionKey, int]:
+        if self._memory.failing:
+            batch = _FailingBatch(batch, self._memory.failing)
         ahead = await super().write(batch, ends)
         if self._writes is not None:
             self._writes -= 1

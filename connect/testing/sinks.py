@@ -128,7 +128,7 @@ class _Check:
                 cluster.commits |= accepting(cluster.commits)
 
     @asynccontextmanager
-    async def begun(self, cluster: MemoryCluster) -> AsyncIterator[Callable[[], Awaitable[None]]]:
+    async def begun(self, cluster: MemoryCluster) -> AsyncIterator[Callable[..., Awaitable[None]]]:
         """Start a task, and yield a function with which it writes its next batch, without committing."""
         inputs = self.inputs(cluster)
         try:
@@ -194,6 +194,10 @@ async def _check_exactly_once(check: _Check, every: int, *, is_stored: bool) -> 
         await check.finish(cluster, f"killed within a write, at loop iteration {turns}")
         if not writing.cancelled():
             break
+    for part in ("records", "checkpoints") if is_stored else ():
+        async with check.begun(cluster := MemoryCluster(check.records)) as write:
+            await write(part)
+        await check.finish(cluster, f"a write failed at its {part}, and was not rolled back as a whole")
     if is_stored:
         await check.inputs(cluster := MemoryCluster(check.records)).run()
         await check.read()

@@ -68,6 +68,7 @@ class Commit(msgspec.Struct, frozen=True, omit_defaults=True):
     partitions: int | None = None  # the topic's count when the sink began. It must read added ones from offset 0.
     checkpoint: Checkpoint | None = None
     stop: Decision | None = None
+    ordered: int | None = None  # no unread record is from when the topic had fewer partitions; 0 if that is unknown
     only_stops: bool = False  # the commit exists only to carry ``stop``
     # Requests of `ottla connect resolve`, each with the topic id, so that they do not apply in a restored topic:
     move: str = ""

@@ -30,13 +30,13 @@ from ...typed_sink import TypedSink
 from ..dead_letters import write_dead_letters
 from ..progress import TaskProgress
 from ..source.offset_store import OFFSETS
-from .decision import ALL
 from .group_cluster import GroupCluster
-from .grown_topics import TimestampMerge, has_moved_keys
+from .grown_topics import GrownTopics, LeavesGroup
 from .held_topics import HeldTopics
-from .positions import InputTopic, SinkPositions
+from .positions import SinkPositions
 from .subscription import SinkSubscription
 from .task import SinkInputs, TopicsChanged
+from .timestamp_merge import TimestampMerge
 
 log = logging.getLogger("ottla.connect")
 
@@ -144,9 +144,10 @@ class SinkGroupInputs(SinkInputs):
         write_passed = partial(_write_dead_letters, client, sink, progress)
         self._cluster = GroupCluster(client, self.consumer, name, offsets, write_passed)
         self.positions = SinkPositions(sink, self._cluster, transforms, progress.completed_hint)
+        self._grown = GrownTopics(client, self.consumer, self.positions, self._reader.merge)
         self._verify_every_s = sink.batch_s + VERIFY_S
         self._verify_s = progress.now_s() + self._verify_every_s
-        self._client, self._sink, self._progress = client, sink, progress
+        self._sink, self._progress = sink, progress
         self._begun: set[TopicPartitionKey] = set()
         self._joined_by_s = progress.now_s() + 2 * SESSION_S  # a member without partitions gets no callback
         self._has_new_topic = self._is_reading = False
@@ -175,29 +176,11 @@ class SinkGroupInputs(SinkInputs):
                     if getattr(error, "blamed_topic", "") != name or not self.hold(error):
                         raise
                     continue
-                if not self._sink.only_appends and topic.partitions > 1:
-                    await self._merge_if_grown(name, topic, offsets)
+                if not self._sink.only_appends:
+                    await self._grown.begin(name, topic, offsets)
                 for number, offset in offsets.items():
                     await self.consumer.seek(name, number, offset)
                     self._begun.add((name, number))
-
-    async def _merge_if_grown(self, name: str, topic: InputTopic, offsets: Mapping[int, int]) -> None:
-        """Merge the backlog of a topic by timestamp, if its keys may have changed their partitions."""
-        owned = {
-            number: topic.logs[number].end if number in topic.logs else ALL for _, number in self._partitions_of(name)
-        }
-        first = min((number for number, offset in offsets.items() if offset < topic.logs[number].end), default=None)
-        has_moved = first is not None and await has_moved_keys(
-            self._client, (name, first), offsets[first], topic.partitions
-        )
-        if has_moved or self.positions.first_counts[name] < topic.partitions:
-            self._reader.merge.begin(name, owned)
-        if has_moved and len(owned) < topic.partitions:
-            text = (
-                "%s: keys of %s may have records in several partitions, which other tasks write in any order. If you "
-                "have added partitions, set tasks.max = 1, and run: ottla connect resolve %s --to start -t %s"
-            )
-            log.warning(text, *(self._sink.connector_name, name) * 2)
 
     def _pause(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         if topic_partitions:
@@ -274,6 +257,8 @@ class SinkGroupInputs(SinkInputs):
             self._is_reading = False
 
     async def _read(self) -> Batch:
+        if not self._reader.buffered:
+            await self._grown.finish(self._running())
         try:
             batch = await self._reader.read()
         except CallbackFailed as error:
@@ -288,6 +273,7 @@ class SinkGroupInputs(SinkInputs):
                 await asyncio.sleep(CHECK_INTERVAL_S)
                 raise TopicsChanged from error
             raise
+        await self._grown.check({columns.topic for columns in batch.columns if any(columns.keys)})
         return self.held.without_paused(batch)
 
     async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:
@@ -324,9 +310,11 @@ class SinkGroupInputs(SinkInputs):
             self._report_transactions()
             with suppress(OttlaError):  # it is tried again, and the sink's own commits report errors
                 if self._reader.is_fetching and not self._reader.merge.has_records():
+                    if not has_unfinished(self.consumer):
+                        await self._grown.finish(self._running())
                     await self.positions.advance(finished_offsets(self.consumer, self._running()))
                 if not self._has_new_topic:
-                    self._has_new_topic = await subscription.is_outdated()
+                    self._has_new_topic = self._grown.has_grown() or await subscription.is_outdated()
         await self.consumer.close()
 
 
@@ -345,7 +333,7 @@ async def group_inputs(
     progress = progress or TaskProgress(name)
     present = await subscription.renew(sink, progress, CHECK_INTERVAL_S / 4)
     inputs = SinkGroupInputs(client, name, present, sink, progress, offsets, transforms)
-    async with _rejoining_after_deletion(client, name, present), inputs.consumer:
+    async with _rejoining_after_deletion(client, name, present), _leaving(client, progress), inputs.consumer:
         watching = asyncio.create_task(inputs.watch(subscription))
         try:
             yield inputs
@@ -355,6 +343,17 @@ async def group_inputs(
             await asyncio.wait([watching])
             progress.wait_for("transactions", "")
             inputs.held.clear()
+
+
+@asynccontextmanager
+async def _leaving(client: Client, progress: TaskProgress) -> AsyncIterator[None]:
+    try:
+        yield
+    except LeavesGroup as left:
+        progress.wait_for("grown", f"another task to write the backlog of {left.topic}, which has new partitions")
+        await left.wait(client, f"connect-{progress.name}", CHECK_INTERVAL_S)
+        progress.wait_for("grown", "")
+        raise
 
 
 @asynccontextmanager

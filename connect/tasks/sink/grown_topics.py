@@ -1,145 +1,105 @@
 """Keeps the records of a key in order for a sink that is behind in a topic to which partitions were added.
 
-Such a key has older records in one partition, and newer ones in another. So until the task has read the backlog, it
-merges the topic's partitions by timestamp, and ends a batch before a key appears in a second partition.
+Such a key has older records in one partition, and newer ones in another. So one task merges the backlog by timestamp
+(see ``timestamp_merge``), and the others leave the group meanwhile. ``Commit.ordered`` then gets the new partition
+count. The metadata does not say whether a topic has grown before the sink began, so a sample of its keys must.
 """
 
-import heapq
-import logging
+import asyncio
 import zlib
-from collections import Counter, defaultdict, deque
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
+from contextlib import suppress
 
-from ottla.client import Client, ConsumerRecord, GroupConsumer, RecordColumns, murmur2
-from ottla.client.spi.cluster import is_at_end
-from ottla.client.spi.records import TopicPartitionKey
-from ottla.client.table_headers import TRUNCATE_KEY
+from ottla.client import Client, GroupConsumer, OttlaError, murmur2
+from ottla.client.spi.cluster import fetch_group_commits
 
-from ...model import Columns
-
-log = logging.getLogger("ottla.connect")
+from .decision import Commit
+from .positions import InputTopic, SinkPositions
+from .task import TopicsChanged
+from .timestamp_merge import UNPLACED, TimestampMerge
 
 HASHES = (lambda key: murmur2(key) & 0x7FFFFFFF, zlib.crc32)
 """The default partitioners: that of Ottla and Java, and that of librdkafka."""
-SAMPLE, POLLS, POLL_S = 100, 2_000, 0.05
-QUEUE_BYTES, RECORD_BYTES = 2 << 20, 200
-"""A partition that is this far ahead of the others is paused. A record counts with this overhead."""
-CUTS_MAX = 100
-"""After this many shortened batches, the keys evidently have no fixed partitions, and no order across them."""
-
-UNPLACED = (None, TRUNCATE_KEY)
-Consumed = ConsumerRecord[bytes, bytes]
+SAMPLE = 1_000
 
 
-async def has_moved_keys(client: Client, key: TopicPartitionKey, offset: int, count: int) -> bool:
-    """Whether records from ``offset`` on are not where the default partitioners put them among ``count``."""
-    async with client.consumer(key[0], partitions=[key[1]], start=offset, max_wait_ms=20) as consumer:
-        keys = [it.key async for it in consumer.read_to_end({key[1]: offset + SAMPLE}) if it.key not in UNPLACED]
-    return not any(all(hash_of(each or b"") % count == key[1] for each in keys) for hash_of in HASHES)
+class LeavesGroup(TopicsChanged):
+    """The task leaves the backlog of a topic with ``count`` partitions to another one."""
+
+    def __init__(self, topic: str, count: int) -> None:
+        self.topic, self.count = topic, count
+
+    async def wait(self, client: Client, group: str, interval_s: float) -> None:
+        """Wait until that task has merged the backlog, or has left the group, too."""
+        with suppress(OttlaError):  # which joining reports, if it lasts
+            while (await client.admin.describe_group(group)).members:
+                commits = await fetch_group_commits(client.cluster, group, self.topic, range(self.count))
+                if all((Commit.of(*each).ordered or 0) >= self.count for each in commits.values()):
+                    return
+                await asyncio.sleep(interval_s)
 
 
-def _size(record: Consumed) -> int:
-    return len(record.value or b"") + RECORD_BYTES
+class GrownTopics:
+    """Decides which topics a task merges."""
 
+    def __init__(
+        self, client: Client, consumer: GroupConsumer[bytes, bytes], positions: SinkPositions, merge: TimestampMerge
+    ) -> None:
+        self._client, self._consumer, self._positions, self._merge = client, consumer, positions, merge
+        self._counts: dict[str, int] = {}  # of partitions, at each topic's last assignment
 
-class TimestampMerge:
-    """Reads batches of up to ``records_max`` records and ``bytes_max`` bytes. It is true while it has work left."""
+    async def begin(self, name: str, topic: InputTopic, offsets: Mapping[int, int]) -> None:
+        """Start to merge a topic if it needs that. Its new partitions begin at ``offsets``. Raises LeavesGroup."""
+        count = self._counts[name] = topic.partitions
+        if self._positions.ordered[name] >= count:
+            return
+        logs = (await self._client.admin.describe_topic(name)).partitions
+        begins = {number: commit.offset or 0 for number, commit in topic.commits.items()} | dict(offsets)
+        ends = {number: each.end_offset or 0 for number, each in enumerate(logs)}
+        backlogs = {n: range(max(begins.get(n, 0), logs[n].start_offset or 0), end) for n, end in ends.items()}
+        first = min((number for number in range(count - 1) if backlogs.get(number)), default=None)
+        is_grown = self._positions.ordered[name] > 0 or self._positions.first_counts[name] < count
+        if first is None or not (is_grown or await self._has_moved_keys(name, first, backlogs[first], count)):
+            self._positions.ordered[name] = count
+            return
+        self._positions.ordered[name] = self._positions.ordered[name] or 1
+        owned = {number for each, number in self._consumer.assignment if each == name}
+        if len(owned) < count and not await self._is_first_member():
+            raise LeavesGroup(name, count)
+        self._merge.begin(name, owned, count)
 
-    def __init__(self, consumer: GroupConsumer[bytes, bytes], records_max: int, bytes_max: int) -> None:
-        self._consumer, self._records_max, self._bytes_max = consumer, records_max, bytes_max
-        self._ends: dict[str, dict[int, int]] = {}  # of the backlogs that are merged
-        self._queues: defaultdict[TopicPartitionKey, deque[Consumed]] = defaultdict(deque)
-        self._sizes: Counter[TopicPartitionKey] = Counter()
-        self._paused: set[TopicPartitionKey] = set()
-        self._merged: list[Consumed] = []
-        self._cuts: Counter[str] = Counter()
+    async def _is_first_member(self) -> bool:
+        members = (await self._client.admin.describe_group(self._consumer.group or "")).members
+        return all(each.member_id >= (self._consumer.member_id or "") for each in members)
 
-    def __bool__(self) -> bool:
-        return bool(self._ends or self._merged)
+    async def _has_moved_keys(self, topic: str, number: int, backlog: range, count: int) -> bool:
+        """Whether keys at the start of a backlog, or before the last partition's first record, are out of place."""
+        async with self._client.consumer(topic, partitions=[count - 1], max_wait_ms=20) as last:
+            start = (await last.beginning_offsets())[count - 1]
+            times_ms = [each.timestamp_ms async for each in last.read_to_end({count - 1: start + SAMPLE})]
+        async with self._client.consumer(topic, partitions=[number], start=backlog.start, max_wait_ms=20) as consumer:
+            end = (await consumer.offsets_for_times({number: max(times_ms[0], 0)}))[number] if times_ms else None
+            keys: set[bytes | None] = set()
+            for start in sorted({backlog.start, max(backlog.start, (backlog.stop if end is None else end) - SAMPLE)}):
+                await consumer.seek(topic, number, start)
+                keys |= {each.key async for each in consumer.read_to_end({number: start + SAMPLE})}
+        return not any(all(it(key or b"") % count == number for key in keys - {*UNPLACED}) for it in HASHES)
 
-    def has_records(self) -> bool:
-        return bool(self._merged) or any(self._queues.values())
+    def has_grown(self) -> bool:
+        """Whether the cached metadata has more partitions than a topic had at its assignment."""
+        known = filter(None, map(self._client.cluster.known_topic, self._counts))
+        return any(len(topic.partitions) > self._counts[topic.name] for topic in known)
 
-    def begin(self, topic: str, ends: Mapping[int, int]) -> None:
-        self._ends[topic], self._cuts[topic] = dict(ends), 0
+    async def check(self, topics: Collection[str]) -> None:
+        """Raise TopicsChanged if fetched records may be from after a growth, which producers often notice first."""
+        if topics := self._counts.keys() & topics:
+            with suppress(OttlaError):  # which the commit reports, if it lasts
+                await self._client.cluster.refresh(topics)
+            if self.has_grown():
+                raise TopicsChanged
 
-    def discard(self, keys: Collection[TopicPartitionKey]) -> None:
-        """Forget the records of partitions that are sought, held or revoked, and wait no longer for them."""
-        self._merged = [each for each in self._merged if (each.topic, each.partition) not in keys]
-        self._paused.difference_update(keys)
-        for key in keys:
-            self._queues.pop(key, None), self._sizes.pop(key, None), self._ends.get(key[0], {}).pop(key[1], None)
-
-    def _add(self, record: Consumed) -> None:
-        if record.topic in self._ends:
-            self._queues[key := (record.topic, record.partition)].append(record)
-            self._sizes[key] += _size(record)
-        else:
-            self._merged.append(record)
-
-    async def read(self, fetched: Iterable[Columns]) -> list[Columns]:
-        """Return the next batch, which may be empty. ``fetched`` has what the consumer has returned already."""
-        for columns in fetched:
-            for fields in zip(*columns[2:], strict=True):
-                self._add(ConsumerRecord(columns.topic, columns.partition, *fields))
-        while self._ends and len(self._merged) < self._records_max and sum(map(_size, self._merged)) < self._bytes_max:
-            polled = await self._poll()
-            owned = self._consumer.assignment
-            self.discard({*self._queues, *((it, n) for it, ends in self._ends.items() for n in ends)} - owned)
-            before = len(self._merged)
-            for topic in list(self._ends):
-                self._merge(topic)
-            if not polled and 0 < before == len(self._merged):  # a partition may be offline
-                break
-        return RecordColumns.by_partition(self._cut())
-
-    async def _poll(self) -> int:
-        size = 0
-        for _ in range(POLLS):
-            if size > QUEUE_BYTES or (record := await self._consumer.poll(0 if size else POLL_S)) is None:
-                break
-            self._add(record)
-            size += _size(record)
-        return size
-
-    def _merge(self, topic: str) -> None:
-        """Move a topic's records to the output, oldest first, until the queue of an unfinished partition is empty."""
-        consumer, queues = self._consumer, self._queues
-        unfinished = {
-            (topic, number)
-            for number, end in self._ends[topic].items()
-            if (consumer.position(topic, number) or 0) < end and not is_at_end(consumer, topic, number)
-        }
-        keys = [key for key in queues if key[0] == topic]
-        heads = sorted((queues[key][0].timestamp_ms, key) for key in keys if queues[key])
-        is_blocked = not all(queues[key] for key in unfinished)
-        while heads and not is_blocked:
-            key = heapq.heappop(heads)[1]
-            self._merged.append(record := queues[key].popleft())
-            self._sizes[key] -= _size(record)
-            if queues[key]:
-                heapq.heappush(heads, (queues[key][0].timestamp_ms, key))
-            is_blocked = not queues[key] and key in unfinished
-        for key in keys:
-            if key in self._paused and self._sizes[key] <= QUEUE_BYTES // 4:
-                self._paused.remove(key)
-                consumer.resume(key)
-            elif key not in self._paused and self._sizes[key] > QUEUE_BYTES:
-                self._paused.add(key)
-                consumer.pause(key)
-        if not unfinished:
-            del self._ends[topic]
-
-    def _cut(self) -> list[Consumed]:
-        partitions, count = dict[tuple[str, bytes], int](), self._records_max
-        for index, it in enumerate(self._merged[:count]):
-            is_keyed = it.key not in UNPLACED and self._cuts.get(it.topic, CUTS_MAX) < CUTS_MAX
-            if is_keyed and partitions.setdefault((it.topic, it.key or b""), it.partition) != it.partition:
-                self._cuts[it.topic], count = self._cuts[it.topic] + 1, index
-                if self._cuts[it.topic] == CUTS_MAX:
-                    log.warning(
-                        "The keys of %s keep changing their partitions, so their records have no order.", it.topic
-                    )
-                break
-        some, self._merged = self._merged[:count], self._merged[count:]
-        return some
+    async def finish(self, running: Collection[tuple[str, int]]) -> None:
+        """Commit which topics are merged. All records that the merge has returned must be written."""
+        for topic in self._merge.take_finished():
+            self._positions.ordered[topic] = self._counts[topic]
+        await self._positions.commit_ordered(running)

@@ -72,6 +72,17 @@ class _Position:
     stored: Checkpoint | None  # as the destination has it
     warnings: list[str]
     committed: int = -1
+    ordered: int = 0  # in that commit
+
+
+def _ordered(topic: InputTopic, offsets: Mapping[int, int]) -> int:
+    """Return ``Commit.ordered`` for a topic in which partitions begin at ``offsets``. A rewind makes it unknown."""
+    counts = (
+        (it.partitions if it.is_released else it.ordered) if offsets.get(number, it.offset) >= it.offset else 0
+        for number, it in topic.commits.items()
+        if it.offset is not None
+    )
+    return 1 if topic.partitions == 1 else min((each or 0 for each in counts), default=0)
 
 
 class SinkPositions:
@@ -92,6 +103,7 @@ class SinkPositions:
         self._owner = sink.connector_name, digest(identity), digest(transforms) if transforms else ""
         self._positions: dict[TopicPartitionKey, _Position] = {}
         self.first_counts: dict[str, int] = {}  # the partitions that each topic had when the sink began to read it
+        self.ordered: dict[str, int] = {}  # see ``Commit``
 
     async def begin(self, name: str, topic: InputTopic) -> dict[int, int]:
         """Return the offset at which each partition of a topic begins. Raises ConfigError if the sink must stop."""
@@ -116,6 +128,7 @@ class SinkPositions:
             await self._stop_if_needed(topic, begun)
         self._report(begun.values())
         self._positions |= begun
+        self.ordered[name] = _ordered(topic, {key[1]: it.decision.offset for key, it in begun.items()})
         await self._store_changes(topic, begun)
         if remembers and (new := {replace(it.current, offset=0) for it in begun.values()} - {*known}):
             await self._cluster.remember(sorted(new, key=str))
@@ -233,14 +246,21 @@ class SinkPositions:
     async def commit(
         self, offsets: Mapping[TopicPartitionKey, int], suspects_ends: Mapping[TopicPartitionKey, int] | None = None
     ) -> None:
-        commits = {}
+        commits, ordered = {}, dict(self.ordered)
         for key, offset in offsets.items():
             it, until = self._positions[key], (suspects_ends or {}).get(key)
             written = it.stored.offset if it.stored and it.stored.topic_id in ("", it.current.topic_id) else None
-            commits[key] = Commit(offset, written, until, self.first_counts[key[0]], it.current).encoded()
+            commits[key] = Commit(
+                offset, written, until, self.first_counts[key[0]], it.current, ordered=ordered[key[0]]
+            ).encoded()
         await self._cluster.commit(commits)
         for key, offset in offsets.items():
-            self._positions[key].committed = offset
+            self._positions[key].committed, self._positions[key].ordered = offset, ordered[key[0]]
+
+    async def commit_ordered(self, keys: Collection[TopicPartitionKey]) -> None:
+        """Commit again where ``ordered`` has changed, even in idle partitions. No write may be in progress."""
+        if stale := [key for key in keys if self._positions[key].ordered != self.ordered[key[0]]]:
+            await self.commit({key: self._positions[key].committed for key in stale})
 
     async def suspect(self, records: Sequence[Record]) -> None:
         """Commit up to failed records, and note them. If the task dies after passing them, they become dead letters."""

@@ -47,10 +47,12 @@ SINK_EVENTS = EVENTS | {
     "second_sink": "| second_sink",
     "cluster_restored_renamed": "backup send run | restore_cluster rename",
     "two_tasks": "| send second_task update start send kill_one",
+    "grown_behind_two_tasks": "| update grow update second_task start",
     "transactions": "| abort transact abort",
     "compacted": "| update update compact",
 }
 SOURCE_EVENTS = EVENTS | {
+    "topic_and_cluster_restored": "backup send run | restore_topic backup restore_cluster",
     "topic_deleted": "| delete_topic",
     "other_origin": "| other_origin",
     "origin_replaced": "| replace_origin",

@@ -1,10 +1,15 @@
 """A sink that is behind in a grown topic writes the records of each key in their order."""
 
+import asyncio
+
 import pytest
 
+from ottla.client import murmur2
+from ottla.client.spi.cluster import group_if_any
 from ottla.connect import Sink
-from ottla.connect.tasks.sink import grown_topics
+from ottla.connect.tasks.sink import timestamp_merge
 from tests.client.time_limit import limited
+from tests.helpers import polling
 
 from .harness import client, drain, grow, name, of, running, servers
 
@@ -30,7 +35,7 @@ class Versions(Sink):
 @pytest.mark.parametrize("is_new", [False, True])
 @limited
 async def test_a_backlog_across_two_growths_is_written_in_order(client, name, monkeypatch, is_new):
-    monkeypatch.setattr(grown_topics, "QUEUE_BYTES", 10_000)  # so that partitions are paused
+    monkeypatch.setattr(timestamp_merge, "QUEUE_BYTES", 10_000)  # so that partitions are paused
     sink = Versions()
     await client.admin.create_topic(name, partitions=2)
     if not is_new:
@@ -46,3 +51,47 @@ async def test_a_backlog_across_two_growths_is_written_in_order(client, name, mo
             await until(lambda: task.records >= 300 or task.is_idle)
     await drain(client, of(name, sink))
     assert sink.versions == dict.fromkeys(KEYS, [0, 1, 2, 3, 4, 5])  # noqa: RUF024
+
+
+async def put(client, name, version, keys=KEYS):
+    async with client.producer() as producer:
+        await producer.send_columns(name, [b"%d" % version] * len(keys), keys)
+
+
+@limited
+async def test_a_new_sink_notices_a_growth_behind_one_busy_key(client, name):
+    sink, busy = Versions(), next(key for key in KEYS if murmur2(key) % 4 == 0)
+    await put(client, name, 0, [busy] * 1500)
+    for version in range(1, 6):
+        await put(client, name, version)
+    await grow(client, name, 4)
+    await put(client, name, 6)
+    await drain(client, of(name, sink))
+    assert {tuple(versions[-6:]) for versions in sink.versions.values()} == {(1, 2, 3, 4, 5, 6)}
+
+
+@limited
+async def test_two_running_tasks_leave_the_backlog_to_one(client, name):
+    class Slow(Versions):
+        batch_records = 50
+
+        async def write(self, batch):
+            await is_open.wait()
+            await super().write(batch)
+
+    async def is_shared():
+        group = await group_if_any(client.admin, f"connect-{name}")
+        return group is not None and [bool(each.partitions) for each in group.members] == [True, True]
+
+    sink, is_open = Slow(), asyncio.Event()
+    await client.admin.create_topic(name, partitions=2)
+    async with running(client, of(name, sink)) as (first, until), running(client, of(name, sink)) as (second, _):
+        await polling.until(is_shared)
+        for version in range(4):
+            await put(client, name, version)
+        await grow(client, name, 3)
+        await put(client, name, 4)
+        is_open.set()
+        await until(lambda: first.records + second.records >= 5 * len(KEYS))
+        await polling.until(is_shared)
+    assert {tuple(versions) for versions in sink.versions.values()} == {(0, 1, 2, 3, 4)}

@@ -20,6 +20,8 @@ async def check(strategy, bug="", **more):
             return [] if bug == "loads nothing" else list(checkpoints.values())
 
         async def write(self, batch):
+            if bug != "has no transaction":
+                list(batch)
             if bug == "ignores an empty batch" and not batch:
                 return
             for update in batch.checkpoints if strategy is Strategy.STORED_CHECKPOINT else ():
@@ -56,6 +58,7 @@ async def test_a_right_sink_passes(strategy):
         (Strategy.STORED_CHECKPOINT, "does not check", "an old task woke up"),
         (Strategy.STORED_CHECKPOINT, "is not atomic", "killed within a write"),
         (Strategy.STORED_CHECKPOINT, "ignores an empty batch", "batch without records"),
+        (Strategy.STORED_CHECKPOINT, "has no transaction", "not rolled back"),
         (Strategy.RECORD_IDS, "uses offsets", "was recreated"),
     ],
 )
