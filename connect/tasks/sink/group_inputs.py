@@ -309,10 +309,11 @@ class SinkGroupInputs(SinkInputs):
             await asyncio.sleep(CHECK_INTERVAL_S / 100 if self._has_new_topic else CHECK_INTERVAL_S)
             self._report_transactions()
             with suppress(OttlaError):  # it is tried again, and the sink's own commits report errors
+                # The consumer counts what the merge holds as finished, so no await may follow these conditions.
                 if self._reader.is_fetching and not self._reader.merge.has_records():
-                    if not has_unfinished(self.consumer):
-                        await self._grown.finish(self._running())
                     await self.positions.advance(finished_offsets(self.consumer, self._running()))
+                if self._reader.is_fetching and not has_unfinished(self.consumer):
+                    await self._grown.finish(self._running())
                 if not self._has_new_topic:
                     self._has_new_topic = self._grown.has_grown() or await subscription.is_outdated()
         await self.consumer.close()
