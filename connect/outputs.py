@@ -1,13 +1,22 @@
 """The rule of sinks whose outputs (streams or chains of files) are ordered by offset: each has one input partition."""
 
+from collections.abc import Sequence
+
 from ottla.client import ConfigError
 from ottla.client.spi.records import TopicPartitionKey
 
-from .checkpoints import Checkpoint
+from .checkpoints import Checkpoint, CheckpointUpdate
 from .model import Batch
 
 OUTPUTS_MAX = 100
 """A checkpoint names the ends of this many outputs, since a transform may begin a new one every day."""
+
+
+def updates_of(batch: Batch) -> Sequence[CheckpointUpdate]:
+    """Return the checkpoints of a batch, for a sink that writes by input partition. Raises ConfigError without any."""
+    if batch and not batch.checkpoints:
+        raise ConfigError("the batch has no checkpoints.", hint="Give it those of the batch that the task has passed.")
+    return batch.checkpoints
 
 
 def inputs_of(batch: Batch) -> dict[TopicPartitionKey, TopicPartitionKey]:

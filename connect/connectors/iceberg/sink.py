@@ -43,6 +43,7 @@ from ... import clock
 from ...capture.registry import TableRegistry
 from ...checkpoints import LOST, Checkpoint, CheckpointUpdate, Strategy, written_offset
 from ...model import Bad, Batch, Columns, DestinationError, Record, blaming
+from ...outputs import updates_of
 from ...tasks.calls import call
 from ...tasks.sink.copy_ends import CopyEnds, awaited_copies
 from ...typed_sink import BadRecords, TypedSink
@@ -221,7 +222,7 @@ class IcebergWriter(TypedSink):
         await self.learn_schemas(batch)
         reasons: dict[tuple[str, int, int], str] = {}
         updates: defaultdict[str, list[CheckpointUpdate]] = defaultdict(list)
-        for update in batch.checkpoints:
+        for update in updates_of(batch):
             updates[update.new.topic].append(update)
         self._batches.update(updates.keys())
         records, ends = _by_topic(batch), dict[TopicPartitionKey, int]()

@@ -27,7 +27,7 @@ from ottla.client.spi.records import TopicPartitionKey
 from ...checkpoints import EPOCH_OFFSETS, LOST, Checkpoint, CheckpointUpdate, written_offset
 from ...errors import CheckpointConflict, DestinationError
 from ...model import Batch, Columns
-from ...outputs import OUTPUTS_MAX, foreign_output, inputs_of, shared_output
+from ...outputs import OUTPUTS_MAX, foreign_output, inputs_of, shared_output, updates_of
 from ..days import end_of_day
 from .folder import Denied, Folder
 from .options import checkpoint_name, file_name, last_file
@@ -141,7 +141,7 @@ class FileChains:
     async def write(self, batch: Batch, outputs: Sequence[Output]) -> dict[TopicPartitionKey, int]:
         """Write the outputs of a batch, and its checkpoints. Returns their offsets, which may be ahead of the batch."""
         inputs, ends = inputs_of(batch), dict[TopicPartitionKey, int]()
-        for update in batch.checkpoints:
+        for update in updates_of(batch):
             key = update.new.topic, update.new.partition
             ends[key] = await self._write(update, [each for each in outputs if inputs[each.records[:2]] == key])
         return ends

@@ -23,7 +23,7 @@ from ...checkpoints import EPOCH_OFFSETS, LOST, Checkpoint, CheckpointUpdate, St
 from ...connector import Sink
 from ...errors import CheckpointConflict, DestinationError
 from ...model import Batch, Record
-from ...outputs import OUTPUTS_MAX, foreign_output, shared_output
+from ...outputs import OUTPUTS_MAX, foreign_output, shared_output, updates_of
 from ...secrets import Secret
 from .connectors import connected
 
@@ -163,7 +163,7 @@ class RedisSink(Sink):
                     await pipeline.watch(*(name + SUFFIX for name in names), *(() if self._has_nomkstream else names))
                     pipeline.multi()  # type: ignore[no-untyped-call]
                 hashes, states, lasts = await self._read(names)
-                for update in batch.checkpoints:
+                for update in updates_of(batch):
                     streams = entries[update.new.topic, update.new.partition]
                     self._advance(update, states.get(update.new.key), streams, hashes, lasts)
                     for name, records in streams.items():

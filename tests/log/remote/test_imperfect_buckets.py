@@ -4,6 +4,8 @@ import asyncio
 import base64
 import re
 from contextlib import ExitStack, asynccontextmanager
+from functools import partial
+from itertools import count
 
 import pytest
 from aiohttp import web
@@ -15,6 +17,7 @@ from ottla.client.errors import OttlaError
 from ottla.common.clock import SystemClock
 from ottla.common.randomness import SystemRandomSource
 from ottla.connect import DestinationError, Record
+from ottla.connect.checkpoints import Checkpoint, CheckpointUpdate
 from ottla.connect.model import Batch
 from ottla.connect.settings import configured
 from ottla.log.environment.storage import SystemStorage
@@ -27,6 +30,7 @@ from ottla.connect.connectors.objects import ObjectSink
 from ottla.log.remote import bucket_store
 
 URL = "s3://events/ottla"
+PARTITIONS = count()
 USERS = ["node", "backup", "sink"]
 
 
@@ -34,6 +38,13 @@ def refusal(status, code):
     """Return an error in Amazon's form, which has two lines."""
     error = f"<Error><Code>{code}</Code><Message>Why.</Message><HostId>{'x' * 600}</HostId></Error>"
     return web.Response(status=status, text=f'<?xml version="1.0" encoding="UTF-8"?>\n{error}')
+
+
+async def write_record(sink, data=b"x"):
+    """Write the first record of a new partition."""
+    batch = Batch([Record("t", data, partition=(partition := next(PARTITIONS)), offset=0)])
+    batch.checkpoints = [CheckpointUpdate(None, Checkpoint("t", partition, 1))]
+    await sink.write(batch)
 
 
 class Server:
@@ -49,6 +60,8 @@ class Server:
     async def respond(self, request):
         while await request.content.readany():
             pass
+        if {"list-type", "comp"} & {*request.query} and "GET" not in self.refused:  # a sink looks for its last object
+            return web.Response(text="<Result><Blobs/></Result>")
         self.requests.append(request)
         if request.method in self.refused:
             return refusal(*self.refused[request.method])
@@ -82,7 +95,7 @@ class Server:
         credentials = " ".join(f"{name}=${{file:{self.key_file}:{name}}}" for name in names)
         sink = configured(ObjectSink, {"url": URL, "endpoint": self.endpoint, "credentials": credentials})
         await sink.open()
-        return lambda data=b"x": sink.write(Batch([Record("t", data, partition=0, offset=len(self.requests))]))
+        return partial(write_record, sink)
 
 
 @asynccontextmanager
@@ -191,8 +204,14 @@ async def test_the_credentials_for_azure_win_over_those_of_the_environment(serve
     monkeypatch.setenv("SAS", "sig=dummy")
     settings = {"url": "az://account/events", "endpoint": server.endpoint, "credentials": "sas_key=${env:SAS}"}
     await (sink := configured(ObjectSink, settings)).open()
-    await sink.write(Batch([Record("t", b"x", partition=0, offset=0)]))
+    await write_record(sink)
     assert (server.requests[-1].query.get("sig"), server.requests[-1].headers.get("Authorization")) == ("dummy", None)
+
+
+async def test_the_sink_refuses_a_batch_without_checkpoints(server):
+    sink = (await server.writer("sink")).args[0]
+    with pytest.raises(OttlaError, match="no checkpoints"):
+        await sink.write(Batch([Record("t", b"x", partition=0, offset=0)]))
 
 
 # --- deletion ---------------------------------------------------------------------------------------------------------
