@@ -1,12 +1,14 @@
 """SDK internals for Streams and Connect: a group consumer's offsets and backlog, heartbeats, and permissions."""
 
+from ottla.protocol.subscriptions import MemberSubscription
+
 from ..administration.group_admin import group_if_any, set_commits
 from ..administration.permissions import Need, check_permission, require_all
 from ..cluster.metadata import matching
 from ..consume.offsets import partition_offset
 from ..consume.options import check_rack
 from ..grants import grants_hint, refused_need
-from ..group.assignors import TopicPartition
+from ..group.assignors import Assignment, CooperativeStickyAssignor, TopicPartition
 from ..group.commits import commits_of, fetch_group_commits, partitions_with_offsets
 from ..group_consumer import (
     commit_with_metadata,
@@ -28,6 +30,9 @@ from ..group_consumer import (
 from ..heartbeats import send_heartbeat
 
 __all__ = [
+    "Assignment",
+    "CooperativeStickyAssignor",
+    "MemberSubscription",
     "refused_need",
     "grants_hint",
     "Need",

@@ -202,6 +202,18 @@ async def _check_exactly_once(check: _Check, every: int, *, is_stored: bool) -> 
         await check.inputs(cluster := MemoryCluster(check.records)).run()
         await check.read()
         await check.finish(cluster, "the destination was emptied")
+        await _check_two_partitions(check)
+
+
+async def _check_two_partitions(check: _Check) -> None:
+    """Write batches with two checkpoints, even if the given records have one partition."""
+    records = _numbered([replace(each, partition=index % 2) for index, each in enumerate(check.good)])
+    await MemoryInputs(check.make(), cluster := MemoryCluster(records), len(records)).run()
+    written = {key: each.written for key, each in cluster.commits.items()}
+    async with check.begun(cluster):
+        loaded = {key: each.written for key, each in cluster.commits.items()}
+    await check.read()
+    assert loaded == written, f"a batch had two partitions, and the sink has the checkpoints {loaded}, not {written}"
 
 
 async def _check_histories(check: _Check) -> None:

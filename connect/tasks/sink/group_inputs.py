@@ -30,8 +30,9 @@ from ...typed_sink import TypedSink
 from ..dead_letters import write_dead_letters
 from ..progress import TaskProgress
 from ..source.offset_store import OFFSETS
+from .assignor import SinkAssignor
 from .group_cluster import GroupCluster
-from .grown_topics import GrownTopics, LeavesGroup
+from .grown_topics import GrownTopics
 from .held_topics import HeldTopics
 from .positions import SinkPositions
 from .subscription import SinkSubscription
@@ -66,7 +67,7 @@ class BatchReader:
         bytes_max = max(READ_BYTES, sink.batch_bytes)
         self._batches = consumer.column_batches(sink.batch_records, sink.batch_s, max_bytes=bytes_max)
         self._bytes_max = sink.batch_bytes
-        self.merge = TimestampMerge(consumer, sink.batch_records, bytes_max)
+        self.merge = TimestampMerge(consumer, sink.batch_records, bytes_max, sink.batch_s)
         self.buffered: Sequence[Columns] = ()  # fetched, but not returned yet
         self.is_fetching = False  # while it is set, no batch is being written or committed
 
@@ -134,6 +135,7 @@ class SinkGroupInputs(SinkInputs):
             group=f"connect-{name}",
             protocol="classic",  # the session timeout of the consumer protocol is 45 s
             session_timeout_s=SESSION_S,
+            assignors=(SinkAssignor(self._claimed),),
             start="earliest",
             auto_commit=False,
             on_assigned=self._assigned,
@@ -155,6 +157,9 @@ class SinkGroupInputs(SinkInputs):
         self._blocked_s: dict[tuple[TopicPartitionKey, int | None], float] = {}
         self.held = HeldTopics(topics, progress)
         self._calling_sink = asyncio.Lock()  # an assignment may come during ``maintain``
+
+    def _claimed(self) -> set[str]:
+        return self._grown.claimed()
 
     async def _assigned(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         self._begun.difference_update(topic_partitions)
@@ -334,7 +339,7 @@ async def group_inputs(
     progress = progress or TaskProgress(name)
     present = await subscription.renew(sink, progress, CHECK_INTERVAL_S / 4)
     inputs = SinkGroupInputs(client, name, present, sink, progress, offsets, transforms)
-    async with _rejoining_after_deletion(client, name, present), _leaving(client, progress), inputs.consumer:
+    async with _rejoining_after_deletion(client, name, present), inputs.consumer:
         watching = asyncio.create_task(inputs.watch(subscription))
         try:
             yield inputs
@@ -344,17 +349,6 @@ async def group_inputs(
             await asyncio.wait([watching])
             progress.wait_for("transactions", "")
             inputs.held.clear()
-
-
-@asynccontextmanager
-async def _leaving(client: Client, progress: TaskProgress) -> AsyncIterator[None]:
-    try:
-        yield
-    except LeavesGroup as left:
-        progress.wait_for("grown", f"another task to write the backlog of {left.topic}, which has new partitions")
-        await left.wait(client, f"connect-{progress.name}", CHECK_INTERVAL_S)
-        progress.wait_for("grown", "")
-        raise
 
 
 @asynccontextmanager

@@ -153,7 +153,8 @@ class SinkPositions:
         traits, loaded = self._traits, rules.choose(own, partition, commit, found)
         stored = rules.with_history(traits, own, partition, commit, loaded, known)
         if stored is not None and stored.topic_id != own.topic_id:
-            await self._cluster.check_is_final(own.topic, own.topic_id)
+            with blaming(own.topic, ConfigError):
+                await self._cluster.check_is_final(own.topic, own.topic_id)
         if max(commit.offset or 0, stored.offset if stored else 0) > partition.end:  # an old task may still write
             partition = partition._replace(
                 end=max(partition.end, await self._cluster.log_end((own.topic, own.partition)))

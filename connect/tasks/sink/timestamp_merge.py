@@ -5,9 +5,10 @@ import heapq
 import logging
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 from math import inf
 
-from ottla.client import ConsumerRecord, GroupConsumer, RecordColumns
+from ottla.client import ConsumerRecord, GroupConsumer, OttlaError, RecordColumns
 from ottla.client.spi.cluster import is_at_end
 from ottla.client.spi.records import TopicPartitionKey
 from ottla.client.table_headers import TRUNCATE_KEY
@@ -35,10 +36,14 @@ def _size(record: Consumed) -> int:
 
 
 class TimestampMerge:
-    """Reads batches of up to ``records_max`` records and ``bytes_max`` bytes. It is true while it has work left."""
+    """Reads batches within a sink's limits of records, bytes and seconds. It is true while it has work left."""
 
-    def __init__(self, consumer: GroupConsumer[bytes, bytes], records_max: int, bytes_max: int) -> None:
+    def __init__(self, consumer: GroupConsumer[bytes, bytes], records_max: int, bytes_max: int, batch_s: float) -> None:
         self._consumer, self._records_max, self._bytes_max = consumer, records_max, bytes_max
+        self._batch_s, self._due_s = batch_s, inf
+        # The end offsets, as looked up after the last record has arrived. Those of fetch responses may be older.
+        self._ends: dict[TopicPartitionKey, int] | None = {}
+        self._noticed: dict[str, tuple[float, float]] = {}  # each growth's timestamp at the latest, and the loop's time
         self._merging: dict[str, dict[int, float]] = {}  # the partitions that are merged, with their last timestamps
         self._grown_ms: dict[str, float] = {}  # the first timestamp in the last partition
         self._queues: defaultdict[TopicPartitionKey, deque[Consumed]] = defaultdict(deque)
@@ -55,12 +60,20 @@ class TimestampMerge:
     def has_records(self) -> bool:
         return bool(self._merged) or any(self._queues.values())
 
-    def begin(self, topic: str, owned: Iterable[int], count: int) -> None:
-        """Merge a topic once the task has all ``count`` partitions, until it is caught up or well past the growth."""
+    def begin(self, topic: str, owned: Iterable[int], count: int, now_ms: int | None) -> None:
+        """Merge a topic once the task has all ``count`` partitions, until it is caught up or well past the growth.
+
+        With ``now_ms``, the growth may be recent, and the merge also lasts until all producers know of it.
+        """
+        self._noticed[topic] = inf if now_ms is None else now_ms, asyncio.get_running_loop().time()
         self._merging[topic], self._cuts[topic] = dict.fromkeys(owned, -inf), 0
         self._grown_ms[topic] = inf
         self._awaited[topic] = count, asyncio.get_running_loop().time() + ASSIGNMENT_S
         self._finished.discard(topic)
+
+    def cancel(self, topic: str) -> None:
+        """Stop merging a topic of which the task has kept no partition."""
+        self.discard([(topic, number) for number in self._merging.pop(topic, ())])
 
     def take_finished(self) -> set[str]:
         """Return the topics whose backlogs have been returned since the last call."""
@@ -76,7 +89,7 @@ class TimestampMerge:
         self._paused.difference_update(keys)
         self._finished.difference_update(topic for topic, _ in keys)
         for key in keys:
-            if key[0] in self._awaited:  # a task that has joined must leave again
+            if key[0] in self._awaited:
                 self._awaited[key[0]] = self._awaited[key[0]][0], asyncio.get_running_loop().time() + ASSIGNMENT_S
             self._queues.pop(key, None), self._sizes.pop(key, None), self._merging.get(key[0], {}).pop(key[1], None)
 
@@ -84,6 +97,7 @@ class TimestampMerge:
         if record.topic in self._merging:
             self._queues[key := (record.topic, record.partition)].append(record)
             self._sizes[key] += _size(record)
+            self._ends = None
             self._merging[record.topic][record.partition] = record.timestamp_ms
             if record.partition == self._awaited[record.topic][0] - 1:
                 self._grown_ms[record.topic] = min(self._grown_ms[record.topic], record.timestamp_ms)
@@ -95,25 +109,28 @@ class TimestampMerge:
         for columns in fetched:
             for fields in zip(*columns[2:], strict=True):
                 self._add(ConsumerRecord(columns.topic, columns.partition, *fields))
-        while (
-            self._merging and len(self._merged) < self._records_max and sum(map(_size, self._merged)) < self._bytes_max
-        ):
-            polled = await self._poll()
+        size, now_s = sum(map(_size, self._merged)), asyncio.get_running_loop().time
+        while self._merging and len(self._merged) < self._records_max and size < self._bytes_max:
+            self._due_s = min(self._due_s, now_s() + self._batch_s) if self._merged else inf
+            if now_s() >= self._due_s:
+                break
             before = len(self._merged)
+            await self._poll()
             for topic in list(self._merging):
                 self._merge(topic)
-            if not polled and 0 < before == len(self._merged):  # a partition may be offline
-                break
+            size += sum(map(_size, self._merged[before:]))
         return RecordColumns.by_partition(self._cut())
 
-    async def _poll(self) -> int:
+    async def _poll(self) -> None:
         size = 0
         for _ in range(POLLS):
             if size > QUEUE_BYTES or (record := await self._consumer.poll(0 if size else POLL_S)) is None:
                 break
             self._add(record)
             size += _size(record)
-        return size
+        if self._ends is None:
+            with suppress(OttlaError):  # which the consumer reports, if it lasts
+                self._ends = {(it.topic, it.partition): end for it, end in (await self._consumer.end_offsets()).items()}
 
     def _merge(self, topic: str) -> None:
         """Move a topic's records to the output, oldest first, until the queue of an unfinished partition is empty."""
@@ -124,7 +141,7 @@ class TimestampMerge:
         unfinished = {
             (topic, number)
             for number, last_ms in self._merging[topic].items()
-            if last_ms <= self._grown_ms[topic] + METADATA_AGE_MS and not is_at_end(consumer, topic, number)
+            if last_ms <= self._grown_ms[topic] + METADATA_AGE_MS and not self._is_at_end(topic, number)
         }
         keys = [key for key in queues if key[0] == topic]
         heads = sorted((queues[key][0].timestamp_ms, key) for key in keys if queues[key])
@@ -137,8 +154,22 @@ class TimestampMerge:
                 heapq.heappush(heads, (queues[key][0].timestamp_ms, key))
             is_blocked = not queues[key] and key in unfinished
         self._limit_queues(keys)
-        if not (unfinished or is_waiting) and self._merging.pop(topic):  # it has none if it is held
+        if not self._merging[topic]:  # it is held or revoked
+            del self._merging[topic]
+        elif not (unfinished or is_waiting or self._is_recent(topic)):
+            del self._merging[topic]
             self._finished.add(topic)
+
+    def _is_at_end(self, topic: str, number: int) -> bool:
+        if self._ends is None or not is_at_end(self._consumer, topic, number):
+            return False
+        return (self._consumer.position(topic, number) or 0) >= self._ends.get((topic, number), 0)
+
+    def _is_recent(self, topic: str) -> bool:
+        """Whether producers may still use the former partition count."""
+        noticed_ms, noticed_s = self._noticed[topic]
+        now_ms = noticed_ms + (asyncio.get_running_loop().time() - noticed_s) * 1000
+        return now_ms < min(noticed_ms, self._grown_ms[topic]) + METADATA_AGE_MS
 
     def _lacks_partitions(self, topic: str) -> bool:
         count, until_s = self._awaited[topic]

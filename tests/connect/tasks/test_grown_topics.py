@@ -1,6 +1,7 @@
 """A sink that is behind in a grown topic writes the records of each key in their order."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
@@ -70,20 +71,27 @@ async def test_a_new_sink_notices_a_growth_behind_one_busy_key(client, name):
     assert {tuple(versions[-6:]) for versions in sink.versions.values()} == {(1, 2, 3, 4, 5, 6)}
 
 
+class Gated(Versions):
+    batch_records = 50
+
+    def __init__(self):
+        super().__init__()
+        self.is_open, self.is_writing = asyncio.Event(), asyncio.Event()
+
+    async def write(self, batch):
+        self.is_writing.set()
+        await self.is_open.wait()
+        await super().write(batch)
+
+
+async def has_shares(client, name, expected):
+    group = await group_if_any(client.admin, f"connect-{name}")
+    return group is not None and sorted(bool(each.partitions) for each in group.members) == expected
+
+
 @limited
-async def test_two_running_tasks_leave_the_backlog_to_one(client, name):
-    class Slow(Versions):
-        batch_records = 50
-
-        async def write(self, batch):
-            await is_open.wait()
-            await super().write(batch)
-
-    async def is_shared():
-        group = await group_if_any(client.admin, f"connect-{name}")
-        return group is not None and [bool(each.partitions) for each in group.members] == [True, True]
-
-    sink, is_open = Slow(), asyncio.Event()
+async def test_two_running_tasks_leave_the_backlog_to_one(client, name, monkeypatch):
+    sink, is_shared = Gated(), partial(has_shares, client, name, [True, True])
     await client.admin.create_topic(name, partitions=2)
     async with running(client, of(name, sink)) as (first, until), running(client, of(name, sink)) as (second, _):
         await polling.until(is_shared)
@@ -91,7 +99,65 @@ async def test_two_running_tasks_leave_the_backlog_to_one(client, name):
             await put(client, name, version)
         await grow(client, name, 3)
         await put(client, name, 4)
-        is_open.set()
+        sink.is_open.set()
         await until(lambda: first.records + second.records >= 5 * len(KEYS))
+        monkeypatch.setattr(timestamp_merge, "METADATA_AGE_MS", 0)
         await polling.until(is_shared)
     assert {tuple(versions) for versions in sink.versions.values()} == {(0, 1, 2, 3, 4)}
+
+
+@limited
+async def test_a_task_that_joins_during_a_merge_gets_no_partition_of_that_topic(client, name):
+    sink = Gated()
+    await client.admin.create_topic(name, partitions=2)
+    await drain(client, of(name, sink))
+    await put(client, name, 0)
+    await grow(client, name, 3)
+    await put(client, name, 1)
+    async with running(client, of(name, sink)) as (first, until):
+        await sink.is_writing.wait()
+        async with running(client, of(name, sink)) as (second, _):
+            await polling.until(partial(has_shares, client, name, [False, True]))
+            sink.is_open.set()
+            await until(lambda: first.records + second.records >= 2 * len(KEYS))
+    assert ({tuple(versions) for versions in sink.versions.values()}, second.records) == ({(0, 1)}, 0)
+
+
+@limited
+async def test_a_producer_may_notice_the_growth_after_the_sink(client, name):
+    sink = Gated()
+    await client.admin.create_topic(name, partitions=2)
+    await drain(client, of(name, sink))
+    await grow(client, name, 3)
+    async with running(client, of(name, sink)) as (task, until), client.producer() as producer:
+        await until(lambda: task.is_idle)
+        for version in b"0", b"1", b"2":
+            await asyncio.gather(*(producer.send(name, version, key, partition=murmur2(key) % 2) for key in KEYS))
+        await put(client, name, 3)
+        sink.is_open.set()
+        await until(lambda: task.records >= 4 * len(KEYS))
+    assert {tuple(versions) for versions in sink.versions.values()} == {(0, 1, 2, 3)}
+
+
+@limited
+async def test_a_new_sink_notices_a_key_that_has_left_a_later_partition(client, name):
+    sink, key = Versions(), next(key for key in KEYS if (murmur2(key) & 0x7FFFFFFF) % 6 == 5)
+    await client.admin.create_topic(name, partitions=2)
+    await put(client, name, 0, [key])
+    await grow(client, name, 3)
+    await put(client, name, 1)
+    await drain(client, of(name, sink))
+    assert sink.versions[key] == [0, 1]
+
+
+@limited
+async def test_records_without_keys_are_not_merged(client, name, monkeypatch):
+    sink = Versions()
+    sink.versions[None] = []
+    monkeypatch.delattr(timestamp_merge.TimestampMerge, "begin")
+    await client.admin.create_topic(name, partitions=2)
+    await drain(client, of(name, sink))
+    await put(client, name, 0, [None] * 10)
+    await grow(client, name, 3)
+    await drain(client, of(name, sink))
+    assert sink.versions[None] == [0] * 10
