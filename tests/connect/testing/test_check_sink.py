@@ -28,6 +28,8 @@ async def check(strategy, bug="", **more):
                 if bug not in ("does not check", "loads nothing"):
                     update.check(checkpoints.get(update.new.key))
                 checkpoints[update.new.key] = update.new
+                if bug == "stores one checkpoint":
+                    break
             if bug == "is not atomic":
                 await asyncio.sleep(0)
             kept = {"stores nothing": [], "stores the first": batch[:1], "stores the last": batch[-1:]}
@@ -59,6 +61,7 @@ async def test_a_right_sink_passes(strategy):
         (Strategy.STORED_CHECKPOINT, "is not atomic", "killed within a write"),
         (Strategy.STORED_CHECKPOINT, "ignores an empty batch", "batch without records"),
         (Strategy.STORED_CHECKPOINT, "has no transaction", "not rolled back"),
+        (Strategy.STORED_CHECKPOINT, "stores one checkpoint", "two partitions"),
         (Strategy.RECORD_IDS, "uses offsets", "was recreated"),
     ],
 )
