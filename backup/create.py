@@ -41,6 +41,7 @@ from ottla.client.version import VERSION
 from ottla.common.command_errors import SUPER_USER_HINT, NotFound
 from ottla.common.messages import counted, eprint, show_bytes, some_of
 from ottla.common.progress import progress
+from ottla.common.tasks import bounded_gather
 from ottla.log.model import Offset, ProducerId, TopicId, TopicIdPartition
 from ottla.log.remote.deletion_notes import set_diverged
 from ottla.log.remote.part import topic_folder
@@ -68,7 +69,7 @@ from .contents import (
 from .in_store import StoreLocation
 from .locations import BackupLocation, marked_files, marker_of, names_of, newest_backups, read_backup
 from .log_copier import LogCopier, ReadThrottle, TopicGone
-from .nodes import Nodes, bounded_gather
+from .nodes import Nodes
 
 if TYPE_CHECKING:
     from ottla.client.client import Client

@@ -1,7 +1,7 @@
 """Sends the requests of backups and mirrors to a cluster's nodes, with helpers that limit size and concurrency."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import TypeVar
 
 from ottla.client.client import Client
@@ -10,7 +10,6 @@ from ottla.client.errors import OttlaError, RequestFailed, error_for
 from ottla.common.clock import Clock
 from ottla.common.messages import eprint
 from ottla.common.randomness import new_id
-from ottla.common.tasks import cancel_and_wait
 from ottla.log.model import BrokerId, Offset, TopicIdPartition
 from ottla.protocol.backups import (
     BackupRequest,
@@ -236,23 +235,3 @@ def _refusal(response: ErrorResponse) -> OttlaError:
     if response.error is ErrorCode.INVALID_REQUEST:  # an older release cannot read the request
         error.hint = "Backups need this release on all nodes: ottla upgrade status"
     return error
-
-
-# --- Bounded concurrency ----------------------------------------------------------------------------------------------
-
-
-async def bounded_gather(at_once: int, calls: Iterable[Callable[[], Awaitable[T]]]) -> list[T]:
-    """Make the calls, ``at_once`` at a time, and return their results in order. The first error cancels the others."""
-    left = iter(enumerate(calls))
-    results: dict[int, T] = {}
-
-    async def work() -> None:
-        for number, call in left:
-            results[number] = await call()
-
-    workers = [asyncio.create_task(work()) for _ in range(at_once)]
-    try:
-        await asyncio.gather(*workers)
-    finally:
-        await cancel_and_wait(*workers)
-    return [results[number] for number in range(len(results))]

@@ -21,6 +21,7 @@ from ottla.client.client import Client
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.common.messages import counted, eprint, some_of
 from ottla.common.progress import progress
+from ottla.common.tasks import bounded_gather
 from ottla.log.batch.batch_format import CRC_START
 from ottla.log.batch.records import batches_in
 from ottla.log.model import Offset, TopicId, TopicIdPartition
@@ -33,7 +34,7 @@ from ottla.raft.metadata.image import MetadataImage
 
 from .contents import LogManifest
 from .locations import BackupLocation, read_stored
-from .nodes import Nodes, bounded_gather
+from .nodes import Nodes
 from .restored_origins import store_origins
 from .restored_parts import restore_pointers
 from .restored_topics import (

@@ -12,6 +12,7 @@ from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.messages import counted, eprint, show_bytes, some_of
 from ottla.common.progress import progress
+from ottla.common.tasks import bounded_gather
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.message import INTERNAL_TOPICS, SCHEMA_TOPIC
 from ottla.protocol.mirrors import STATE_PREFIX
@@ -22,7 +23,7 @@ from ottla.raft.metadata.image import MetadataImage, Topic
 from .contents import DATA, Backup, BackupDamaged, image_in
 from .in_store import StoreLocation
 from .locations import BackupLocation, newest_complete, newest_with_records, read_backup, read_stored
-from .nodes import Nodes, bounded_gather
+from .nodes import Nodes
 from .repeated_restore import add_later_parts
 from .restored_groups import read_progress, restore_offsets, restore_queues
 from .restored_origins import origin_in_backup, store_origins

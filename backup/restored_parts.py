@@ -26,6 +26,7 @@ from msgspec.structs import replace
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import NotFound, UsageProblem, incomplete
 from ottla.common.messages import counted, eprint, show_bytes, some_of
+from ottla.common.tasks import bounded_gather
 from ottla.log.model import Offset, TopicId
 from ottla.log.partition.leader_epochs import decode_epochs
 from ottla.log.remote.builder import end_epoch
@@ -50,7 +51,7 @@ from ottla.raft.metadata.recovered_image import PRODUCER_IDS_LEAP
 
 from .contents import BACKUPS, DAMAGED, DATA, BackupDamaged, LogManifest
 from .in_store import StoreLocation, require_store
-from .nodes import Nodes, bounded_gather
+from .nodes import Nodes
 from .remote_parts import IndexedPart, PartitionParts, UnusablePart
 from .restored_settings import BY_AGE, BY_SIZE, POLICY, inherited
 from .restored_topics import RestoreTarget

@@ -14,6 +14,7 @@ from ottla.common.command_errors import check_complete
 from ottla.common.dead_letters import TOPIC_CONFIG
 from ottla.common.messages import eprint, some_of
 from ottla.common.randomness import new_id
+from ottla.common.tasks import bounded_gather
 from ottla.protocol.admin import AlterConfigsRequest, ConfigOp, ConfigsAltered
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.requests import Request, Response
@@ -23,7 +24,7 @@ from ottla.raft.metadata.config_tables import NEWEST_TABLES, RETENTION_GROUPS, g
 from ottla.raft.metadata.group_configs import DEAD_LETTERS_PREFIX
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic
 
-from .nodes import Nodes, bounded_gather
+from .nodes import Nodes
 from .restored_topics import CONCURRENCY, LogRestorer, RestoreTarget
 
 # --- Inherited settings -----------------------------------------------------------------------------------------------

@@ -14,6 +14,7 @@ from ottla.client.cluster.connection import ConnectionLost
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.common.messages import eprint
 from ottla.common.progress import Bar
+from ottla.common.tasks import bounded_gather
 from ottla.log.batch.rebuilding import restored
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.environment.storage import Buffer
@@ -21,21 +22,16 @@ from ottla.log.errors import CorruptBatch
 from ottla.log.model import Offset, TopicId, TopicIdPartition
 from ottla.protocol.backups import DescribedLog, LogRestored, RestoreLogRequest
 from ottla.protocol.message import SCHEMA_TOPIC
-from ottla.protocol.mirrors import MIRROR_WRITER
-from ottla.raft.metadata.config_tables import RESTORE_BACKUP, RETENTION_GROUPS, groups_of
+from ottla.raft.metadata.config_tables import NOT_RESTORED, RESTORE_BACKUP, RETENTION_GROUPS, groups_of
 from ottla.raft.metadata.image import Topic
 
 from .contents import BackupDamaged, LogManifest
 from .locations import BackupLocation, read_stored
-from .nodes import LEADER_TIMEOUT_S, PAUSE_S, Nodes, bounded_gather
+from .nodes import LEADER_TIMEOUT_S, PAUSE_S, Nodes
 
 RESTORING, RESTORED = "restoring:", "restored:"
 REPEATED = "-add"
 """The suffix of the backup's name in ``restore.backup`` during a repeated restore. Only letters a to f are valid."""
-OF_OLD_NODES = ("follower.replication.throttled.replicas", "leader.replication.throttled.replicas")
-"""Configs that name nodes of the cluster that was backed up."""
-NOT_RESTORED = (*OF_OLD_NODES, MIRROR_WRITER)
-"""A restored topic is no mirror's, even if its original was."""
 CONCURRENCY = 8
 
 

@@ -97,6 +97,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     audit_data: bool = False  # the audit log also has the users that read and write topics
 
     auto_create_topics_enable: bool = True
+    delete_topic_enable: bool = True
     num_partitions: _Count = 6
     default_replication_factor: Annotated[int, msgspec.Meta(ge=1, le=7)] | None = None  # None: min(3, brokers)
 

@@ -31,7 +31,9 @@ from ottla.protocol.replicas import LogDirectory, ReplicaDirectoryResult
 from ottla.protocol.requests import ErrorResponse, Request
 from ottla.protocol.scrub import PartitionScrub
 from ottla.protocol.transactions import HangingTransaction
+from ottla.protocol.trash import TrashItem, UndeleteProgress
 
+from .administration import trash
 from .administration.configs import alter_configs, checked_configs, describe_configs, new_index_warning, text_of
 from .administration.delete_records import delete_records
 from .administration.group_admin import GroupAdmin
@@ -222,17 +224,54 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
         configs = {key: text_of(value) for key, value in checked_configs(config or {}).items()}
         return CreateTopicRequest(name, partitions, replication, configs, self._change_id())
 
-    async def delete_topic(self, name: str, *, validate_only: bool = False) -> None:
+    async def delete_topic(self, name: str, *, validate_only: bool = False, for_good: bool = False) -> None:
         """Delete a topic with all its records. ``validate_only`` only checks whether that is allowed.
 
-        Raises TopicNotFound, RequestFailed.
+        It stays in the trash, unless ``for_good``. Raises TopicNotFound, RequestFailed.
         """
         check_topic_name(name)
+        purged = (await self._cluster.current_topic(name)).topic_id if for_good and not validate_only else None
         await self._change(
             DeleteTopicRequest(name, self._change_id(), validate_only),
             done_already=None if validate_only else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
         )
+        if purged is not None:
+            await trash.purge(self._cluster, name, purged)
         await self._cluster.refresh((name,))
+
+    async def list_trash(self, topic: str = "") -> list[TrashItem]:
+        """Return the trash, or what it has of the topics with this name or id, newest first. Raises RequestFailed."""
+        return list((await trash.list_trash(self._cluster, topic)).items)
+
+    async def undelete_topic(
+        self,
+        topic: str,
+        new_name: str | None = None,
+        *,
+        trimmed: bool = False,
+        skip_missing: bool = False,
+        on_progress: Callable[[UndeleteProgress], None] | None = None,
+    ) -> UndeleteProgress:
+        """Copy the trash's newest item with this name or id into a new topic, with the same offsets.
+
+        ``trimmed`` considers only records that trims or a lowered retention have removed. An incomplete item is refused
+        without ``skip_missing``. A repeated call resumes. Raises TopicNotFound, TopicExists, RequestFailed.
+        """
+        check_topic_name(topic)
+        item = trash.chosen(await trash.list_trash(self._cluster, topic), topic, trimmed=trimmed)
+        check_topic_name(name := item.name if new_name is None else new_name)
+        done = await trash.undelete(self._cluster, item, name, on_progress, skip_missing=skip_missing)
+        await self._metadata((name,), current=True)
+        await self._cluster.refresh((name,))
+        return done
+
+    async def purge_trash(self, topic: str) -> list[TrashItem]:
+        """Delete all that the trash has of the topics with this name or id, and return it. Raises RequestFailed."""
+        check_topic_name(topic)
+        items = [each for each in await self.list_trash(topic) if topic in (each.name, each.topic_id)]
+        for each in items:
+            await trash.purge(self._cluster, each.name, each.topic_id)
+        return items
 
     async def grow_topic(self, name: str, partitions: int) -> TopicMetadata:
         """Add partitions to a topic, up to the given total. Keys then map to other partitions than before.
@@ -299,12 +338,12 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
         return TopicDescription(topic.name, topic_id, dict(topic.configs), tuple(described))
 
     async def delete_records(
-        self, topic: str, offsets: Mapping[int, int | None], *, validate_only: bool = False
+        self, topic: str, offsets: Mapping[int, int | None], *, validate_only: bool = False, for_good: bool = False
     ) -> dict[int, int]:
         """Delete the records below ``offsets``, given by partition. An offset of None means the current high watermark.
 
         The records are unreadable at once; their disk space is freed later. Returns the first available offset of each
-        partition. ``validate_only`` only checks the deletion.
+        partition. ``validate_only`` only checks the deletion. They stay in the trash, unless ``for_good``.
 
         Raises TopicNotFound, and RequestFailed with OFFSET_OUT_OF_RANGE for offsets above the end, or POLICY_VIOLATION
         for a topic that is only compacted. Records of the other partitions are deleted nevertheless.
@@ -313,6 +352,12 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
         responses = await delete_records(
             self._cluster, topic_id, offsets, timeout_s=TIMEOUT_S, validate_only=validate_only
         )
+        if (
+            for_good
+            and not validate_only
+            and (done := [n for n, it in responses.items() if not isinstance(it, OttlaError)])
+        ):
+            await trash.purge(self._cluster, topic, topic_id, done)
         starts: dict[int, int] = {}
         for number, response in responses.items():
             if isinstance(response, OttlaError):

@@ -2,7 +2,7 @@
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
 from typing import Any, TypeVar
 
@@ -58,3 +58,20 @@ class TaskSet:
 
     def _ended(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
+
+
+async def bounded_gather(at_once: int, calls: Iterable[Callable[[], Awaitable[T]]]) -> list[T]:
+    """Make the calls, ``at_once`` at a time, and return their results in order. The first error cancels the others."""
+    left = iter(enumerate(calls))
+    results: dict[int, T] = {}
+
+    async def work() -> None:
+        for number, call in left:
+            results[number] = await call()
+
+    workers = [asyncio.create_task(work()) for _ in range(at_once)]
+    try:
+        await asyncio.gather(*workers)
+    finally:
+        await cancel_and_wait(*workers)
+    return [results[number] for number in range(len(results))]

@@ -2,27 +2,15 @@
 
 from collections.abc import Iterable, Iterator
 
-from ottla.log.batch.batch_format import CRC_START, HEADER, HEADER_SIZE, MAGIC, PREFIX_SIZE
-from ottla.log.batch.checksum import crc32c
-from ottla.log.batch.rebuilding import restored
-from ottla.log.batch.records import CRC_POSITION, RecordBatch, whole_batches_in
+from ottla.log.batch.batch_format import MAGIC
+from ottla.log.batch.rebuilding import empty_batches, restored
+from ottla.log.batch.records import RecordBatch, whole_batches_in
 from ottla.log.errors import CorruptBatch
 from ottla.log.model import Buffer
 
 from .destination import REQUEST_BATCHES, REQUEST_BYTES
 
 MAGIC_POSITION = 16
-OFFSETS_MAX = 2**31
-"""The most offsets that one batch can span."""
-
-
-def empty_batches(start: int, end: int) -> Iterator[Buffer]:
-    """Yield batches without records for the offsets from ``start`` up to, but not including, ``end``."""
-    for base in range(start, end, OFFSETS_MAX):
-        last_delta = min(end - base, OFFSETS_MAX) - 1
-        batch = bytearray(HEADER.pack(base, HEADER_SIZE - PREFIX_SIZE, -1, MAGIC, 0, 0, last_delta, *[-1] * 5, 0))
-        batch[CRC_POSITION:CRC_START] = crc32c(memoryview(batch)[CRC_START:]).to_bytes(4, "big")
-        yield batch
 
 
 def mirrored(batch: RecordBatch, *, keeps_records: bool) -> Buffer:

@@ -3,10 +3,15 @@
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from ottla.backup.restored_topics import OF_OLD_NODES
 from ottla.protocol.mirrors import MIRROR_WRITER
 from ottla.raft.metadata.config_rules import ConfigRule, canonical
-from ottla.raft.metadata.config_tables import NEWEST_TABLES, REMOTE_ENABLE, RESTORE_BACKUP, RETENTION_GROUPS
+from ottla.raft.metadata.config_tables import (
+    NEWEST_TABLES,
+    OF_OLD_NODES,
+    REMOTE_ENABLE,
+    RESTORE_BACKUP,
+    RETENTION_GROUPS,
+)
 
 from .source import ResourceConfigs
 

@@ -11,12 +11,13 @@ from functools import partial
 from typing import NamedTuple
 
 from ottla.backup.contents import QUEUES
-from ottla.backup.nodes import Nodes, bounded_gather
+from ottla.backup.nodes import Nodes
 from ottla.client.administration.group_requests import check_response, send_to_coordinator
 from ottla.client.client import Client
 from ottla.client.cluster.metadata import Cluster
 from ottla.client.errors import OttlaError
 from ottla.common.messages import counted, some_of
+from ottla.common.tasks import bounded_gather
 from ottla.protocol.backups import QueueRestored
 from ottla.protocol.committed_offsets import (
     CommitPartition,

@@ -15,8 +15,8 @@ from functools import partial
 from operator import itemgetter
 
 from ottla.backup.log_copier import READ_BYTES, checked_batches
-from ottla.backup.nodes import bounded_gather
 from ottla.client.errors import OttlaError, TopicExists, TopicNotFound, error_for
+from ottla.common.tasks import bounded_gather
 from ottla.log.batch.records import RecordBatch
 from ottla.log.errors import CorruptBatch
 from ottla.log.model import TopicIdPartition

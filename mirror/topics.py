@@ -22,10 +22,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ottla.backup.nodes import bounded_gather
 from ottla.backup.restored_topics import CONCURRENCY, count_machines
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.common.messages import counted, each_of, some_of
+from ottla.common.tasks import bounded_gather
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.keys import KEY_INDEX, is_indexed
 from ottla.protocol.metadata import TopicMetadata

@@ -16,9 +16,9 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from ottla.backup.nodes import bounded_gather
 from ottla.client.errors import OttlaError
 from ottla.common.messages import each_of, some_of
+from ottla.common.tasks import bounded_gather
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.batch_format import SEQUENCE_COUNT, Record
 from ottla.log.batch.compression import Compression

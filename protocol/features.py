@@ -118,3 +118,5 @@ DEMOTION_LEVEL = 6
 """Nodes probe each other, and the metadata marks a half-working node as degraded."""
 LAST_TIME_LEVEL = 6
 """A node without another machine to compare its clock with stores its time for its next start."""
+TRASH_LEVEL = 6
+"""The metadata has the trash, and topics can be protected."""

@@ -62,6 +62,7 @@ from .transactions import (
     TransactionRequest,
     TransactionResponse,
 )
+from .trash import TrashRequest, TrashResponse
 
 
 class ErrorResponse(Message, tag="error"):
@@ -111,6 +112,7 @@ Request = (
     | ValidateRequest
     | CheckPermissionRequest
     | ScrubRequest
+    | TrashRequest
     | ConnectAccessRequest
     | ConnectRecordsRequest
 )
@@ -146,6 +148,7 @@ Response = (
     | MirrorResponse
     | PermissionGranted
     | ScrubResponse
+    | TrashResponse
     | ConnectResponse
     | ErrorResponse
 )

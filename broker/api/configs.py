@@ -15,12 +15,22 @@ from ottla.protocol.admin import (
 )
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL, CONFIG_TABLES_LEVEL
+from ottla.protocol.keys import KEY_INDEX, is_indexed
 from ottla.raft.metadata.commands import AlterConfigs, AlterGroupConfigs, Body, ConfigChange, LongConfigChange
 from ottla.raft.metadata.config_rules import canonical
-from ottla.raft.metadata.config_tables import INTERNAL_SEGMENT_BYTES, NEWEST_TABLES, ConfigTables, tables_at
+from ottla.raft.metadata.config_tables import (
+    DELETE_TOPIC_ENABLE,
+    INTERNAL_SEGMENT_BYTES,
+    NEWEST_TABLES,
+    PROTECTED,
+    RESTORE_BACKUP,
+    TRASH_RETENTION,
+    ConfigTables,
+    tables_at,
+)
 from ottla.raft.metadata.feature_levels import NEWEST, for_level, level_to_use
 from ottla.raft.metadata.group_configs import group_configs_at
-from ottla.raft.metadata.image import ALL_BROKERS, Topic
+from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic
 from ottla.raft.metadata.placement import count_machines
 from ottla.raft.metadata.topic_decisions import DEFAULT_REPLICATION_FACTOR
 
@@ -156,7 +166,7 @@ class ConfigsApi:
         with hint_at_level(level_to_use(image), values, "broker" if request.topic is None else "topic"):
             _refuse_misplaced(request, tables_at(level_to_use(image)))
             topic = None if request.topic is None else await self._controller.topic(request.topic)
-            body = _alteration(request, topic, level_to_use(self._manager.image))
+            body = _alteration(request, topic, self._manager.image)
             _, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)
         return ConfigsAltered(index)
 
@@ -207,6 +217,8 @@ class ConfigsApi:
         for key, rule in sorted(tables_at(level_to_use(self._manager.image)).broker.items()):
             source = "broker" if key in own else "cluster" if key in cluster else "default"
             value = canonical(rule, own.get(key, cluster.get(key, rule.default)))
+            if key == DELETE_TOPIC_ENABLE and not self._settings.delete_topic_enable:
+                value, source = "false", "node"
             entries.append(ConfigEntry(key, value, source, rule.kind, rule.description))
         return entries
 
@@ -232,10 +244,17 @@ def _refuse_misplaced(request: AlterConfigsRequest, tables: ConfigTables) -> Non
         raise ApiError(ErrorCode.INVALID_CONFIG, misplaced)
 
 
-def _alteration(request: AlterConfigsRequest, topic: Topic | None, level: int) -> Body:
+def _alteration(request: AlterConfigsRequest, topic: Topic | None, image: MetadataImage) -> Body:
+    level = level_to_use(image)
     changes = tuple(
         LongConfigChange(change.key, change.op, normalized_value(change.value, level)) for change in request.changes
     )
+    if request.replace:  # tools that replace all configs know only Kafka's, and only those that they have set
+        present = image.broker_configs.get(request.broker, {}) if topic is None else topic.configs
+        kept = {PROTECTED, DELETE_TOPIC_ENABLE, TRASH_RETENTION, RESTORE_BACKUP}
+        kept |= {KEY_INDEX, "retention.bytes", "retention.ms"} if is_indexed(present) else set()
+        unnamed = sorted((kept & present.keys()) - {change.key for change in changes})
+        changes += tuple(LongConfigChange(key, "set", present[key]) for key in unnamed)
     topic_id, broker = (None, request.broker) if topic is None else (topic.topic_id, "")
     return for_level(AlterConfigs(topic_id, broker, changes, request.replace), level)
 

@@ -68,6 +68,13 @@ from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 from ottla.protocol.scrub import ScrubRequest, ScrubResponse
 from ottla.protocol.security.requests import SecurityRequest
 from ottla.protocol.transactions import HangingRequest, ListTransactionsRequest, TransactionRequest
+from ottla.protocol.trash import (
+    DescribeCopiesRequest,
+    ListTrashRequest,
+    PurgeTrashRequest,
+    ReadCopyRequest,
+    UndeleteRequest,
+)
 
 from ..metrics.clients import ConnectedClients
 from ..metrics.node_metrics import Metrics
@@ -98,6 +105,7 @@ from .share import ShareApi
 from .topics import TopicsApi
 from .transaction_verifier import TransactionVerifier
 from .transactions import ProducerIdManager, TransactionsApi
+from .trash import TrashApi
 
 if TYPE_CHECKING:
     from ..metrics.clients import ClientTelemetry
@@ -127,6 +135,7 @@ class Api:
         keys: KeysApi,
         backups: BackupApi,
         mirrors: MirrorApi,
+        trash: TrashApi,
         security: SecurityApi,
         security_log: SecurityLog,
         describe: Callable[[], Awaitable[DescribeNodeResponse]],
@@ -154,6 +163,7 @@ class Api:
         self._keys = keys
         self._backups = backups
         self._mirrors = mirrors
+        self.trash = trash
         self._security = security
         self.meter = QuotaManager()
         self.now_s = manager.clock.monotonic
@@ -267,7 +277,19 @@ class Api:
                 return await list_offsets_when_open(self._manager, request, self.new_partitions)
             case DeleteRecordsRequest():
                 await self.new_partitions.wait_for_logs(request.partitions)
-                return await delete_records(self._manager, request, is_backing_up=self._backups.hold.keeps)
+                return await delete_records(
+                    self._manager, request, self.trash.note_trims, is_backing_up=self._backups.hold.keeps
+                )
+            case ListTrashRequest():
+                return await self.trash.list_items(request)
+            case UndeleteRequest():
+                return await self.trash.undelete(request)
+            case PurgeTrashRequest():
+                return await self.trash.purge(request)
+            case DescribeCopiesRequest():
+                return await self.trash.describe_copies(request)
+            case ReadCopyRequest():
+                return await self.trash.keeper.read(request)
             case InitProducerIdRequest():
                 return await self.producer_ids.init_producer_id(request)
             case CreateTopicRequest():

@@ -1,7 +1,7 @@
 """Partition administration: reassignments, elections, draining, DeleteRecords, and queries of replicas' state."""
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 
 from ottla.common.scheduling import AT_ONCE, in_turns
@@ -50,6 +50,7 @@ from ottla.raft.metadata.commands import (
     SetDrained,
 )
 from ottla.raft.metadata.results import PartitionsChanged
+from ottla.raft.metadata.trash_decisions import protection_error
 
 from ..errors import ApiError
 from ..replication.replica import Replica, check_epoch
@@ -217,12 +218,23 @@ WAIT_S_MAX = 300.0
 
 
 async def delete_records(
-    manager: ReplicaManager, request: DeleteRecordsRequest, *, is_backing_up: bool = False
+    manager: ReplicaManager,
+    request: DeleteRecordsRequest,
+    to_trash: Callable[[Sequence[tuple[Replica, Offset]]], Awaitable[None]] | None = None,
+    *,
+    is_backing_up: bool = False,
 ) -> DeleteRecordsResponse:
     """Advance log start offsets, and wait for the live replicas to follow. Returns the results in request order."""
     validate_only = isinstance(request, ValidateDeleteRecordsRequest)
-    # All begin before any waits.
     pending = [_Trim(manager, target, validate_only, is_backing_up) for target in request.partitions]
+    try:
+        if to_trash is not None:
+            await to_trash([(trim.replica, trim.wanted) for trim in pending if trim.wanted is not None])
+    except ApiError as error:
+        for trim in pending:
+            trim.refuse(error.error, "nothing was trimmed, because the metadata quorum does not respond")
+    for trim in pending:  # all begin before any waits
+        trim.begin()
     try:
         if any(trim.wanted is not None for trim in pending):
             await manager.run_blocking(manager.logs.checkpoint_log_starts)
@@ -244,20 +256,34 @@ class _Trim:
         self._target = target
         self._changed = asyncio.Event()
         try:
-            self._replica = manager.require(target.topic_id, target.partition)
-            if is_backing_up and self._replica.name.topic.endswith(REPARTITION_SUFFIX):
+            self.replica = manager.require(target.topic_id, target.partition)
+            if is_backing_up and self.replica.name.topic.endswith(REPARTITION_SUFFIX):
                 # A restored application continues at the offsets of the backup's cut. Streams trims again later.
-                raise ApiError(ErrorCode.POLICY_VIOLATION, f"{self._replica.name} is not trimmed while a backup runs")
+                raise ApiError(ErrorCode.POLICY_VIOLATION, f"{self.replica.name} is not trimmed while a backup runs")
+            topic = manager.image.topic_by_id(target.topic_id)
+            if (
+                topic
+                and not self.replica.log.config.is_restoring
+                and (reason := protection_error(topic, "it cannot be trimmed"))
+            ):
+                raise ApiError(ErrorCode.POLICY_VIOLATION, reason)
             offset = None if target.offset is None else Offset(target.offset)
-            wanted = self._replica.delete_below(offset, validate_only=validate_only)
+            wanted = self.replica.delete_below(offset, validate_only=True)
         except ApiError as refused:
             self._result = self._refusal(refused.error, str(refused))
             return
         if validate_only:
-            start = max(wanted, self._replica.log.log_start_offset)
+            start = max(wanted, self.replica.log.log_start_offset)
             self._result = DeleteRecordsResult(target.topic_id, target.partition, ErrorCode.NONE, start)
         else:
             self.wanted = wanted
+
+    def begin(self) -> None:
+        try:
+            if self.wanted is not None:
+                self.replica.delete_below(self.wanted)
+        except ApiError as refused:
+            self.refuse(refused.error, str(refused))
 
     def readable(self, replica: Replica) -> None:
         """Wake ``finish``, because a replica's log start offset may have risen, or the leader may have changed."""
@@ -271,10 +297,10 @@ class _Trim:
         """Return the result once every live replica's log starts at the new offset, or after ``timeout_s``."""
         if self.wanted is None:
             return self._result
-        self._replica.watch_trims(self)
+        self.replica.watch_trims(self)
         try:
             async with asyncio.timeout(timeout_s):
-                while (low := self._replica.low_watermark(self._manager.may_join_isr)) < self.wanted:
+                while (low := self.replica.low_watermark(self._manager.may_join_isr)) < self.wanted:
                     self._changed.clear()
                     await self._changed.wait()
         except TimeoutError:
@@ -282,7 +308,7 @@ class _Trim:
         except ApiError as refused:
             return self._refusal(refused.error, str(refused))
         finally:
-            self._replica.unwatch(self)
+            self.replica.unwatch(self)
         return DeleteRecordsResult(self._target.topic_id, self._target.partition, ErrorCode.NONE, low)
 
     def _refusal(self, error: ErrorCode, message: str) -> DeleteRecordsResult:

@@ -54,7 +54,9 @@ class TopicsApi:
         default_partitions: int,
         default_replication_factor: int | None,
         limit: "ReplicaLimit | None" = None,
+        may_delete: bool = True,
     ) -> None:
+        self._may_delete = may_delete
         self._limit = limit
         self._controller = controller
         self._rng = rng
@@ -118,6 +120,9 @@ class TopicsApi:
                 ErrorCode.INVALID_TOPIC_EXCEPTION,
                 f"{request.name} cannot be deleted: it stores {_CONTENTS[request.name]}",
             )
+        if not self._may_delete:
+            problem = "the deletion of topics is disabled: this node was started with delete.topic.enable=false"
+            raise ApiError(ErrorCode.TOPIC_DELETION_DISABLED, problem)
         topic = await self._controller.topic(request.name)
         body = DeleteTopic(topic.topic_id)
         _, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)

@@ -49,7 +49,10 @@ from ottla.raft.metadata.commands import (
     DeleteTopic,
     DrainBroker,
     ElectLeaders,
+    ExpireTrash,
     NoteRemoteDeletion,
+    NoteRemovals,
+    PurgeTrash,
     RegisterBroker,
     RegisterBroker2,
     RegisterBroker3,
@@ -529,6 +532,9 @@ _OF_BROKERS = (
     | NoteRemoteDeletion
     | AlterOrigins
     | TruncateMirrored
+    | NoteRemovals
+    | PurgeTrash
+    | ExpireTrash
     | SecurityCommand
 )
 

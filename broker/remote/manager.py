@@ -336,8 +336,8 @@ class RemoteLogManager:
         is_turned_off = has_expired and (pointer.is_detached or not local.config.is_tiered)
         if is_turned_off:
             state.expired = None
-        elif has_expired and state.expired is None:
-            state.expired = _ExpiredParts(pointer.kept_number, now_s + local.config.file_delete_delay_ms / 1000)
+        elif has_expired:
+            state.expired = self._expired_parts(replica, state.expired, pointer)
         if state.is_sweep_due(now_s):
             self._start(replica, "sweep", partial(self._sweep, state))
         elif is_turned_off:
@@ -346,6 +346,18 @@ class RemoteLogManager:
             self._start(replica, "upload", partial(self._upload, state))
         if state.expired is not None and now_s >= state.expired.due_s and state.jobs.may_delete:
             self._start(replica, "delete", partial(self._delete, state, state.expired.below_number))
+
+    def _expired_parts(
+        self, replica: Replica, known: _ExpiredParts | None, pointer: RemotePointer
+    ) -> _ExpiredParts | None:
+        """Return the next parts to delete, without those in the trash."""
+        entry = self._manager.image.trash.get(replica.topic_id)
+        removed = entry and entry.removed(replica.partition)
+        if (number := pointer.kept_number if removed is None else removed.first_part) <= pointer.deleted_number:
+            return None
+        if entry is not None and entry.purged_ms is not None:
+            return _ExpiredParts(number, 0)
+        return known or _ExpiredParts(number, self._now_s() + replica.log.config.file_delete_delay_ms / 1000)
 
     def _note_backlog(self, replica: Replica, state: _Leadership, pointer: RemotePointer, now_s: float) -> None:
         """Track in ``state.waiting_s`` since when enough records for an upload have been waiting."""
@@ -373,6 +385,8 @@ class RemoteLogManager:
         """Apply retention to a log's local and remote records. If a needed job cannot start, the next pass retries."""
         local = replica.log
         if local.config.is_restoring or not (local.config.is_tiered or pointer.has_records):
+            return
+        if self._manager.image.holds_retention(replica.topic_id, replica.partition):
             return
         try:
             tail_bytes = replica.loader.attempt(local.bytes_from, max(pointer.uploaded_end, local.log_start_offset))

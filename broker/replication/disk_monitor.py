@@ -58,8 +58,9 @@ class DiskMonitor:
         sizes = self._replica_sizes() if with_sizes else None
         paths = [manager.path for manager in self._logs.healthy]
         strays = [stray.path for stray in self._logs.strays()]
+        trash_bytes = sum(manager.trash_bytes for manager in self._logs.healthy)
         try:
-            self._usage = await self._run_blocking(lambda: disk_usage(self._storage, paths, strays))
+            self._usage = await self._run_blocking(lambda: disk_usage(self._storage, paths, strays, trash_bytes))
         except OSError as error:
             log.warning("disk.not_measured", problem=str(error))
             self._usage = None
@@ -75,10 +76,12 @@ class DiskMonitor:
 _SIZE = itemgetter(2)
 
 
-def disk_usage(storage: Storage, directories: Sequence[Path], strays: Sequence[Path]) -> DiskUsage:
+def disk_usage(
+    storage: Storage, directories: Sequence[Path], strays: Sequence[Path], trash_bytes: int = 0
+) -> DiskUsage:
     """Return the usage of these directories' file systems, and of logs that await deletion. Blocks. Raises OSError."""
     spaces = {space.device: space for space in map(storage.disk_space, directories)}.values()
-    deleting = 0
+    deleting = trash_bytes
     for stray in strays:
         with suppress(FileNotFoundError):  # it is being deleted
             for name in storage.listdir(stray):

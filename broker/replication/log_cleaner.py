@@ -101,12 +101,15 @@ class LogCleaner:
         others: AbsentReplicas | None = None,
         is_held: Callable[[PartitionLog], bool] = lambda _: False,
         fork_of: Callable[[PartitionLog], Offset | None] = lambda _: None,
+        holds_retention: Callable[[PartitionLog], bool] = lambda _: False,
+        to_trash: Callable[[PartitionLog, Sequence[Segment]], None] = lambda _, __: None,
     ) -> None:
         """``beside`` contains further maintenance tasks, which ``run`` starts as well.
 
         No compaction begins while ``must_rest`` returns true. ``free_space`` frees a little space on a full disk.
         ``on_log_start`` is called when retention has raised a log start offset. A compacted log does not change while
         ``is_held`` returns true for it. ``fork_of`` is explained at ``ReplicaManager.fork_of``.
+        ``to_trash`` may take the files of segments that have left a log.
         """
         self.tally = CleanerTotals()
         self._logs = logs
@@ -124,6 +127,7 @@ class LogCleaner:
         self._others = others
         self._is_held = is_held
         self._fork_of = fork_of
+        self._holds_retention, self._to_trash = holds_retention, to_trash
         self._postponed: list[PartitionLog] = []  # they keep expired tombstones or markers for another replica
         self._cleaning: set[PartitionLog] = set()
         # The interval in which each state log was last sampled, and its retention of commit markers then.
@@ -188,6 +192,12 @@ class LogCleaner:
         if partition_log.segment_count < count:
             await self.empty_garbage()
 
+    async def erase(self, partition_log: PartitionLog) -> None:
+        """Delete the files of a log's removed segments without ``file.delete.delay.ms``."""
+        await self._retain_log(partition_log)
+        self._garbage = deque((0 if it.parent == partition_log.directory else due_s, it) for due_s, it in self._garbage)
+        await self.empty_garbage()
+
     async def _retain_log(self, partition_log: PartitionLog) -> None:
         if _may_expire(partition_log):
             await self._load_timestamps(partition_log)
@@ -238,7 +248,7 @@ class LogCleaner:
         high_watermark = self._high_watermark(partition_log)
         if high_watermark is None or not _may_expire(partition_log):
             return False
-        if partition_log.config.compacts and self._is_held(partition_log):
+        if self._holds_retention(partition_log) or (partition_log.config.compacts and self._is_held(partition_log)):
             return False
         try:
             if _is_tiered(partition_log):  # its leader applies the retention of the whole log
@@ -280,6 +290,7 @@ class LogCleaner:
     def _note_gone(self, partition_log: PartitionLog, gone: Sequence[Segment]) -> None:
         self.tally.deleted_segments += len(gone)
         self.tally.deleted_bytes += sum(segment.size_bytes for segment in gone)
+        self._to_trash(partition_log, gone)
         self._throw_away(partition_log, gone)
         log.info(
             "log.segments_deleted",

@@ -15,6 +15,7 @@ import structlog
 
 from ottla.common.scheduling import RunBlocking
 from ottla.log.directory.directories import Logs
+from ottla.log.directory.trash import NOT_TRASHED, Trashed
 from ottla.log.model import TopicPartition
 from ottla.log.partition.partition_log import PartitionLog
 
@@ -103,10 +104,12 @@ class LogRemover:
         self._run_blocking = run_blocking
         self._tasks = tasks
         self._queued: OrderedDict[TopicPartition, asyncio.Future[None]] = OrderedDict()
+        self._trashed: dict[TopicPartition, Trashed] = {}
         self._is_working = False
 
-    async def remove(self, name: TopicPartition) -> None:
+    async def remove(self, name: TopicPartition, trashed: Trashed = NOT_TRASHED) -> None:
         """Close a log and rename its directory. Raises LogError and OSError."""
+        self._trashed[name] = trashed
         removed = self._queued[name] = asyncio.get_running_loop().create_future()
         if not self._is_working:
             self._is_working = True
@@ -127,8 +130,9 @@ class LogRemover:
             self._is_working = False
 
     async def _remove(self, chunk: dict[TopicPartition, asyncio.Future[None]]) -> None:
+        trashed = {key: extent for name in chunk for key, extent in self._trashed.pop(name).items()}
         try:
-            outcomes = await self._run_blocking(partial(self._logs.remove, *chunk))
+            outcomes = await self._run_blocking(partial(self._logs.remove, *chunk, trashed=trashed))
         except BaseException:
             for removed in chunk.values():
                 removed.cancel()

@@ -11,7 +11,7 @@ Unlike Kafka's, it does not serve produce and fetch requests: their handlers loo
 | offline  | its log could not be opened, or has failed        | opening, after a full disk or for a damaged log    |
 
 A replica that the image no longer assigns to this broker is removed. Its directory is only renamed here;
-removed_replicas.py deletes it later.
+removed_replicas.py or trash/keeper.py deletes it later.
 
 A newer image is applied in one step, unless it changes more than ``ROLES_AT_ONCE`` partitions. Those beyond this limit
 follow in the next turns of the event loop, each from the newest image. Until then, a leader that the image deposes
@@ -37,6 +37,7 @@ from ottla.common.clock import Clock
 from ottla.common.scheduling import RunBlocking, in_turns
 from ottla.log.config import LogConfig
 from ottla.log.directory.directories import Logs
+from ottla.log.directory.trash import Extent, Kind, Trashed
 from ottla.log.environment.page_cache import PageLoader
 from ottla.log.errors import LogError, StorageFailed, StorageFull
 from ottla.log.model import (
@@ -208,6 +209,7 @@ class ReplicaManager:
         self.fetchers: Fetchers | None = None
         self.remote: RemoteLogs | None = None  # set before an image with a remote store is applied
         self.on_configured: Callable[[Replica], None] = lambda replica: None
+        self.on_trashed: Callable[[], None] = lambda: None
         self.on_offline: Callable[[], None] = lambda: None
         self.on_roles: Callable[[], None] = lambda: None  # called if roles were taken after ``apply_image`` returned
         # limits the bytes sent to throttled replicas
@@ -319,12 +321,15 @@ class ReplicaManager:
             for number, state in enumerate(topic.partitions)
             if self.local in state.replicas
         }
+        topics = [image.topic_by_id(topic_id) or entry.topic for topic_id, entry in image.trash.items()]
+        trashed = self._trashed(TopicIdPartition(it.topic_id, n) for it in topics for n in range(len(it.partitions)))
 
         def remove_others() -> None:
-            self.logs.rename_strays(wanted)
+            self.logs.rename_strays(wanted, trashed)
             self.logs.forget_removed(wanted)
 
         await self.run_blocking(remove_others)
+        self.on_trashed()
         async for names in in_turns(wanted):  # the node already takes part in the quorum
             for name in names:
                 self._open(image.topics[name.topic], name.partition)
@@ -757,20 +762,39 @@ class ReplicaManager:
 
     def _remove(self, key: TopicIdPartition, replica: Replica) -> None:
         """Remove a replica that is no longer assigned to this broker, and rename its directory for later deletion."""
+        trashed = self._trashed([key], replica)
         self._unfollow(replica)
         replica.leave()
         del self.replicas[key]
         self.mirror_states.pop(replica, None)
-        self._queue(replica.name, lambda: self._set_aside(replica.name, replica.topic_id))
+        self._queue(replica.name, lambda: self._set_aside(replica.name, replica.topic_id, trashed))
 
-    async def _set_aside(self, name: TopicPartition, topic_id: TopicId) -> None:
+    def _trashed(self, keys: Iterable[TopicIdPartition], replica: Replica | None = None) -> Trashed:
+        """Return those of these logs that go into the trash if they are removed, with the offsets of ``replica``."""
+        found = {}
+        for key in keys:
+            entry, exists = self.image.trash.get(key.topic_id), key.topic_id in self.image.topic_names
+            if entry is None or (exists and entry.removed(key.partition) is None):
+                continue
+            found[key] = Extent(kind := Kind.PART if exists else Kind.WHOLE)
+            if replica is not None and (replica.leader is not None or replica.follower is not None):
+                end = replica.log.log_end_offset
+                if not exists and replica.leader is not None and replica.leader.latest_is_known:
+                    kind, end = Kind.LEADER, replica.high_watermark
+                found[key] = Extent(kind, replica.log.log_start_offset, replica.high_watermark, end)
+        return found
+
+    async def _set_aside(self, name: TopicPartition, topic_id: TopicId, trashed: Trashed | None = None) -> None:
         """Rename a removed replica's directory for later deletion, in an executor so that the loop does not block."""
+        trashed = trashed or self._trashed([TopicIdPartition(topic_id, name.partition)])
         try:
-            await self._remover.remove(name)
+            await self._remover.remove(name, trashed)
         except (LogError, OSError) as error:
             log.error("partition.not_set_aside", partition=str(name), problem=str(error))
             return
         log.info("partition.set_aside", partition=str(name), topic_id=topic_id)
+        if trashed:
+            self.on_trashed()
 
     async def stop_syncing(self) -> None:
         """Stop syncing logs to disk, at shutdown. Requests that wait for a sync are not acknowledged."""

@@ -18,6 +18,7 @@ from ottla.protocol.features import REPLACED_LOGS_LEVEL, REPLICA_PUSH_LEVEL
 from ottla.protocol.message import AUDIT_TOPIC
 from ottla.protocol.nodes import DescribeNodeResponse
 from ottla.protocol.offsets import ListOffsetsRequest, ListOffsetsResponse, OffsetResult
+from ottla.protocol.requests import Request, Response
 from ottla.raft.controller.log_elections import LogEnd
 from ottla.raft.membership.bootstrap import BootstrapResult
 from ottla.raft.membership.identity import DowngradeGuard
@@ -47,6 +48,7 @@ from ..api.security.audited_changes import automatic_change, changes_of
 from ..api.security.handlers import SecurityApi
 from ..api.topics import ReplicaLimit, TopicsApi
 from ..api.transactions import ProducerIdManager
+from ..api.trash import TrashApi
 from ..coordinator.group.coordinator import GroupCoordinator
 from ..coordinator.runtime import BackupHold
 from ..errors import ApiError
@@ -97,6 +99,8 @@ from ..replication.truncation_guard import TruncationGuard
 from ..resources.environment import Environment
 from ..security.audit import SecurityLog
 from ..settings import Settings
+from ..trash.keeper import TrashKeeper
+from ..trash.undelete import TrashCluster
 from .coordinators import SchemaComponents, ShareComponents, TransactionComponents, make_coordinator
 from .quorum import QuorumComponents, grown_topics
 from .readiness import Readiness
@@ -137,6 +141,7 @@ def make_group_metrics(
 
 AUDIT_CONFIGS = {"retention.ms": str(30 * 86_400_000)}
 BARRIER_S = 1.0
+TRASH_TIMEOUT_S = 15.0
 CLIENT_PING_S = 5.0
 """As the SDK's clients do, a node pings another one that is silent for so long."""
 
@@ -205,6 +210,8 @@ class Components(QuorumComponents):
         metrics.add_gauges(self.manager.absent)
         self.backup_hold = BackupHold(environment.clock)
         metrics.add_gauges(self.backup_hold)
+        self.trash = self._make_trash_keeper()
+        metrics.add_gauges(self.trash)
         self.log_cleaner = self._make_log_cleaner()
         metrics.add_gauges(self.log_cleaner)
         metrics.add_gauges(self.scrubber)
@@ -347,15 +354,15 @@ class Components(QuorumComponents):
             run_for_syncs=self.disk_work.timed(self._environment.run_for_logs, "sync", is_awaited=True),
         )
 
+    async def _execute(self, body: Body) -> CommandResult:
+        result, index = await self.channel.submit(body)
+        await self.wait_applied(index)
+        return result
+
     def _make_remote(self) -> None:
         """Create the tiered storage manager, which is needed if this node or its cluster has a remote store."""
         from ..remote.manager import RemoteLogManager
         from ..remote.store_api import StoreApi
-
-        async def execute(body: Body) -> CommandResult:
-            result, index = await self.channel.submit(body)
-            await self.wait_applied(index)
-            return result
 
         async def catch_up() -> None:
             await self.wait_applied(await self.channel.commit_index())
@@ -364,7 +371,7 @@ class Components(QuorumComponents):
             self.manager,
             self._environment,
             self._settings,
-            execute=execute,
+            execute=self._execute,
             catch_up=catch_up,
             leads_quorum=lambda: self.quorum.is_leader,
             delete_local=lambda replica: self.log_cleaner.offload(replica.log),
@@ -410,6 +417,26 @@ class Components(QuorumComponents):
             interval_s=self._settings.log_scrub_interval_ms / 1000,
         )
 
+    def _make_trash_keeper(self) -> TrashKeeper:
+        return TrashKeeper(
+            self.manager,
+            self.logs,
+            self._environment.storage,
+            execute=self._execute,
+            leads_quorum=lambda: self.quorum.is_leader,
+            erase=lambda partition_log: self.log_cleaner.erase(partition_log),
+        )
+
+    def _make_trash_api(self, controller: ControllerClient) -> TrashApi:
+        async def send(node: BrokerId, request: Request) -> Response | str:
+            if node == self.node_id:
+                return (await self.api.begin(request, memoryview(b"")))[0]
+            return await self.sdk_handlers.send_or_explain(node, request, TRASH_TIMEOUT_S)
+
+        decide = partial(controller.decide, change_id="")
+        cluster = TrashCluster(self.manager, send, decide, lambda: self.remote and self.remote.store)
+        return TrashApi(cluster, controller, self.trash)
+
     def _make_log_cleaner(self) -> LogCleaner:
         settings, environment = self._settings, self._environment
         cleaner_backoff_s = settings.log_cleaner_backoff_ms / 1000
@@ -429,7 +456,15 @@ class Components(QuorumComponents):
                 cleaner_backoff_s=cleaner_backoff_s,
                 dedupe_buffer_bytes=settings.log_cleaner_dedupe_buffer_size,
             ),
-            beside=(self.scrubber.run, self.comparison.run, removed.run),
+            beside=(
+                self.scrubber.run,
+                self.comparison.run,
+                removed.run,
+                self.trash.keep_files,
+                self.trash.keep_entries,
+            ),
+            holds_retention=lambda it: self.manager.image.holds_retention(it.topic_id, it.topic_partition.partition),
+            to_trash=self.trash.take_segments,
             is_held=self.scrub_steps.holds,
             fork_of=self.manager.fork_of,
             must_rest=lambda: self.backup_hold.keeps,
@@ -477,6 +512,7 @@ class Components(QuorumComponents):
             default_partitions=settings.num_partitions,
             default_replication_factor=settings.default_replication_factor,
             limit=ReplicaLimit(self.node_id, self.machine, controller, self.budgets.files),
+            may_delete=settings.delete_topic_enable,
         )
         self.audit = self._make_audit(topics)
         metrics.add_gauges(self.audit)
@@ -510,6 +546,7 @@ class Components(QuorumComponents):
             partitions=PartitionsApi(manager=self.manager, controller=controller),
             directories=LogDirectoriesApi(self.manager, self.directory_moves, self._security_log.audit),
             levels=levels,
+            trash=self._make_trash_api(controller),
             backups=BackupApi(
                 manager=self.manager,
                 hold=self.backup_hold,
@@ -698,6 +735,8 @@ class Components(QuorumComponents):
             self.queues.queues.configs_changed()
         if image.topics is not before.topics and changes is None:
             self._forget_deleted_topics(before, image)
+        if image.trash is not before.trash:
+            self.trash.changed()
         self.api.meter.change(image.quotas)
         if image.security is not before.security:
             self._security_log.mode_is(image.security.shown_mode)
@@ -723,6 +762,7 @@ class Components(QuorumComponents):
 
     async def stop(self) -> None:
         """Stop all components that communicate with clients or other nodes."""
+        await self.api.trash.stop()
         await self.disk_monitor.stop()
         await self.directory_balancer.stop()
         await self.group_metrics.stop()

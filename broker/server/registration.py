@@ -277,7 +277,7 @@ class RunRegistration:
             await asyncio.sleep(FULL_PAUSE_S)
 
     def _free_space(self) -> None:
-        """Free disk space: delete the ballast file or, if that is gone, the leftover files of deleted topics.
+        """Free disk space: delete the ballast file or, if that is gone, the files of deleted topics and the trash.
 
         The metadata must be current, or an existing topic could look deleted.
         """
@@ -290,6 +290,12 @@ class RunRegistration:
                 with suppress(OSError):  # the next round tries again
                     logs.delete_stray(stray)
                     log.info("replica.files_deleted", path=str(stray.path))
+        for directory in logs.healthy:
+            with suppress(OSError):
+                for each in list(directory.trash.logs.values()):
+                    if directory.usable_bytes() <= 0:
+                        directory.trash.delete(each)
+                        log.warning("trash.evicted", what=str(each.path), problem="the node needs space to start")
 
 
 def _was_used(stored: PartitionLog) -> bool:

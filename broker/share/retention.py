@@ -56,7 +56,9 @@ class ConsumedRetention:
                 return
             finished.append(share_partition.committed_start)
         end = min(*finished, replica.high_watermark)
-        if end <= replica.log.log_start_offset:
+        if end <= replica.log.log_start_offset or self._manager.image.holds_retention(
+            replica.topic_id, replica.partition
+        ):
             return
         try:
             replica.delete_below(end)

@@ -20,12 +20,12 @@ from ottla.backup.locations import (
     read_backup,
     read_stored,
 )
-from ottla.backup.nodes import bounded_gather
 from ottla.client.errors import OttlaError
 from ottla.common.clock import SystemClock
 from ottla.common.command_errors import NotFound, UsageProblem, incomplete
 from ottla.common.messages import counted, eprint, show_bytes, some_of
 from ottla.common.progress import progress
+from ottla.common.tasks import bounded_gather
 from ottla.protocol.message import INTERNAL_TOPICS
 
 from ..output import Output, show_rows, size_cell

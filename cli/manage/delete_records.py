@@ -69,11 +69,16 @@ def _warn_of_ends(topic: str, offset: int, ends: Mapping[int, int]) -> None:
         eprint(f"Offset {offset} is above the end, so no record stays there: {', '.join(shorter[:NAMED_MAX])}{more}.")
 
 
-def trim(servers: str, plan: TrimPlan, *, dry_run: bool = False) -> None:
+def trim(servers: str, plan: TrimPlan, *, dry_run: bool = False, for_good: bool = False) -> None:
     """Delete the planned records, or with ``dry_run`` only have the leaders validate the deletion."""
     targets: dict[int, int | None] = {
         number: after for number, (before, after) in plan.starts.items() if after > before
     }
     if targets:
         with validating() if dry_run else nullcontext():
-            with_client(servers, lambda client: client.admin.delete_records(plan.topic, targets, validate_only=dry_run))
+            with_client(
+                servers,
+                lambda client: client.admin.delete_records(
+                    plan.topic, targets, validate_only=dry_run, for_good=for_good
+                ),
+            )

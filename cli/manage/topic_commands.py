@@ -22,6 +22,9 @@ from ..options import (
 )
 from ..output import Output
 
+ForGood = Annotated[bool, typer.Option("--for-good", help="Bypass the trash, so that nothing can be undeleted.")]
+InTrash = Annotated[str, typer.Argument(metavar="TOPIC", help="A name or an id from `ottla topic ls --deleted`.")]
+
 
 def topic_app() -> typer.Typer:
     """Build the command group `ottla topic`."""
@@ -53,7 +56,7 @@ def topic_app() -> typer.Typer:
     )(_grow)
     app.command(
         "trim",
-        help="Delete the records before an offset or a time for good, also from the remote store.",
+        help="Delete the records before an offset or a time.",
         epilog=examples("ottla topic trim orders --to @-7d --dry-run", "ottla topic trim orders -p 0 --to 1700"),
     )(_trim)
     app.command(
@@ -62,6 +65,14 @@ def topic_app() -> typer.Typer:
         epilog=examples("ottla topic scrub orders", "ottla topic scrub orders -o json"),
     )(_scrub)
     app.command("rm", help="Delete a topic with its records.", epilog=examples("ottla topic rm orders"))(_rm)
+    app.command(
+        "undelete",
+        help="Bring back a deleted topic, or the records that a trim or a lowered retention has removed.",
+        epilog=examples("ottla topic undelete orders", "ottla topic undelete orders --as orders-old"),
+    )(_undelete)
+    app.command(
+        "purge", help="Delete a topic's records from the trash for good.", epilog=examples("ottla topic purge orders")
+    )(_purge)
     return app
 
 
@@ -84,12 +95,17 @@ def _create(
 
 def _ls(
     everything: Annotated[bool, typer.Option("-a", "--all", help="Also list the cluster's own topics.")] = False,
+    deleted: Annotated[bool, typer.Option("--deleted", help="List the trash instead.")] = False,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
 ) -> None:
     from .topics import list_all
+    from .trash import list_deleted
 
-    list_all(servers, output, everything)
+    if deleted:
+        list_deleted(servers, output)
+    else:
+        list_all(servers, output, everything)
 
 
 def _show(
@@ -133,6 +149,7 @@ def _trim(
     name: Topic,
     to: Annotated[str, typer.Option("--to", metavar="end|OFFSET|@TIME", help="First record to keep.")],
     partitions: PartitionNumbers = None,
+    for_good: ForGood = False,
     dry_run: DryRun = False,
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,
@@ -147,7 +164,7 @@ def _trim(
         trim(servers, plan, dry_run=True)
     else:
         confirm(f"Delete {counted(plan.records, 'record')} of {name} permanently, also from a remote store?", yes)
-        trim(servers, plan)
+        trim(servers, plan, for_good=for_good)
     plan.show(output)
 
 
@@ -159,6 +176,7 @@ def _scrub(name: Topic, servers: Servers = DEFAULT_SERVERS, output: OutputOption
 
 def _rm(
     name: Topic,
+    for_good: ForGood = False,
     dry_run: DryRun = False,
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,
@@ -169,4 +187,33 @@ def _rm(
     if dry_run:
         preview_removal(servers, name, output)
         return
-    remove(servers, name, yes=yes)
+    remove(servers, name, yes=yes, for_good=for_good)
+
+
+def _undelete(
+    name: InTrash,
+    new_name: Annotated[str | None, typer.Option("--as", metavar="NEW", help="The name of the new topic.")] = None,
+    trimmed: Annotated[
+        bool, typer.Option("--trimmed", help="Take the trimmed records of a topic that was also deleted.")
+    ] = False,
+    skip_missing: Annotated[
+        bool, typer.Option("--skip-missing", help="Go on if the trash lacks some records.")
+    ] = False,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from ..sdk import with_client
+    from .trash import undelete
+
+    with_client(servers, lambda client: undelete(client, name, new_name, trimmed=trimmed, skip_missing=skip_missing))
+
+
+def _purge(
+    name: InTrash,
+    dry_run: DryRun = False,
+    servers: Servers = DEFAULT_SERVERS,
+    yes: Yes = False,
+    output: OutputOption = Output.table,
+) -> None:
+    from .trash import purge
+
+    purge(servers, name, output, dry_run=dry_run, yes=yes)

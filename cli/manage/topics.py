@@ -50,12 +50,12 @@ def grow(servers: str, name: str, partitions: int) -> None:
     eprint(f"Grew {name}: {_shape(grown)}. Keys map to other partitions from now on.")
 
 
-def remove(servers: str, name: str, *, yes: bool) -> None:
+def remove(servers: str, name: str, *, yes: bool, for_good: bool = False) -> None:
     """Delete a topic with its records, after a confirmation prompt that says what is lost."""
     needs = [Need("delete", "topic", name)]
     topic = with_client(servers, lambda client: describe_if_possible(client, name), is_removal=True, needs=needs)
     confirm(f"{removal_loss(name, topic)}\nDelete topic {name} with all its records?", yes)
-    with_client(servers, lambda client: client.admin.delete_topic(name), is_removal=True)
+    with_client(servers, lambda client: client.admin.delete_topic(name, for_good=for_good), is_removal=True)
     eprint(f"Removed {name}. {uploaded_records(name, topic)}".rstrip())
 
 

@@ -21,13 +21,14 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ottla.backup.contents import BACKUPS, DAMAGED, DATA
-from ottla.backup.nodes import Nodes, ResponseT, bounded_gather
+from ottla.backup.nodes import Nodes, ResponseT
 from ottla.backup.remote_parts import READ_BYTES, PartitionParts, UnusablePart
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import NotFound, incomplete
 from ottla.common.messages import counted, eprint, show_bytes, some_of
 from ottla.common.progress import Bar, progress
+from ottla.common.tasks import bounded_gather
 from ottla.log.environment.storage import Buffer
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.log.remote.deletion_notes import NOTES, StoredNote, marker_of, read_notes

@@ -6,16 +6,17 @@ from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 
-from ottla.backup.nodes import PAUSE_S, Nodes, ResponseT, bounded_gather
+from ottla.backup.nodes import PAUSE_S, Nodes, ResponseT
 from ottla.backup.remote_parts import PartitionParts
 from ottla.backup.restored_origins import new_origin, store_origins
 from ottla.backup.restored_parts import CONCURRENCY, latest_parts
 from ottla.backup.restored_settings import BY_AGE, BY_SIZE, POLICY
-from ottla.backup.restored_topics import NOT_RESTORED, RESTORED, RESTORING, count_machines, finish_topics
+from ottla.backup.restored_topics import RESTORED, RESTORING, count_machines, finish_topics
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.common.command_errors import NotFound, UsageProblem, incomplete
 from ottla.common.messages import counted, eprint, show_bytes, some_of
+from ottla.common.tasks import bounded_gather
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.log.remote.part import PartName
 from ottla.log.remote.store import RemoteStore, list_all
@@ -38,7 +39,7 @@ from ottla.protocol.backups import (
 from ottla.protocol.message import pieces
 from ottla.protocol.mirrors import TopicOrigin
 from ottla.raft.metadata.commands import MAX_PARTITIONS_AT_ONCE
-from ottla.raft.metadata.config_tables import DELETE_ON_DISABLE, REMOTE_ENABLE, RESTORE_BACKUP
+from ottla.raft.metadata.config_tables import DELETE_ON_DISABLE, NOT_RESTORED, REMOTE_ENABLE, RESTORE_BACKUP
 from ottla.raft.metadata.image import MetadataImage
 
 from ..output import Output, show_document, show_table, time_cell

@@ -306,6 +306,27 @@ def restored(batch: RecordBatch, *, is_committed: bool) -> Buffer:
     return plain
 
 
+def truncated(batch: RecordBatch, end: int) -> bytes:
+    """Return a batch without its offsets from ``end`` on."""
+    data, spans = spans_of(batch)
+    shorter = RecordBatch.parse(batch.buffer)
+    shorter.last_offset_delta = end - 1 - batch.base_offset
+    return rebuilt(shorter, data, (span for span in spans if span.offset_delta <= shorter.last_offset_delta))
+
+
+OFFSETS_MAX = 2**31
+"""The most offsets that one batch can span."""
+
+
+def empty_batches(start: int, end: int) -> Iterator[Buffer]:
+    """Yield batches without records for the offsets from ``start`` up to, but not including, ``end``."""
+    for base in range(start, end, OFFSETS_MAX):
+        last_delta = min(end - base, OFFSETS_MAX) - 1
+        batch = bytearray(HEADER.pack(base, HEADER_SIZE - PREFIX_SIZE, -1, MAGIC, 0, 0, last_delta, *[-1] * 5, 0))
+        batch[CRC_POSITION:CRC_START] = crc32c(memoryview(batch)[CRC_START:]).to_bytes(4, "big")
+        yield batch
+
+
 def copied_pieces(data: Buffer) -> Iterator[tuple[memoryview, int]]:
     """Split a mirror's batches into pieces, and yield each with its batch count. Empty data gives one empty piece.
 

@@ -38,6 +38,7 @@ from ..partition.producer_state import EXPIRATION_MIN_MS, EXPIRATION_MS
 from ..partition.recent_batches import RecentBudget
 from .interrupted_moves import InterruptedMoves
 from .manager import RESERVE_BYTES, LogManager, Quarantined, Removals, Stray, release_ballast
+from .trash import NOT_TRASHED, Trashed
 
 # --- directory identity -----------------------------------------------------------------------------------------------
 # The identity of log directories: ``meta.properties`` as in Kafka (KIP-858), and the list of a node's directories.
@@ -371,7 +372,7 @@ class LogDirectories:
         home = self._homes.get(topic_partition)
         return Offset(0) if home is None else home.high_watermark(topic_partition)
 
-    def rename_strays(self, current: Mapping[TopicPartition, TopicId]) -> list[Path]:
+    def rename_strays(self, current: Mapping[TopicPartition, TopicId], trashed: Trashed = NOT_TRASHED) -> list[Path]:
         """Rename as strays the partition directories whose name or topic id is not in ``current``. Returns new paths.
 
         If two log directories have the same partition, the copy that is not in use is renamed too.
@@ -379,20 +380,20 @@ class LogDirectories:
         renamed: list[Path] = []
         for manager in self.healthy:
             here = {name: topic_id for name, topic_id in current.items() if self._homes.get(name) is manager}
-            renamed += manager.rename_strays(here)
+            renamed += manager.rename_strays(here, trashed)
         return renamed
 
     def forget_removed(self, current: Container[TopicPartition]) -> None:
         self._each(lambda manager: manager.forget_removed(current))
 
-    def remove(self, *names: TopicPartition) -> Removals:
+    def remove(self, *names: TopicPartition, trashed: Trashed = NOT_TRASHED) -> Removals:
         """Close logs and rename their directories, after their topics were deleted or their replicas moved away."""
         with self._lock:
             homes = {name: self._homes.pop(name) for name in names if name in self._homes}
             self._held.subtract(homes.values())
         outcomes: Removals = {}
         for manager in self.managers:
-            outcomes |= manager.remove(*(name for name, home in homes.items() if home is manager))
+            outcomes |= manager.remove(*(name for name, home in homes.items() if home is manager), trashed=trashed)
         return outcomes
 
     def strays(self) -> list[Stray]:

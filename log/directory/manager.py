@@ -4,6 +4,7 @@ directories.py combines several of them. Each partition has a subdirectory, whos
 
     topic-0                      a log; ``get_or_create`` opens and recovers it
     topic-0.<id>-stray           the topic was deleted or the replica reassigned; ``delete_stray`` deletes it later
+    topic.<id>.0.<...>-trash     records that can be undeleted; see trash.py
     topic-0.<hex>-quarantined    a corrupt log, kept for inspection; an empty log replaces it
     topic-0.dropped-quarantined  segments with committed records that a new leader lacks
 
@@ -44,7 +45,7 @@ from ottla.common.scheduling import RunBlocking, in_turns, until_tick_s
 
 from ..environment.storage import File, Storage
 from ..errors import CorruptCheckpoint, CorruptLog, FirstSegmentMissing, InconsistentTopicId, LogError, StorageFailed
-from ..model import BrokerEpoch, Offset, TopicId, TopicPartition
+from ..model import BrokerEpoch, Offset, TopicId, TopicIdPartition, TopicPartition
 from ..partition.checkpoint import (
     CLEAN_SHUTDOWN_FILE,
     METADATA_FILE,
@@ -60,6 +61,7 @@ from ..partition.partition_log import LogConfig, PartitionLog
 from ..partition.producer_state import EXPIRATION_MIN_MS, EXPIRATION_MS
 from ..partition.recent_batches import RecentBudget
 from .directory_checkpoints import DirectoryCheckpoints, LogOffsets
+from .trash import NOT_TRASHED, UNKNOWN, Extent, Kind, TrashDirectory, Trashed
 
 # --- flusher ----------------------------------------------------------------------------------------------------------
 # Background flushing of a data directory, and the limit on its unsynced bytes.
@@ -269,11 +271,8 @@ class LogManager:
         self.power_was_lost = True  # whether unsynced data of the last run may be lost; set before logs are opened
         self.quarantined: list[Quarantined] = []  # since the node started
         self.damaged_files = self._checkpoints.damaged  # the problem of each one that is written anew
-        self._strays = {
-            stray.path: stray
-            for name in storage.listdir(data_directory)
-            if (stray := Stray.at(data_directory / name)) is not None
-        }
+        self.trash = TrashDirectory(storage, data_directory, names := storage.listdir(data_directory))
+        self._strays = {stray.path: stray for name in names if (stray := Stray.at(data_directory / name)) is not None}
 
     @property
     def failed(self) -> LogError | None:
@@ -379,7 +378,7 @@ class LogManager:
             return read_partition_metadata(self._storage, directory)
         return None
 
-    def rename_strays(self, current: Mapping[TopicPartition, TopicId]) -> list[Path]:
+    def rename_strays(self, current: Mapping[TopicPartition, TopicId], trashed: Trashed = NOT_TRASHED) -> list[Path]:
         """Rename as strays the directories of partitions that are not in ``current`` with the same topic id.
 
         Returns the new paths. Nothing is deleted, because late metadata must not cost records (KAFKA-15391). A current
@@ -387,7 +386,8 @@ class LogManager:
         """
         found = self.on_disk()
         outcomes = self.remove(
-            *(name for name in found if name not in current or is_of_another_topic(found[name], current[name]))
+            *(name for name in found if name not in current or is_of_another_topic(found[name], current[name])),
+            trashed=trashed,
         )
         for outcome in outcomes.values():
             if not isinstance(outcome, Path):
@@ -410,7 +410,7 @@ class LogManager:
             if error.errno not in NO_SPACE:
                 raise
 
-    def remove(self, *names: TopicPartition) -> Removals:
+    def remove(self, *names: TopicPartition, trashed: Trashed = NOT_TRASHED) -> Removals:
         """Close logs and rename their directories as strays. Returns each partition's new path, or its error.
 
         No other partition's directory is read, and each checkpoint file is written at most once.
@@ -419,7 +419,7 @@ class LogManager:
         for name in names:
             try:
                 if self._storage.exists(directory := self.path / str(name)):
-                    outcomes[name] = self._rename_to_stray(name, self._topic_id_in(directory))
+                    outcomes[name] = self._rename_to_stray(name, self._topic_id_in(directory), trashed)
             except (LogError, OSError) as error:
                 outcomes[name] = error
         if renamed := [name for name, outcome in outcomes.items() if isinstance(outcome, Path)]:
@@ -452,8 +452,10 @@ class LogManager:
         return log
 
     @failpoint("log.set_aside")
-    def _rename_to_stray(self, topic_partition: TopicPartition, topic_id: TopicId | None) -> Path:
+    def _rename_to_stray(self, topic_partition: TopicPartition, topic_id: TopicId | None, trashed: Trashed) -> Path:
         log = self._close_log(topic_partition)
+        if topic_id is not None and (extent := trashed.get(TopicIdPartition(topic_id, topic_partition.partition))):
+            return self.trash.add_log(topic_partition, topic_id, self._completed(topic_partition, extent, log))
         target = self._free_path(topic_partition, str(topic_id or "unknown"), STRAY_SUFFIX)
         self._storage.replace(self.path / str(topic_partition), target)
         if topic_id is None and set(self._storage.listdir(target)) <= {f"{METADATA_FILE}.tmp"}:
@@ -463,6 +465,32 @@ class LogManager:
                 delete_delay_ms=None if log is None else log.config.file_delete_delay_ms
             )
         return target
+
+    def _completed(self, name: TopicPartition, extent: Extent, log: PartitionLog | None) -> Extent:
+        """Add the offsets of a log that had no role in this run."""
+        if extent.log_start != UNKNOWN:
+            return extent
+        is_lost = any(each.topic_partition == name for each in self.quarantined)
+        is_unsynced = is_lost or (self.power_was_lost and name not in self._closed_cleanly)
+        kind = Kind.UNSYNCED if is_unsynced and extent.kind is Kind.WHOLE else extent.kind
+        start = self._checkpoints.log_starts.get(name, 0) if log is None else log.log_start_offset
+        return Extent(kind, start, self.high_watermark(name))
+
+    @property
+    def trash_bytes(self) -> int:
+        """The size of the trash at the last ``count_trash``."""
+        return self._shared.trash_bytes
+
+    def count_trash(self) -> None:
+        self._shared.trash_bytes = sum(each.size_bytes for each in self.trash.contents.copy().values())
+
+    @property
+    def reserve_bytes(self) -> int:
+        return self._shared.reserve_bytes
+
+    def on_low_space(self, callback: Callable[[], None]) -> None:
+        """Have appends call ``callback`` when they are about to need the space of the trash."""
+        self._shared.on_low_space = callback
 
     def path_of(self, topic_partition: TopicPartition) -> Path:
         """Return this data directory for any partition, to offer the same interface as LogDirectories."""

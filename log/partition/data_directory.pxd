@@ -11,7 +11,7 @@ cdef class DataDirectory:
     cdef i64 _epoch_files, _epoch_files_second
     cdef public object failed, path, recent_budget, producer_expiration_ms, reserve_bytes, _storage, _clock
     cdef public object producer_expiration_min_ms, unwritten_limits, changed_logs
-    cdef public object on_flush_wanted, before_recovery_point_falls, on_synced
+    cdef public object on_flush_wanted, before_recovery_point_falls, on_synced, on_low_space, trash_bytes
 
     # callbacks: has_capacity
     cpdef admit(self, i64 size_bytes, i64 now_ms)

@@ -65,6 +65,8 @@ class DataDirectory:
         self.unsynced_bytes = 0
         self.unsynced_bytes_max = UNSYNCED_BYTES_MAX
         self.reserve_bytes = reserve_bytes
+        self.trash_bytes = 0
+        self.on_low_space: Callable[[], None] = _nothing
         # The logs that may need a restart point, so that idle ones cost nothing. Executors add, the flusher removes.
         self.changed_logs: dict[TopicPartition, None] = {}
         self.on_flush_wanted: Callable[[], None] = _nothing
@@ -156,6 +158,9 @@ class DataDirectory:
 
     def _check_free_space(self, size_bytes: int) -> None:
         free = self._storage.free_bytes(self.path) - self.reserve_bytes
+        if self.trash_bytes and free < self.reserve_bytes + size_bytes:
+            self.on_low_space()
+            free += min(self.trash_bytes, self.reserve_bytes // 2)  # so that no append fails while the trash is deleted
         self._unchecked_bytes = min(free, max(RECHECK_BYTES, size_bytes))
         if free < size_bytes:
             raise StorageFull(

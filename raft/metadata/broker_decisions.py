@@ -6,7 +6,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ottla.log.model import BrokerEpoch, BrokerId, PartitionEpoch, TopicId, TopicIdPartition
-from ottla.protocol.features import AUTO_BALANCE_LEVEL
+from ottla.protocol.features import AUTO_BALANCE_LEVEL, TRASH_LEVEL
 
 from .commands import (
     AssignNodeId,
@@ -24,7 +24,7 @@ from .commands import (
     SetLevel,
     UnfenceBroker,
 )
-from .config_tables import AUTO_BALANCE
+from .config_tables import AUTO_BALANCE, TRASH_RETENTION
 from .decision import Decision, DecisionContext, current_broker, moved, moved_each, refuse
 from .election import (
     Brokers,
@@ -366,15 +366,19 @@ def set_level(context: DecisionContext, body: SetLevel) -> Decision:
 def open_level(context: DecisionContext, body: OpenLevel) -> Decision:
     """Enable the feature level, now that no older release can start on any member's data directory.
 
-    The level's commands may then be used even if a member is unreachable. Reaching level 3 sets ``auto.balance=off``.
+    The level's commands may then be used even if a member is unreachable. An upgrade turns some new features off.
     """
     image = context.image
     if body.level != image.feature_level:
         return refuse("INVALID_REQUEST", f"the cluster is at level {image.feature_level}")
     events: list[Event] = [] if image.open_level == body.level else [LevelOpened(body.level)]
+    off = {}
     if image.open_level < AUTO_BALANCE_LEVEL <= body.level:  # it is not known which replicas an operator has placed
-        configs = {**image.broker_configs.get(ALL_BROKERS, {}), AUTO_BALANCE: "off"}
-        events.append(ConfigsChanged(None, ALL_BROKERS, configs))
+        off[AUTO_BALANCE] = "off"
+    if image.open_level < TRASH_LEVEL <= body.level:  # its users may rely on deletions being final
+        off[TRASH_RETENTION] = "0"
+    if off:
+        events.append(ConfigsChanged(None, ALL_BROKERS, {**image.broker_configs.get(ALL_BROKERS, {}), **off}))
     return Decision(events, Done())
 
 

@@ -505,6 +505,28 @@ class TruncateMirrored(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
     truncations: Annotated[tuple[Truncation, ...], Many]
 
 
+class NoteRemovals(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="NoteRemovals/1"):
+    """Add records to the trash before they leave their logs. A range is a topic id, a partition, and two offsets."""
+
+    is_trim: bool
+    ranges: Annotated[tuple[tuple[_TopicId, int, int, int], ...], Many]
+
+
+class PurgeTrash(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="PurgeTrash/1"):
+    """Take a topic out of the trash, or only the removals from ``partitions``. If it was undeleted, those stay."""
+
+    topic_id: _TopicId
+    partitions: Annotated[tuple[int, ...], Many] = ()
+    is_undeleted: bool = False
+
+
+class ExpireTrash(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="ExpireTrash/1"):
+    """Take out of the trash what has expired of these topics at ``now_ms``."""
+
+    topic_ids: Annotated[tuple[_TopicId, ...], Many]
+    now_ms: int
+
+
 Body = (
     RegisterBroker
     | RegisterBroker2
@@ -552,6 +574,9 @@ Body = (
     | NoteRemoteDeletion
     | AlterOrigins
     | TruncateMirrored
+    | NoteRemovals
+    | PurgeTrash
+    | ExpireTrash
     | SecurityCommand
 )
 

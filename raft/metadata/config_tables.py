@@ -85,6 +85,10 @@ _REPLICA = re.compile(r"[0-9]{1,19}:[0-9]{1,19}")
 COMPRESSION_TYPE = "compression.type"
 INTERNAL_SEGMENT_BYTES = "internal.segment.bytes"
 RESTORE_BACKUP = "restore.backup"
+OF_OLD_NODES = ("follower.replication.throttled.replicas", "leader.replication.throttled.replicas")
+"""Configs that name the replicas of a topic, and so do not apply to its copies."""
+NOT_RESTORED = (*OF_OLD_NODES, MIRROR_WRITER)
+"""A restored topic is no mirror's, even if its original was."""
 _RESTORED = re.compile(r"\A((restoring|restored):[0-9a-f-]{1,100})?\Z")
 
 
@@ -342,9 +346,10 @@ _LEVEL_5 = _LEVEL_3.extended(
 # --- the level that is not released yet: add new configs here ---------------------------------------------------------
 
 AUTO_DEMOTE = "auto.demote"
+PROTECTED, DELETE_TOPIC_ENABLE, TRASH_RETENTION = "protected", "delete.topic.enable", "trash.retention.ms"
 _LEVEL_6 = _LEVEL_5.extended(
     topic={
-        # name: rule
+        PROTECTED: _switch("refuse deletion, trims, and settings that would delete records"),
     },
     broker={
         AUTO_DEMOTE: ConfigRule(
@@ -353,11 +358,15 @@ _LEVEL_6 = _LEVEL_5.extended(
             choices=("on", "report"),
             description="on: a half-working node is demoted; report: it is only named",
         ),
+        DELETE_TOPIC_ENABLE: one_of("true false", "whether topics can be deleted", "boolean"),
+        TRASH_RETENTION: ConfigRule(
+            "long", "86400000", 0, LONG_MAX, description="how long deleted topics and records can be undeleted; 0: not"
+        ),
     },
     defaults={
         # name of the default for all topics: name of the topic config
     },
-    cluster_only=(AUTO_DEMOTE,),
+    cluster_only=(AUTO_DEMOTE, DELETE_TOPIC_ENABLE, TRASH_RETENTION),
 )
 
 TABLES = {1: _LEVEL_1, 2: _LEVEL_2, 3: _LEVEL_3, 5: _LEVEL_5, 6: _LEVEL_6}

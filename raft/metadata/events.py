@@ -10,7 +10,7 @@ from ottla.log.remote_pointer import RemotePointer
 from ottla.protocol.mirrors import TopicOrigin
 
 from .election import ElectedFrom
-from .image import Broker, LogTruncation, Partition, Topic
+from .image import Broker, LogTruncation, Partition, Topic, TrashEntry
 from .security.events import QuotasChanged, SecurityEvent
 
 
@@ -161,6 +161,13 @@ class TruncationsChanged(msgspec.Struct, frozen=True, tag="TruncationsChanged/1"
     truncations: tuple[LogTruncation, ...]
 
 
+class TrashChanged(msgspec.Struct, frozen=True, tag="TrashChanged/1"):
+    """Replaces a topic's entry in the trash. None removes it."""
+
+    topic_id: TopicId
+    entry: TrashEntry | None
+
+
 Event = (
     BrokerRegistered
     | BrokerChanged
@@ -183,6 +190,7 @@ Event = (
     | RemoteDeletionNoted
     | OriginChanged
     | TruncationsChanged
+    | TrashChanged
     | SecurityEvent
     | QuotasChanged
 )

@@ -32,9 +32,12 @@ from .commands import (
     CreateTopic4,
     CreateTopic5,
     CreateTopicWithConfigs,
+    ExpireTrash,
     MoveReplicas,
     NoteRemoteDeletion,
+    NoteRemovals,
     OpenLevel,
+    PurgeTrash,
     RegisterBroker4,
     ReplicasReturn,
     ReportRemoteStore,
@@ -81,7 +84,7 @@ _COMMANDS: Mapping[type, int] = (
     )
     | dict.fromkeys((RestoreRemotePointers2,), 4)
     | dict.fromkeys((AlterOrigins, AlterPartitions, CreatePartitions4, RotatePassword, TruncateMirrored), 5)
-    | dict.fromkeys((SetDegraded,), 6)
+    | dict.fromkeys((ExpireTrash, NoteRemovals, PurgeTrash, SetDegraded), 6)
 )
 
 _CONFIG_COMMANDS: Mapping[type, Mapping[int, Callable[..., Body]]] = {

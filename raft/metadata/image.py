@@ -534,6 +534,48 @@ StoredRemoteStorage = tuple[
 NO_REMOTE_STORAGE = RemoteStorage()
 
 
+class RemovedRange(NamedTuple):
+    """The offsets that have left a partition, and the number of the first remote part that may have any of them."""
+
+    start: int
+    end: int
+    first_part: int
+
+
+class Removal(msgspec.Struct, frozen=True, array_like=True):
+    """Trims, or a lowered retention. The ranges of the latter have no end, and are added by the partitions' leaders."""
+
+    time_ms: int
+    is_trim: bool
+    ranges: dict[int, RemovedRange]
+
+
+class TrashEntry(msgspec.Struct, frozen=True, array_like=True):
+    """What the trash has of one topic. Its dictionaries are sorted, and are never changed in place."""
+
+    topic: Topic  # as it was at its deletion; until then, only its name and id
+    removals: tuple[Removal, ...] = ()
+    deleted_ms: int | None = None  # set while it can be undeleted
+    purged_ms: int | None = None
+    pointers: dict[int, RemotePointer] = {}  # this and the next are those at the deletion
+    origin: TopicOrigin | None = None
+
+    @property
+    def is_needed(self) -> bool:
+        return bool(self.removals) or self.deleted_ms is not None or self.purged_ms is not None
+
+    def removed(self, partition: int) -> RemovedRange | None:
+        """Return the range that covers all removals from a partition, or None."""
+        if not (ranges := [each.ranges[partition] for each in self.removals if partition in each.ranges]):
+            return None
+        starts, ends, parts = zip(*ranges, strict=True)
+        return RemovedRange(min(starts), max(ends), min(parts))
+
+    def awaits_start(self, partition: int) -> bool:
+        """Whether a lowered retention must wait until the partition's leader has stored its log start offset."""
+        return any(not each.is_trim and partition not in each.ranges for each in self.removals)
+
+
 class MetadataImage(msgspec.Struct, frozen=True):
     """All metadata after the command at Raft index ``index``. Its mappings are never changed in place."""
 
@@ -561,6 +603,11 @@ class MetadataImage(msgspec.Struct, frozen=True):
     origins: Mapping[TopicId, TopicOrigin] = MappingProxyType({})  # from feature level 5 on, as the next
     # By topic and partition, with rising epochs and offsets. They stay, since a replica may be away for any time.
     truncations: Mapping[TopicId, Mapping[int, tuple[LogTruncation, ...]]] = MappingProxyType({})
+    trash: Mapping[TopicId, TrashEntry] = MappingProxyType({})  # from feature level 6 on
+
+    def holds_retention(self, topic_id: TopicId, partition: int) -> bool:
+        """Whether retention must delete nothing yet; see ``TrashEntry.awaits_start``."""
+        return (entry := self.trash.get(topic_id)) is not None and entry.awaits_start(partition)
 
     def topic_by_id(self, topic_id: TopicId) -> Topic | None:
         name = self.topic_names.get(topic_id)
@@ -660,7 +707,7 @@ def _canonical(image: MetadataImage) -> LongArray:
         sorted(image.successors.items()),
         image.remote.stored(),
         image.remote.stored_details(),
-        *stored_mirrors(image),
+        *stored_by_topic_id(image),
     ]
     while later and not later[-1]:
         later.pop()
@@ -678,14 +725,15 @@ def _canonical(image: MetadataImage) -> LongArray:
     return LongArray.of(fields)
 
 
-def stored_mirrors(image: MetadataImage) -> tuple[LongArray, ...]:
-    """Return topic origins and truncations of mirrored logs, for snapshots and digests, or () if both are empty."""
-    origins, truncations = image.origins, image.truncations
-    if not origins and not truncations:
+def stored_by_topic_id(image: MetadataImage) -> tuple[LongArray, ...]:
+    """Return the origins, the truncations and any trash, for snapshots and digests, or () if all are empty."""
+    origins, truncations, trash = image.origins, image.truncations, image.trash
+    if not (origins or truncations or trash):
         return ()
     return (
         LongArray(len(origins), ((each, origins[each]) for each in _sorted_later(origins))),
         LongArray(len(truncations), ((each, sorted(truncations[each].items())) for each in _sorted_later(truncations))),
+        *([LongArray(len(trash), (trash[each] for each in _sorted_later(trash)))] if trash else ()),
     )
 
 

@@ -18,8 +18,8 @@ directories, format 6 before the open level, format 7 before the groups' configs
 listeners or disk epochs of brokers. Format 11 is format 10 with brokers that share machines, or may not vote. Format 12
 also has successors of brokers, pinned partitions, automatic moves or the original order of moving replicas. Format 13
 ends with the state of remote storage, format 14 with the details of deleted topics, and format 15 with the origins of
-topics and the truncations of mirrored logs. Format 16 also has degraded brokers. An image is written in the lowest
-format that can store it, so that voters of the release before can read it.
+topics and the truncations of mirrored logs. Format 16 also has degraded brokers, and format 17 ends with the trash.
+An image is written in the lowest format that can store it, so that voters of the release before can read it.
 """
 
 from collections.abc import Iterator, Mapping
@@ -44,15 +44,16 @@ from .image import (
     StoredSecurity,
     StoredTruncations,
     Topic,
+    TrashEntry,
     ordered_topics,
     restored,
     restored_quotas,
     stored,
-    stored_mirrors,
+    stored_by_topic_id,
     stored_quotas,
 )
 
-_FORMAT = 16
+_FORMAT = 17
 
 
 class UnreadableImage(ValueError):
@@ -88,6 +89,7 @@ class _Image(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     deleted_details: list[DeletedTopic] = []
     origins: list[tuple[TopicId, TopicOrigin]] = []
     truncations: StoredTruncations = []
+    trash: list[TrashEntry] = []
 
 
 _DECODER = msgspec.msgpack.Decoder(_Image)
@@ -133,7 +135,7 @@ def image_pieces(image: MetadataImage) -> Iterator[bytes]:
         tail.append(image.remote.stored())
     if written > 13:
         tail.append(image.remote.stored_details())
-    yield from pieces(LongArray.of((*head, topics, *tail, *stored_mirrors(image))))
+    yield from pieces(LongArray.of((*head, topics, *tail, *stored_by_topic_id(image))))
 
 
 def _sorted(configs: Mapping[str, dict[str, str]]) -> list[tuple[str, dict[str, str]]]:
@@ -142,6 +144,8 @@ def _sorted(configs: Mapping[str, dict[str, str]]) -> list[tuple[str, dict[str, 
 
 def _format_for(image: MetadataImage) -> int:
     # Complexity: a flat table with one case for each format.
+    if image.trash:
+        return 17
     if any(broker.degradation is not None for broker in image.brokers.values()):
         return 16
     if image.origins or image.truncations:
@@ -225,6 +229,7 @@ def decode_image(data: bytes) -> MetadataImage:
         remote=RemoteStorage.restored(found.remote, found.deleted_details),
         origins=dict(found.origins),
         truncations={topic_id: dict(each) for topic_id, each in found.truncations},
+        trash={each.topic.topic_id: each for each in found.trash},
     )
 
 

@@ -32,9 +32,20 @@ from .events import (
     SuccessorJoined,
     TopicCreated,
     TopicDeleted,
+    TrashChanged,
     TruncationsChanged,
 )
-from .image import CHANGES_KEPT, RESULT_WINDOW, Broker, LogTruncation, MetadataImage, Partition, ResultWindow, Topic
+from .image import (
+    CHANGES_KEPT,
+    RESULT_WINDOW,
+    Broker,
+    LogTruncation,
+    MetadataImage,
+    Partition,
+    ResultWindow,
+    Topic,
+    TrashEntry,
+)
 from .security.events import (
     AclsChanged,
     ModeChanged,
@@ -88,6 +99,7 @@ class _Delta:
         self._pointers: dict[TopicId, dict[int, RemotePointer]] = {}  # of the topics whose pointers have changed
         self._origins: dict[TopicId, TopicOrigin | None] = {}  # this and the next have only the changes; None: removed
         self._truncations: dict[TopicId, dict[int, tuple[LogTruncation, ...]] | None] = {}
+        self._trash: dict[TopicId, TrashEntry | None] = {}
 
     def replay(self, event: Event) -> None:
         """Apply one event, except a PartitionChanged."""
@@ -114,6 +126,8 @@ class _Delta:
                     self._origins[topic_id] = None
                 if topic_id in self._base.truncations:
                     self._truncations[topic_id] = None
+            case TrashChanged(topic_id=topic_id, entry=entry):
+                self._trash[topic_id] = entry
             case OriginChanged(topic_id=topic_id, origin=origin):
                 self._origins[topic_id] = origin
             case TruncationsChanged(topic_id=topic_id):
@@ -174,6 +188,7 @@ class _Delta:
             remote=self._remote,
             origins=updated(base.origins, self._origins),
             truncations=updated(base.truncations, self._truncations),
+            trash=updated(base.trash, self._trash),
         )
 
     def _replay_remote(self, event: RemoteStoreChanged | RemotePointerChanged | RemoteDeletionNoted) -> None:

@@ -38,10 +38,13 @@ from .commands import (
     DeleteTopic,
     DrainBroker,
     ElectLeaders,
+    ExpireTrash,
     FenceBroker,
     MoveReplicas,
     NoteRemoteDeletion,
+    NoteRemovals,
     OpenLevel,
+    PurgeTrash,
     RegisterBroker,
     RegisterBroker2,
     RegisterBroker3,
@@ -76,6 +79,7 @@ from .results import ProducerIdBlock, Refused, decode_result, encode_result
 from .security.commands import SecurityCommand
 from .security.decisions import decide_security
 from .topic_decisions import create_partitions, create_topic, delete_topic
+from .trash_decisions import expire_trash, note_removals, purge_trash, with_lowered_retention, with_trashed_topic
 
 __all__ = ["Decision", "MetadataStateMachine", "Observer", "decide", "replay"]
 
@@ -221,11 +225,17 @@ def _decide_body(context: DecisionContext, command: Command) -> Decision:
         case CreateTopic():
             return create_topic(context, body)
         case AlterConfigs() | AlterConfigs2():
-            return alter_configs(context, body)
+            return with_lowered_retention(context.image, alter_configs(context, body), command.proposed_at_ms)
         case AlterGroupConfigs():
             return alter_group_configs(context, body)
         case DeleteTopic():
-            return delete_topic(context, body)
+            return with_trashed_topic(context.image, body.topic_id, delete_topic(context, body), command.proposed_at_ms)
+        case NoteRemovals():
+            return note_removals(context.image, body, command.proposed_at_ms)
+        case PurgeTrash():
+            return purge_trash(context.image, body, command.proposed_at_ms)
+        case ExpireTrash():
+            return expire_trash(context.image, body)
         case CreatePartitions():
             return create_partitions(context, body)
         case AlterPartition():

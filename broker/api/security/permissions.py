@@ -20,6 +20,7 @@ from ottla.protocol import (
     scrub,
     transactions,
     transactions as hanging,
+    trash,
 )
 from ottla.protocol.admin import (
     AlterConfigsRequest,
@@ -180,6 +181,14 @@ def _created_by_application(request: Any, image: MetadataImage) -> Iterable[str]
     return {topic.name for part in parts for topic in part.internal_topics} - image.topics.keys()
 
 
+def _in_trash(request: trash.UndeleteRequest, image: MetadataImage) -> Iterable[str | None]:
+    """Return the name of the old topic. Once that has left the trash, only the result of its undelete is left."""
+    if (entry := image.trash.get(request.topic_id)) is not None:
+        return (entry.topic.name,)
+    origin = image.origins.get(image.topics[request.name].topic_id) if request.name in image.topics else None
+    return (request.name if origin is not None and origin.topic_id == request.topic_id else None,)
+
+
 def _own_offsets(request: connectors.ReadPositionsRequest, image: MetadataImage) -> Iterable[str]:
     return (own_offsets_topic(request.connector),)
 
@@ -232,6 +241,15 @@ _ROWS: Mapping[type, SdkPermissions] = {
         PerName("describe-configs", "group", _field("group")),
         PerName("describe-configs", "cluster", _without_owner),
     ),
+    # the trash
+    trash.ListTrashRequest: (Filtered("describe", "topic", "items", "name"),),
+    trash.UndeleteRequest: (
+        PerName("read", "topic", _in_trash),
+        PerName("create", "topic", _field("name"), or_cluster=True),
+    ),
+    trash.PurgeTrashRequest: (PerName("delete", "topic", _field("name")),),
+    trash.DescribeCopiesRequest: (_CLUSTER_ACTION,),
+    trash.ReadCopyRequest: (_CLUSTER_ACTION,),
     # members of groups, and their offsets
     FindCoordinatorRequest: (
         PerName("describe", "group", _unless_transactions),

@@ -1,0 +1,318 @@
+"""Copies an item of the trash into a new topic, with the requests that restore a backup.
+
+The topic has an ``UndeleteMark`` until all is copied. Each append names the log end offset that it expects, so any node
+can resume the work, even while another one still does it.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from ottla.common.messages import some_of
+from ottla.common.tasks import bounded_gather
+from ottla.log.batch.rebuilding import empty_batches
+from ottla.log.batch.records import RecordBatch
+from ottla.log.model import BrokerId, TopicId, TopicIdPartition
+from ottla.log.remote.part import partition_folder
+from ottla.log.remote.store import RemoteStore, StoreError
+from ottla.log.remote_pointer import PartsOrigin, RemotePointer
+from ottla.protocol.admin import AlterConfigsRequest, ConfigOp, ConfigsAltered, CreateTopicRequest, TopicChanged
+from ottla.protocol.backups import (
+    DescribedLog,
+    DescribeLogsRequest,
+    DescribeLogsResponse,
+    LogRestored,
+    RestoreLogRequest,
+    TakenOver,
+    TakeOverRequest,
+)
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.mirrors import OriginChange, TopicOrigin
+from ottla.protocol.requests import ErrorResponse, Request, Response
+from ottla.protocol.trash import (
+    CopiesDescribed,
+    CopyRead,
+    DescribeCopiesRequest,
+    LogCopy,
+    UndeleteMark,
+    UndeleteProgress,
+    UndeleteRequest,
+)
+from ottla.raft.metadata.commands import AlterOrigins, Body, PurgeTrash, RestoreRemotePointers
+from ottla.raft.metadata.config_tables import NOT_RESTORED, PROTECTED, RESTORE_BACKUP, RETENTION_GROUPS, SCHEMA_CONFIGS
+from ottla.raft.metadata.image import MetadataImage, Topic, TrashEntry
+from ottla.raft.metadata.placement import count_machines
+
+from ..errors import ApiError
+from ..replication.replica_manager import ReplicaManager
+from .plan import LogPlan, lacks, plan_deleted, plan_removed
+from .reader import CommittedReader, Cursor, RemoteParts
+
+T = TypeVar("T")
+
+CONCURRENCY = 4
+PAUSE_S, STALL_S = 0.1, 60.0
+"""A step is repeated after this pause, until the undelete has made no progress for this long."""
+PROBLEMS_MAX = 1_000
+KEEP_ALL = {"cleanup.policy": "delete", "retention.bytes": "-1", "retention.ms": "-1"}
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """The copies that the nodes have reported, and the nodes that have not responded."""
+
+    image: MetadataImage
+    copies: dict[tuple[TopicId, int], list[tuple[BrokerId, LogCopy]]]
+    absent: list[BrokerId]
+
+    def topic(self, entry: TrashEntry) -> Topic:
+        return self.image.topic_by_id(entry.topic.topic_id) or entry.topic
+
+    def pointer(self, entry: TrashEntry, number: int) -> RemotePointer:
+        return entry.pointers.get(number) or self.image.remote.pointer(entry.topic.topic_id, number)
+
+    def plan(self, entry: TrashEntry, number: int, *, is_trimmed: bool) -> LogPlan:
+        state, copies = self.topic(entry).partitions[number], self.copies.get((entry.topic.topic_id, number), [])
+        if is_trimmed:
+            return plan_removed(entry.removed(number), state.leader, copies, self.pointer(entry, number))
+        return plan_deleted(state, copies, self.pointer(entry, number))
+
+    def plans(self, entry: TrashEntry, *, is_trimmed: bool) -> list[LogPlan]:
+        return [self.plan(entry, n, is_trimmed=is_trimmed) for n in range(len(self.topic(entry).partitions))]
+
+
+def problems_of(name: str, plans: Sequence[LogPlan]) -> list[str]:
+    """Return what the partitions of a topic would lack."""
+    return [each for number, plan in enumerate(plans) for each in plan.problems(f"{name}-{number}")]
+
+
+@dataclass(frozen=True, slots=True)
+class TrashCluster:
+    """The cluster, as the node that undeletes uses it. ``send`` returns the reason if it gets no response."""
+
+    manager: ReplicaManager
+    send: Callable[[BrokerId, Request], Awaitable[Response | str]]
+    decide: Callable[[Body], Awaitable[object]]
+    store: Callable[[], RemoteStore | None]
+
+    async def ask(self, node: BrokerId | None, request: Request, kind: type[T]) -> T:
+        """Return the response of a node. Raises ApiError."""
+        if node is None:
+            raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, "a partition of the new topic has no leader")
+        if isinstance(response := await self.send(node, request), ErrorResponse):
+            raise ApiError(response.error, response.message)
+        if not isinstance(response, kind):
+            raise ApiError(ErrorCode.REPLICA_NOT_AVAILABLE, f"n{node} does not respond: {response}")
+        return response
+
+    async def survey(self, topic_ids: Sequence[TopicId]) -> Survey:
+        """Ask all nodes for their copies. This node's come first, since they are the cheapest to read."""
+        image, responses = self.manager.image, dict[BrokerId, CopiesDescribed]()
+
+        async def ask(node: BrokerId) -> None:
+            with suppress(ApiError):
+                responses[node] = await self.ask(
+                    node, DescribeCopiesRequest(tuple(topic_ids), image.index), CopiesDescribed
+                )
+
+        await asyncio.gather(*(ask(node) for node, each in image.brokers.items() if not each.fenced))
+        found = Survey(image, defaultdict(list), sorted(image.brokers.keys() - responses.keys()))
+        for node in sorted(responses, key=lambda each: (each != self.manager.local, each)):
+            for each in responses[node].copies:
+                found.copies[each.topic_id, each.partition].append((node, each))
+        return found
+
+
+class Undelete:
+    """One attempt to undelete ``entry``. ``run`` raises ApiError."""
+
+    def __init__(self, cluster: TrashCluster, entry: TrashEntry, request: UndeleteRequest) -> None:
+        self._cluster, self._manager, self._entry, self._request = cluster, cluster.manager, entry, request
+        self._mark = UndeleteMark(request.topic_id, request.is_trimmed, request.skips_missing)
+        self._survey = Survey(cluster.manager.image, {}, [])
+        self._plans: list[LogPlan] = []
+        self._copied: dict[int, int] = {}
+        self._missing: dict[str, None] = {}
+        self._warnings: dict[object, str] = {}
+        self._topic_id = TopicId("")
+        self._progress_s = self._manager.clock.monotonic()
+
+    def progress(self) -> UndeleteProgress:
+        total = sum(each.end - each.start for each in self._plans)
+        return UndeleteProgress(
+            self._request.name, self._topic_id, self._manager.local, sum(self._copied.values()), total
+        )
+
+    async def run(self) -> UndeleteProgress:
+        request, cluster = self._request, self._cluster
+        self._present()
+        self._survey = await cluster.survey([request.topic_id])
+        self._plans = self._survey.plans(self._entry, is_trimmed=request.is_trimmed)
+        self._note_missing(problems_of(self._entry.topic.name, self._plans))
+        if request.is_trimmed and not self.progress().total:
+            problem = f"no record of {self._entry.topic.name} has been removed yet. Set its former retention again"
+            raise ApiError(ErrorCode.POLICY_VIOLATION, problem)
+        await self._retrying(self._create)
+        await bounded_gather(
+            CONCURRENCY, (partial(self._retrying, partial(self._copy, n)) for n in range(len(self._plans)))
+        )
+        if not request.is_trimmed:
+            await self._retrying(self._adopt)
+        await self._retrying(partial(self._set_mark, ConfigOp(RESTORE_BACKUP, "delete", "")))
+        if not (request.is_trimmed or self._missing or self._warnings) and request.name == self._entry.topic.name:
+            await self._retrying(partial(cluster.decide, PurgeTrash(request.topic_id, is_undeleted=True)))
+        missing, warnings = (tuple(each)[:PROBLEMS_MAX] for each in (self._missing, self._warnings.values()))
+        return replace(self.progress(), is_done=True, missing=missing, warnings=warnings)
+
+    def _note_missing(self, problems: Sequence[str]) -> None:
+        if problems and not self._request.skips_missing:
+            absent = [f"n{node}" for node in self._survey.absent]
+            remedy = f"Start {some_of(absent)} and try again, or" if absent else "You can"
+            text = f"the trash is incomplete: {some_of(problems)}. {remedy} undelete the rest with --skip-missing"
+            raise ApiError(ErrorCode.POLICY_VIOLATION, text)
+        self._missing |= dict.fromkeys(problems)
+
+    async def _retrying(self, step: Callable[[], Awaitable[T]]) -> T:
+        now_s = self._manager.clock.monotonic
+        while True:
+            if self._topic_id and self._topic_id not in self._manager.image.topic_names:
+                raise ApiError(ErrorCode.POLICY_VIOLATION, f"{self._request.name} was deleted during its undelete")
+            try:
+                result = await step()
+            except (ApiError, StoreError) as error:
+                if isinstance(error, ApiError) and not (
+                    error.error.retriable or error.error is ErrorCode.OFFSET_OUT_OF_RANGE
+                ):
+                    raise
+                if now_s() > self._progress_s + STALL_S:
+                    text = f"the undelete makes no progress: {error}. Run it again to resume"
+                    raise ApiError(ErrorCode.POLICY_VIOLATION, text) from error
+                await asyncio.sleep(PAUSE_S)
+            else:
+                self._progress_s = now_s()
+                return result
+
+    # --- the topic ----------------------------------------------------------------------------------------------------
+
+    def _present(self) -> UndeleteMark | None:
+        """Return the mark of the topic that an earlier attempt has created. Raises ApiError for any other topic."""
+        if (topic := self._manager.image.topics.get(name := self._request.name)) is None:
+            return None
+        if (mark := UndeleteMark.of(topic.configs)) is None or mark[:2] != self._mark[:2]:
+            raise ApiError(ErrorCode.TOPIC_ALREADY_EXISTS, f"there is a topic {name} already, so nothing was undeleted")
+        return mark
+
+    async def _create(self) -> None:
+        old, name = self._survey.topic(self._entry), self._request.name
+        if (mark := self._present()) is None:
+            dropped = {*NOT_RESTORED, *(SCHEMA_CONFIGS if name != old.name else ())}  # subjects have the old name
+            dropped |= {RETENTION_GROUPS, PROTECTED} if self._request.is_trimmed else set()
+            configs = {key: value for key, value in old.configs.items() if key not in dropped}
+            configs |= {**(KEEP_ALL if self._request.is_trimmed else {}), RESTORE_BACKUP: str(self._mark)}
+            factor = min(old.replication_factor, count_machines(self._manager.image.brokers))
+            creation = CreateTopicRequest(name, len(self._plans), factor, configs, self._request.change_id)
+            self._topic_id = (await self._cluster.ask(self._manager.local, creation, TopicChanged)).topic_id
+            return
+        self._topic_id = self._manager.image.topics[name].topic_id
+        if mark.skips_missing:
+            self._missing[f"{name} lacks any records that the interrupted attempt has skipped"] = None
+        elif self._mark.skips_missing:
+            await self._set_mark(ConfigOp(RESTORE_BACKUP, "set", str(self._mark)))
+
+    async def _set_mark(self, change: ConfigOp) -> None:
+        await self._cluster.ask(
+            self._manager.local, AlterConfigsRequest(self._request.name, "", (change,)), ConfigsAltered
+        )
+
+    async def _adopt(self) -> None:
+        """Give the new topic its origin, and the remote parts of the deleted one."""
+        entry, image, ends = self._entry, self._manager.image, tuple(each.end for each in self._plans)
+        generation = 1 if entry.origin is None else entry.origin.generation + 1
+        origin = TopicOrigin(image.cluster_id or "", entry.topic.topic_id, ends, generation=generation)
+        origin = replace(origin, time_ms=entry.deleted_ms or 0, is_planned=not self._missing)
+        await self._cluster.decide(AlterOrigins((OriginChange(self._topic_id, "", "", origin),)))
+        if self._topic_id in image.remote.pointers:
+            await self._cluster.ask(self._manager.local, TakeOverRequest(self._topic_id), TakenOver)
+
+    # --- its logs -----------------------------------------------------------------------------------------------------
+
+    def _remote(self, number: int) -> RemoteParts | None:
+        pointer, removed = self._survey.pointer(self._entry, number), self._entry.removed(number)
+        if (store := self._cluster.store()) is None:
+            return None
+        folder = partition_folder(self._manager.image.cluster_id or "", self._request.topic_id, number)
+        return RemoteParts(
+            store, folder, pointer, removed.first_part if removed and self._request.is_trimmed else pointer.kept_number
+        )
+
+    async def _restore_pointer(self, number: int) -> None:
+        """Let the new partition share the remote parts of the deleted one. If some are lost, the others are copied."""
+        pointer, remote = self._survey.pointer(self._entry, number), self._remote(number)
+        if pointer.has_records and not self._request.is_trimmed and remote and await remote.are_complete():
+            origins = (*pointer.origins, PartsOrigin(remote.folder, pointer.next_number, pointer.end_offset))
+            await self._cluster.decide(
+                RestoreRemotePointers(self._topic_id, ((number, replace(pointer, origins=origins)),), 0)
+            )
+
+    async def _ask_leader(self, number: int, request: Request, kind: type[T]) -> T:
+        return await self._cluster.ask(self._manager.leader_of(self._topic_id, number)[0], request, kind)
+
+    async def _described(self, number: int) -> DescribedLog:
+        request = DescribeLogsRequest(((self._topic_id, number),), is_local=True)
+        if (found := (await self._ask_leader(number, request, DescribeLogsResponse)).logs[0]).error:
+            raise ApiError(found.error, found.message)
+        return found
+
+    async def _append(self, number: int, end: int, batches: bytes = b"") -> int:
+        request = RestoreLogRequest(self._topic_id, number, end, self._plans[number].start, batches)
+        return (await self._ask_leader(number, request, LogRestored)).log_end
+
+    async def _copy(self, number: int) -> None:
+        """Copy what the partition's leader lacks. Raises a retriable error until the ISR has it."""
+        plan, present = self._plans[number], await self._described(number)
+        if not present.log_end and not self._manager.image.remote.pointer(self._topic_id, number).has_records:
+            await self._restore_pointer(number)
+        if present.log_end < self._manager.image.remote.pointer(self._topic_id, number).end_offset:
+            raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, "a leader has not read its remote parts yet")
+        if present.log_end < plan.end:
+            await self._write(number, present.log_end)
+            present = await self._described(number)
+        if present.end < plan.end:
+            raise ApiError(ErrorCode.NOT_ENOUGH_REPLICAS, f"the replicas of {self._request.name}-{number} are behind")
+        if present.start < plan.start:
+            await self._append(number, present.log_end)
+        self._copied[number] = plan.end - plan.start
+
+    async def _write(self, number: int, end: int) -> None:
+        name, key = f"{self._entry.topic.name}-{number}", TopicIdPartition(self._request.topic_id, number)
+        sources = self._survey.plan(self._entry, number, is_trimmed=self._request.is_trimmed).sources
+        plan, read = self._plans[number]._replace(sources=sources), partial(self._cluster.ask, kind=CopyRead)
+        reader = CommittedReader(
+            plan, lambda: Cursor(key, plan, read, self._remote(number)), partial(self._note_undecided, name)
+        )
+        if end < plan.start:
+            end = await self._append(number, end)
+        while end < plan.end:
+            try:
+                found = await reader.read(end)
+            except ApiError:
+                self._survey = await self._cluster.survey([key.topic_id])
+                raise
+            if found.problem:
+                self._note_missing([lacks(name, range(end, found.end))])
+            # An empty batch fills a gap, so that no other record gets its offsets.
+            end = await self._append(number, end, found.batches or b"".join(empty_batches(end, found.end)))
+            self._copied[number], self._progress_s = end - plan.start, self._manager.clock.monotonic()
+
+    def _note_undecided(self, name: str, batch: RecordBatch, is_lost: bool) -> None:
+        if is_lost:
+            self._note_missing([lacks(name, range(batch.base_offset, batch.next_offset))])
+        else:
+            text = f"{name} had an open transaction from offset {batch.base_offset} on, whose records were left out"
+            self._warnings.setdefault((name, batch.producer_id), text)

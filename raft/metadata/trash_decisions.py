@@ -1,0 +1,175 @@
+"""Decisions about the trash and about protected topics. broker/trash/__init__.py describes the design."""
+
+from collections.abc import Iterator, Mapping
+
+from msgspec.structs import replace
+
+from ottla.log.model import TopicId
+from ottla.protocol.features import TRASH_LEVEL
+from ottla.protocol.message import INTERNAL_TOPICS
+from ottla.protocol.trash import UndeleteMark
+
+from .commands import ExpireTrash, NoteRemovals, PurgeTrash
+from .config_tables import DELETE_TOPIC_ENABLE, PROTECTED, RESTORE_BACKUP, TRASH_RETENTION, tables_at
+from .decision import Decision, refuse
+from .events import ConfigsChanged, Event, RemotePointerChanged, TrashChanged
+from .image import ALL_BROKERS, MetadataImage, Removal, RemovedRange, Topic, TrashEntry, ordered_topics
+from .results import Done
+from .retention import Retention
+
+REMOVALS_MAX = 24
+"""The removals of one kind within this fraction of the trash's retention are merged, which bounds the metadata."""
+PURGED_MS = 60_000
+"""A purge stays in the metadata for this long, so that nodes delete the files without their usual delays."""
+
+
+def trash_retention_ms(image: MetadataImage, configs: Mapping[str, str]) -> int:
+    """Return how long the trash keeps the records of a topic with these configs. 0 means that it has no trash."""
+    defaults = image.broker_configs.get(ALL_BROKERS, {})
+    retention_ms = int(defaults.get(TRASH_RETENTION, tables_at(TRASH_LEVEL).broker[TRASH_RETENTION].default))
+    if image.open_level < TRASH_LEVEL or not retention_ms:
+        return 0
+    return int(configs.get("file.delete.delay.ms", defaults.get("log.segment.delete.delay.ms", retention_ms)))
+
+
+def kept_ms(image: MetadataImage, entry: TrashEntry) -> int:
+    """Return the retention of an entry, by the present configs of its topic if that exists."""
+    return trash_retention_ms(image, (image.topic_by_id(entry.topic.topic_id) or entry.topic).configs)
+
+
+def protection_error(topic: Topic, refused: str) -> str | None:
+    """Return the message with which a protected topic refuses a change, or None if the topic is not protected."""
+    if topic.configs.get(PROTECTED) != "true":
+        return None
+    hint = f"To allow that: ottla topic set {topic.name} {PROTECTED}=false"
+    return f"topic {topic.name!a} is protected, so {refused}. {hint}"
+
+
+def _entry(image: MetadataImage, topic: Topic) -> TrashEntry:
+    return image.trash.get(topic.topic_id) or TrashEntry(Topic(topic.name, topic.topic_id, (), {}))
+
+
+def with_trashed_topic(image: MetadataImage, topic_id: TopicId, deletion: Decision, now_ms: int) -> Decision:
+    """Refuse the deletion of a protected topic, or add its entry in the trash."""
+    if (topic := image.topic_by_id(topic_id)) is None:
+        return deletion
+    is_unfinished = UndeleteMark.of(topic.configs) is not None  # the trash still has its records
+    if image.broker_configs.get(ALL_BROKERS, {}).get(DELETE_TOPIC_ENABLE) == "false":
+        hint = f"To allow it: ottla config set {DELETE_TOPIC_ENABLE}=true"
+        return refuse("TOPIC_DELETION_DISABLED", f"the deletion of topics is disabled. {hint}")
+    if reason := protection_error(topic, "it cannot be deleted"):
+        return refuse("POLICY_VIOLATION", reason)
+    entry = None
+    if trash_retention_ms(image, topic.configs) and not is_unfinished:
+        entry = replace(
+            _entry(image, topic),
+            topic=replace(topic, configs=dict(sorted(topic.configs.items()))),
+            deleted_ms=now_ms,
+            pointers=dict(sorted(image.remote.pointers.get(topic_id, {}).items())),
+            origin=image.origins.get(topic_id),
+        )
+    if entry is None and topic_id not in image.trash:
+        return deletion
+    return Decision([*deletion.events, TrashChanged(topic_id, entry)], deletion.result)
+
+
+def with_lowered_retention(image: MetadataImage, change: Decision, now_ms: int) -> Decision:
+    """Refuse configs that delete records of a protected topic, or add a removal for each topic that keeps less."""
+    if image.open_level < TRASH_LEVEL or not change.events or not isinstance(change.events[0], ConfigsChanged):
+        return change
+    events, detaches = list(change.events), any(isinstance(each, RemotePointerChanged) for each in change.events)
+    for topic, before, after in _retentions(image, change.events[0]):
+        if topic.mirror_writer or topic.configs.get(RESTORE_BACKUP) or topic.name in INTERNAL_TOPICS:
+            continue
+        if (reason := protection_error(topic, "no setting may delete more of its records")) and (
+            detaches or after.deletes_more(before)
+        ):
+            return refuse("POLICY_VIOLATION", reason)
+        if after.is_below(before) and trash_retention_ms(image, topic.configs):
+            entry = _with_removal(image, _entry(image, topic), Removal(now_ms, is_trim=False, ranges={}))
+            events.append(TrashChanged(topic.topic_id, entry))
+    return Decision(events, change.result)
+
+
+def _retentions(image: MetadataImage, change: ConfigsChanged) -> Iterator[tuple[Topic, Retention, Retention]]:
+    """Yield the topics that a change may concern, with their retention before and after it."""
+    shared = image.broker_configs.get(ALL_BROKERS, {})
+    if change.topic_id is not None:
+        topic = image.topics[image.topic_names[change.topic_id]]
+        for own in [{}, *(configs for name, configs in sorted(image.broker_configs.items()) if name)]:
+            yield topic, Retention.of(topic.configs, shared | own), Retention.of(change.configs, shared | own)
+        return
+    base = shared if change.broker else {}
+    before, after = base | image.broker_configs.get(change.broker, {}), base | change.configs
+    samples: list[dict[str, str]] = [{}, {"cleanup.policy": "compact,delete"}, {"retention.ms": "1"}]
+    if any(Retention.of(each, after).deletes_more(Retention.of(each, before)) for each in samples):
+        for topic in ordered_topics(image):
+            yield topic, Retention.of(topic.configs, before), Retention.of(topic.configs, after)
+
+
+def _with_removal(image: MetadataImage, entry: TrashEntry, new: Removal) -> TrashEntry:
+    period_ms, others = kept_ms(image, entry) // REMOVALS_MAX + 1, []
+    for old in entry.removals:
+        if (old.is_trim, old.time_ms // period_ms) != (new.is_trim, new.time_ms // period_ms):
+            others.append(old)
+            continue
+        ranges = new.ranges | {
+            n: it._replace(end=max(it.end, new.ranges.get(n, it).end)) for n, it in old.ranges.items()
+        }
+        new = replace(new, ranges=dict(sorted(ranges.items())))
+    return replace(entry, removals=(*others, new))
+
+
+def note_removals(image: MetadataImage, body: NoteRemovals, now_ms: int) -> Decision:
+    """Store the offsets that trims are about to remove, or from which lowered retentions will remove records."""
+    by_topic: dict[TopicId, dict[int, RemovedRange]] = {}
+    for topic_id, number, start, end in sorted(body.ranges):
+        if image.partition(topic_id, number) is not None:
+            first_part = image.remote.pointer(topic_id, number).kept_number
+            by_topic.setdefault(topic_id, {})[number] = RemovedRange(start, end, first_part)
+    events: list[Event] = []
+    for topic_id, ranges in by_topic.items():
+        entry = _entry(image, image.topics[image.topic_names[topic_id]])
+        if body.is_trim:
+            events.append(
+                TrashChanged(topic_id, _with_removal(image, entry, Removal(now_ms, is_trim=True, ranges=ranges)))
+            )
+        elif entry.removals:
+            removals = (
+                each if each.is_trim else replace(each, ranges=dict(sorted((ranges | each.ranges).items())))
+                for each in entry.removals
+            )
+            events.append(TrashChanged(topic_id, replace(entry, removals=tuple(removals))))
+    return Decision(events, Done())
+
+
+def purge_trash(image: MetadataImage, body: PurgeTrash, now_ms: int) -> Decision:
+    """Take a topic, or the removed records of some of its partitions, out of the trash."""
+    topic = image.topic_by_id(body.topic_id)
+    if (entry := image.trash.get(body.topic_id) if topic is None else _entry(image, topic)) is None:
+        return Decision((), Done())
+    if body.is_undeleted:
+        entry = replace(entry, deleted_ms=None)
+    elif purged := set(body.partitions):
+        left = (replace(it, ranges={n: it.ranges[n] for n in it.ranges if n not in purged}) for it in entry.removals)
+        entry = replace(entry, removals=tuple(it for it in left if it.ranges or not it.is_trim), purged_ms=now_ms)
+    else:
+        entry = replace(entry, deleted_ms=None, removals=(), purged_ms=now_ms)
+    return Decision([TrashChanged(body.topic_id, entry if entry.is_needed else None)], Done())
+
+
+def unexpired(image: MetadataImage, entry: TrashEntry, now_ms: int) -> TrashEntry:
+    """Return an entry without what has expired."""
+    oldest_ms = now_ms - kept_ms(image, entry)
+    return replace(
+        entry,
+        deleted_ms=entry.deleted_ms if (entry.deleted_ms or 0) > oldest_ms else None,
+        removals=tuple(each for each in entry.removals if each.time_ms > oldest_ms),
+        purged_ms=entry.purged_ms if (entry.purged_ms or 0) > now_ms - PURGED_MS else None,
+    )
+
+
+def expire_trash(image: MetadataImage, body: ExpireTrash) -> Decision:
+    """Remove what has expired from these entries."""
+    left = {each: unexpired(image, image.trash[each], body.now_ms) for each in body.topic_ids if each in image.trash}
+    return Decision([TrashChanged(topic_id, it if it.is_needed else None) for topic_id, it in left.items()], Done())

@@ -1,0 +1,214 @@
+"""An undelete returns exactly the committed records, or says what is missing."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from ottla.client.errors import OttlaError, TopicExists, TopicNotFound
+from ottla.log.directory import trash
+from ottla.log.remote.part import PartName
+
+from .signals import as_client, check, image_of
+from .tiered import run_tiered
+
+pytestmark = pytest.mark.slow
+
+SMALL = {"segment.bytes": 1_000, "retention.ms": -1}
+SETTINGS = {"log_retention_check_interval_ms": 1_000, "log_cleaner_backoff_ms": 1_000}
+
+
+def run(story):
+    async def whole(cluster):
+        cluster.start_all()
+        await cluster.until_ready()
+        await as_client(cluster, lambda client: story(cluster, client))
+
+    check(whole, settings=SETTINGS)
+
+
+async def fill(client, replication=3, **config):
+    """Write plain, committed and aborted batches of five records, and return what a consumer reads."""
+    await client.admin.create_topic("t", 2, replication, SMALL | config)
+    async with client.producer() as producer:
+        for number in range(6):
+            await asyncio.gather(*(producer.send("t", b"p" * 50, b"%d" % n, partition=n % 2) for n in range(10)))
+            with suppress(InterruptedError):
+                async with client.transaction("w") as transaction:
+                    for n in range(10):
+                        await transaction.send("t", b"%d" % number * 50, b"%d" % n, partition=n % 2)
+                    await transaction.flush()
+                    if number % 2:
+                        raise InterruptedError
+    await asyncio.sleep(4)
+    return await read(client)
+
+
+async def read(client, topic="t"):
+    async with client.consumer(topic) as consumer:
+        return {(it.partition, it.offset): (it.key, it.value, it.timestamp_ms) async for it in consumer.read_to_end()}
+
+
+def directories(cluster):
+    return [each for it in cluster.running() for each in it.node.components.logs.managers[0].trash.logs.values()]
+
+
+async def restart_all(cluster):
+    for host in cluster.hosts:
+        cluster.power_loss(host)
+    cluster.start_all()
+    await cluster.until(cluster.in_sync, "in sync")
+
+
+@pytest.mark.parametrize("config", [{}, {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0.01"}])
+def test_a_deleted_topic_returns_after_a_power_failure_and_without_a_node(config):
+    async def story(cluster, client):
+        written, before = await fill(client, **config), await client.admin.describe_topic("t")
+        await client.admin.delete_topic("t")
+        await asyncio.sleep(2)
+        await restart_all(cluster)
+        cluster.kill(cluster.hosts[0])
+        await asyncio.sleep(15)
+        assert [(it.name, it.reason, it.problem) for it in await client.admin.list_trash()] == [("t", "deleted", "")]
+        done = await client.admin.undelete_topic("t")
+        assert (await read(client), done.missing, done.warnings) == (written, (), ())
+        after = await client.admin.describe_topic("t")
+        assert (after.configs, after.partitions[0].end_offset) == (before.configs, before.partitions[0].end_offset)
+        await cluster.until(lambda: not directories(cluster), "the trash is empty")
+
+    run(story)
+
+
+@pytest.mark.parametrize("offset", [3, 7, 18, 40, 66])
+def test_trimmed_records_return_but_not_those_that_went_for_good(offset):
+    async def story(cluster, client):
+        written = await fill(client)
+        await client.admin.delete_records("t", {0: 2}, for_good=True)
+        await client.admin.delete_records("t", {0: offset})
+        trimmed = {key: it for key, it in written.items() if key[0] == 0 and 2 <= key[1] < offset}
+        for name in "early", "late":  # before and after the segments have left the log
+            await client.admin.undelete_topic("t", name)
+            assert await read(client, name) == trimmed
+            await asyncio.sleep(3)
+        await client.admin.purge_trash("t")
+        with pytest.raises(TopicNotFound):
+            await client.admin.undelete_topic("t", "never")
+        await cluster.until(lambda: not directories(cluster), "the trash is empty")
+
+    run(story)
+
+
+@pytest.mark.parametrize("is_default", [False, True])
+def test_the_records_of_a_lowered_retention_return_until_the_trash_expires(is_default):
+    async def story(cluster, client):
+        written = await fill(client)
+        if is_default:
+            await client.admin.alter_broker_config(None, {"log.retention.bytes": 0})
+        else:
+            await client.admin.alter_topic_config("t", {"retention.ms": 1})
+        await asyncio.sleep(5)
+        await client.admin.undelete_topic("t", "old")
+        await client.admin.alter_broker_config(None, {"trash.retention.ms": 10_000})
+        await cluster.until(lambda: not (directories(cluster) or image_of(cluster, cluster.hosts[0]).trash), "expired")
+        assert (await read(client), await read(client, "old")) == ({}, written)
+
+    run(story)
+
+
+def test_an_open_transaction_is_named_and_a_new_topic_keeps_its_name():
+    async def story(cluster, client):
+        written = await fill(client)
+        with suppress(OttlaError, InterruptedError):
+            async with client.transaction("w") as transaction:
+                await transaction.send("t", b"open", partition=0)
+                await transaction.flush()
+                await client.admin.delete_topic("t")
+                raise InterruptedError
+        await client.admin.create_topic("t")
+        with pytest.raises(TopicExists):
+            await client.admin.undelete_topic("t")
+        assert "open transaction from offset 66" in (await client.admin.undelete_topic("t", "old")).warnings[0]
+        assert (await read(client), await read(client, "old")) == ({}, written)
+
+    run(story)
+
+
+@pytest.mark.parametrize("replication", [1, 3])
+def test_a_lost_segment_comes_from_another_node_or_is_named(replication):
+    async def story(cluster, client):
+        written = await fill(client, replication)
+        await client.admin.delete_topic("t")
+        await asyncio.sleep(1)
+        for number, member in enumerate(cluster.running()):
+            for each in member.node.components.logs.managers[0].trash.logs.values():
+                names = [name for name in member.storage.listdir(each.path) if name.endswith(".log")]
+                member.storage.remove(each.path / names[number + 1])
+        if replication == 1:
+            with pytest.raises(OttlaError, match="lacks the offsets"):
+                await client.admin.undelete_topic("t")
+        for line in (await client.admin.undelete_topic("t", skip_missing=replication == 1)).missing:
+            name, *_, first, _, last = line.split()
+            for offset in range(int(first), int(last) + 1):
+                written.pop((int(name[-1]), offset), None)
+        assert await read(client) == written != {}
+
+    run(story)
+
+
+def test_another_node_resumes_an_undelete(monkeypatch):
+    async def story(cluster, client):
+        written = await fill(client)
+        await client.admin.delete_topic("t")
+        for host in cluster.hosts:
+            cluster.delay(host, 0.1)
+        killed = []
+
+        def kill(state):
+            if state.copied and not killed:
+                killed.extend(it.host for it in cluster.running() if it.node.components.node_id == state.node)
+                cluster.kill(*killed)
+
+        await client.admin.undelete_topic("t", on_progress=kill)
+        assert (len(killed), await read(client)) == (1, written)
+
+    monkeypatch.setattr(trash, "READ_BYTES", 100)
+    run(story)
+
+
+def test_the_trash_gives_way_on_a_full_disk():
+    async def story(cluster, client):
+        await fill(client)
+        await client.admin.delete_topic("t")
+        await cluster.until(lambda: len(directories(cluster)) == 6, "in the trash")
+        for member in cluster.running():
+            member.storage.capacity = 10**9
+            used = 10**9 - member.storage.free_bytes(directories(cluster)[0].path)
+            member.storage.capacity = used + member.node.components.logs.managers[0].reserve_bytes + 100
+        await cluster.until(lambda: not directories(cluster), "evicted", 5)
+        with pytest.raises(OttlaError, match="incomplete"):
+            await client.admin.undelete_topic("t")
+
+    run(story)
+
+
+@pytest.mark.parametrize("mistake", ["delete", "trim", "retention"])
+def test_a_tiered_topic_returns_with_its_remote_and_local_records(mistake):
+    async def story(t):
+        await t.write(30)
+        await t.until_offloaded()
+        await t.write(1)
+        admin = t.client.admin
+        await admin.alter_topic_config("t", {"file.delete.delay.ms": None})
+        await {
+            "delete": lambda: admin.delete_topic("t"),
+            "trim": lambda: admin.delete_records("t", {0: None}),
+            "retention": lambda: admin.alter_topic_config("t", {"retention.ms": 1}),
+        }[mistake]()
+        await asyncio.sleep(70)
+        await admin.undelete_topic("t", "old")
+        assert await t.read(topic="old") == t.written
+        await admin.delete_topic("old", for_good=True)
+        await admin.purge_trash("t")
+        await t.cluster.until(lambda: not any(map(PartName.parse, t.store.objects)), "purged", 20)
+
+    run_tiered(story, settings={"remote_delete_grace_ms": None})
