@@ -59,7 +59,7 @@ class SinkUpgrades(Upgrades, SinkStory):
 
     async def run(self):
         async def check_names(cell):
-            for name, rows in cell.place.outputs().items() if cell.kind in NAMES else ():
+            for name, rows in cell.system.outputs().items() if cell.kind in NAMES else ():
                 first = self.log[rows[0][1]]
                 output = "output" if self.is_routed else first.topic
                 ends = [each.offset + 1 for each in self.log.values() if each[:2] == first[:2] and each < first]

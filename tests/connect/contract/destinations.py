@@ -68,11 +68,11 @@ def aborting(file, change):
     in_sqlite(file, "DROP TRIGGER refuse")
 
 
-class Place:
+class ExternalSystem:
     """A new destination or origin, with a directory and a name of its own."""
 
     def __init__(self, services, parent):
-        self.services, self.name = services, f"place{next(NUMBERS)}"
+        self.services, self.name = services, f"system{next(NUMBERS)}"
         self.directory = parent / self.name
         self.directory.mkdir()
         self.environment = {}
@@ -82,7 +82,7 @@ class Place:
         pass
 
 
-class Destination(Place):
+class Destination(ExternalSystem):
     """``restore`` takes a result of ``save``, or an empty dict.
 
     Writes fail during the block of ``refusing``, which yields a pattern for the cause in the sink's log.
@@ -351,7 +351,7 @@ class SinkRow(NamedTuple):
     """``strategy`` is what the manual promises. With ``upserts``, the destination has the last row of each id."""
 
     use: str
-    place: type[Place]
+    system: type[ExternalSystem]
     strategy: str
     settings: dict = {}  # noqa: RUF012
     upserts: bool = False

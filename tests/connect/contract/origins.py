@@ -12,7 +12,7 @@ from tests.helpers.polling import DEADLINE_S
 from tests.helpers.ports import free_ports
 from tests.released.connector_cases import DLT_RESOURCE, SINGER_TAP, request
 
-from .destinations import Place, Postgres, in_postgres, in_sqlite
+from .destinations import ExternalSystem, Postgres, in_postgres, in_sqlite
 
 TABLE = "CREATE TABLE t (id integer PRIMARY KEY, v integer)"
 
@@ -25,7 +25,7 @@ def insert(rows):
     return f"INSERT INTO t VALUES {', '.join(map(str, rows))}"
 
 
-class Origin(Place):
+class Origin(ExternalSystem):
     """``add`` takes pairs of ``id`` and ``v``. ``replace`` puts an empty origin at the same address."""
 
     keeps_rows = True
@@ -198,7 +198,7 @@ class SourceRow(NamedTuple):
     """``is_exact`` says whether the manual promises that an interruption repeats nothing."""
 
     use: str
-    place: type[Origin]
+    system: type[Origin]
     is_exact: bool = True
 
 

@@ -218,7 +218,9 @@ class Judge:
 
 
 def described(faults, log):
-    def place(v):
+    def coordinates(v):
         return "{}-{}@{}".format(*log[v]) if v in log else f"v={v}"
 
-    return [f"{len(some)} {fault}: {' '.join(map(place, sorted(some)[:8]))}" for fault, some in faults.items() if some]
+    return [
+        f"{len(some)} {fault}: {' '.join(map(coordinates, sorted(some)[:8]))}" for fault, some in faults.items() if some
+    ]

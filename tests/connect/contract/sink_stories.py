@@ -23,7 +23,7 @@ class SinkCell(Cell):
     can_be_replaced = True
 
     def __init__(self, story, kind, first=None):
-        super().__init__(story, kind, SINKS[kind], first and first.place)
+        super().__init__(story, kind, SINKS[kind], first and first.system)
         self.first, self.name = first, f"second_{kind}" if first else kind
         self.judge = Judge(kind, self.row, self.recent)
         self.saved, self.saved_rows = None, []
@@ -36,10 +36,10 @@ class SinkCell(Cell):
         routes = ROUTER | {"transforms.r.replacement": "output"} if self.story.is_routed else {}
         if self.first:
             routes = {"transforms": [f"{__package__}.released_connectors:as_second"]}
-        return {"topics": self.story.topics, **self.row.settings, **self.place.settings(), **routes}
+        return {"topics": self.story.topics, **self.row.settings, **self.system.settings(), **routes}
 
     def rows(self):
-        return [(key, abs(v)) for key, v in self.place.rows() if (v < 0) == bool(self.first)]
+        return [(key, abs(v)) for key, v in self.system.rows() if (v < 0) == bool(self.first)]
 
     async def described(self):
         try:
@@ -262,33 +262,33 @@ class SinkStory(Story):
 
     async def other_destination(self):
         await self.stop()
-        places = {cell.kind: cell.row.place(self.services, self.directory) for cell in self.cells}
+        systems = {cell.kind: cell.row.system(self.services, self.directory) for cell in self.cells}
         for cell in self.cells:
             cell.judge.lose(self.log, cell.rows(), [])
-            cell.place, cell.saved = places[cell.kind], None
+            cell.system, cell.saved = systems[cell.kind], None
 
     async def save(self):
         await self.stop()
         self._saved_at = len(self.steps)
         for cell in self.cells:
-            cell.saved, cell.saved_rows = cell.place.save(), cell.rows()
+            cell.saved, cell.saved_rows = cell.system.save(), cell.rows()
 
     async def _restore(self, saved):
         async def prepare(cell):
-            await (cell.catch_up() if cell.workers and cell.place.is_replaced_in_use else cell.stop())
+            await (cell.catch_up() if cell.workers and cell.system.is_replaced_in_use else cell.stop())
 
         await self.each(prepare)
         before = {cell: cell.rows() for cell in self.cells}
         with self._in_one_step():
-            for place in {cell.place for cell in self.cells}:
-                place.restore(saved.get(place, {}))
+            for system in {cell.system for cell in self.cells}:
+                system.restore(saved.get(system, {}))
         for cell in self.cells:
-            cell.judge.lose(self.log, before[cell], cell.saved_rows if cell.place in saved else [])
+            cell.judge.lose(self.log, before[cell], cell.saved_rows if cell.system in saved else [])
 
     @contextmanager
     def _in_one_step(self):
         """Pause the sinks that would see a directory while it is replaced."""
-        cells = [cell for cell in self.cells if isinstance(cell.place, Directory) and cell.place.is_replaced_in_use]
+        cells = [cell for cell in self.cells if isinstance(cell.system, Directory) and cell.system.is_replaced_in_use]
         for worker in (workers := [worker for cell in cells for worker in cell.workers]):
             freeze(worker.pid)
         yield
@@ -299,12 +299,12 @@ class SinkStory(Story):
         """The destinations refuse all writes until each sink has logged the cause."""
 
         async def until_logged(cell):
-            cause, worker = causes[cell.place], cell.launch()
+            cause, worker = causes[cell.system], cell.launch()
             await until(lambda: re.search(cause, " ".join(worker.refresh().warnings)), interval_s=0.1)
 
         await self.send()
         outages = self.enter_context(ExitStack())
-        causes = {place: outages.enter_context(place.refusing()) for place in {cell.place for cell in self.cells}}
+        causes = {system: outages.enter_context(system.refusing()) for system in {cell.system for cell in self.cells}}
         await self.each(until_logged)
         with self._in_one_step():
             outages.close()
@@ -313,6 +313,6 @@ class SinkStory(Story):
         await self._restore({})
 
     async def go_back(self):
-        await self._restore({cell.place: cell.saved for cell in self.cells if cell.saved})
+        await self._restore({cell.system: cell.saved for cell in self.cells if cell.saved})
         for cell in self.cells:
             cell.recent += self.steps[self._saved_at :]  # its checkpoint has seen none of them

@@ -25,7 +25,7 @@ NEW_ORIGIN = {"other_origin", "replace_origin"}
 
 UNDETECTABLE = (
     Undetectable(
-        {kind for kind, row in SOURCES.items() if not row.place.keeps_rows},
+        {kind for kind, row in SOURCES.items() if not row.system.keeps_rows},
         NEW_TOPIC | OLDER_CLUSTER | {"restore_topic"},
         "keeps its gap",
         "The origin discards a row once the topic has it, so nothing is left to read again or to compare.",
@@ -79,21 +79,21 @@ class SourceCell(Cell):
 
     def settings(self):
         routes = ROUTER | {"transforms.r.replacement": "routed_$0"} if self.story.is_routed else {}
-        return self.place.settings(self.named_topic) | routes
+        return self.system.settings(self.named_topic) | routes
 
     def add(self, count):
         rows = [(len(self.origin) + number + 1, next(self.story.numbers)) for number in range(count)]
         self.origin += rows
         self.sent.update(rows)
-        if self.place.needs_worker or self.paused or self.unsent:  # a paused worker may hold a lock
+        if self.system.needs_worker or self.paused or self.unsent:  # a paused worker may hold a lock
             self.unsent += rows
         else:
-            self.place.add(rows, self.named_topic)
+            self.system.add(rows, self.named_topic)
 
     async def outcome(self):
         with suppress(OSError):  # it does not listen yet, or asks for a retry
             while self.unsent:
-                await asyncio.to_thread(self.place.add, self.unsent[:1], self.named_topic)
+                await asyncio.to_thread(self.system.add, self.unsent[:1], self.named_topic)
                 del self.unsent[0]
         doubts = [line for it in self.workers for line in it.refresh().warnings if "may be another one" in line]
         return doubts[0] if doubts else await super().outcome()
@@ -200,10 +200,10 @@ class SourceStory(Story):
     async def other_origin(self):
         await self.stop()
         for cell in self.cells:
-            cell.place, cell.origin, cell.unsent = cell.row.place(self.services, self.directory), [], []
+            cell.system, cell.origin, cell.unsent = cell.row.system(self.services, self.directory), [], []
 
     async def replace_origin(self):
         await self.stop()
         for cell in self.cells:
-            cell.place.replace()
+            cell.system.replace()
             cell.origin, cell.unsent = [], []

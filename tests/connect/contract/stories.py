@@ -70,9 +70,9 @@ class Site(AsyncExitStack):
 class Cell:
     """Subclasses have ``settings``, and the judge: ``faults``, ``resolve`` and ``accept``."""
 
-    def __init__(self, story, kind, row, place=None):
+    def __init__(self, story, kind, row, system=None):
         self.story, self.kind, self.row, self.name = story, kind, row, kind
-        self.place = place or row.place(story.services, story.directory)
+        self.system = system or row.system(story.services, story.directory)
         self.workers, self.paused = [], []
         self.recent = []  # the steps since it has last caught up
         self.said = []  # the warnings of its ended workers since then, and what commands have printed
@@ -81,7 +81,7 @@ class Cell:
     def launch(self, fault=None):
         story, settings = self.story, {"use": self.row.use, **self.settings()}
         worker = story.forks.start(
-            story.directory, story.site.servers, self.name, settings, self.place.environment, fault
+            story.directory, story.site.servers, self.name, settings, self.system.environment, fault
         )
         self.workers.append(worker)
         return worker
