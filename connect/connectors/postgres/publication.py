@@ -159,6 +159,11 @@ async def free_slot(session: SourceConnection, name: str) -> Slot | None:
     return slot
 
 
+def is_left_behind(slot: Slot, system: str, origin: SlotIdentity, lsn: int) -> bool:
+    """Whether a slot in another database is that of the position ``lsn``. A recreated one would be ahead of it."""
+    return not slot.is_local and origin.system == system and 0 < slot.confirmed <= lsn
+
+
 async def check_position(
     replication: Replication, server: Server, origin: SlotIdentity, slot: Slot | None, lsn: int
 ) -> None:

@@ -20,6 +20,7 @@ from ...secrets import Secret
 from ...tasks.encoding import unit_key
 from ...tasks.source.offset_store import OFFSETS, records_in_group
 from ...tasks.source.other_groups import positions_elsewhere
+from ...tasks.source.resolution import PositionStop
 from . import publication as server
 from .catalog import NamePattern, TypeCache, any_of, read_tables
 from .changes import ChangeDecoder, OutputSettings, TableWriter
@@ -27,6 +28,7 @@ from .connection import OPTIONS, Blocked, SourceConnection, connected
 from .envelope import Envelope
 from .messages import position_of
 from .position import (
+    NEW_COPY,
     Checkpoint,
     PositionCodec,
     SlotIdentity,
@@ -190,7 +192,7 @@ class PostgresSource(Source):
 
     async def read(self, unit: str, position: Any) -> AsyncIterator[Items]:
         """Yield snapshots and changes. Tables, rights, slot and publication are checked before anything is set up."""
-        position = position and joined(position, self.stored_positions)
+        position = await self._usable_position(unit, position)
         origin, stored_publication = await self._configured_origin(position)
         context = await self._context(origin)
         catalog_snapshot = await context.read_catalog()
@@ -230,6 +232,32 @@ class PostgresSource(Source):
         async with aclosing(ChangeStream(context, replication, changes, codec).items()) as items:
             async for item in items:
                 yield item
+
+    async def _usable_position(self, unit: str, position: Any) -> Any:
+        """Return the whole position, or None after a resolved move to another database. Raises PositionStop.
+
+        Slot names are unique in a server, so the slot in the former database must go. `ottla connect resolve` permits
+        that by marking the position as ``abandoned``; a deleted position could not prove whose slot it is.
+        """
+        if position is None:
+            return None
+        assert self._session is not None
+        origin, is_abandoned = origin_of(position, self.slot), "abandoned" in position
+        slot = await server.read_slot(self._session, origin.slot)
+        if slot is not None and not slot.is_local and self._given_slot in ("", origin.slot):
+            identity = await (await self._replicate()).identify()
+            is_own = server.is_left_behind(slot, identity.system, origin, position_of(position["lsn"]))
+            cause = f"the slot {origin.slot} of its position is in another database than that of url."
+            if is_own and is_abandoned:
+                await self._session.execute("SELECT pg_drop_replication_slot(%s)", origin.slot)
+                log.warning("%s has dropped its slot %s in the former database.", self.connector_name, origin.slot)
+            elif is_own:
+                raise PositionStop(
+                    cause, f"The source drops that slot. {NEW_COPY}", [(unit, {**position, "abandoned": True})]
+                )
+            elif not self._given_slot and not is_abandoned:
+                raise PositionStop(cause, NEW_COPY)
+        return None if is_abandoned else joined(position, self.stored_positions)
 
     async def _adopt_publication(
         self, context: SourceContext, catalog_snapshot: CatalogSnapshot, origin: SlotIdentity
