@@ -62,6 +62,7 @@ class TransactionalId:
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.name = name
         self.groups: dict[str, GroupCoordinatorClient] = {}  # of the offsets that its transactions commit
+        self.logs_refusals = True
         self._lock = asyncio.Lock()
         self._owner: object = None  # identifies the caller whose transaction is open
         self._users = 0  # the owner and those that wait for the lock
@@ -180,7 +181,7 @@ class TransactionalId:
         """Warn if non-retriable aborts follow each other quickly: the program probably retries them for ever."""
         now_s, before_s = self._cluster.clock.monotonic(), self._refused_s
         self._refused_s = now_s
-        if now_s - before_s < LOG_INTERVAL_S <= now_s - self._logged_s:
+        if self.logs_refusals and now_s - before_s < LOG_INTERVAL_S <= now_s - self._logged_s:
             self._logged_s = now_s
             log.warning("Transactions are aborted again and again, and a retry does not help. %s", failure)
 

@@ -8,7 +8,7 @@ from ..client import Client
 from ..produce.transactional_id import TransactionalId
 from ..transaction import Transaction
 
-__all__ = ["acknowledged_ends", "fencing_transaction"]
+__all__ = ["acknowledged_ends", "fencing_transaction", "suppress_refusal_warnings"]
 
 
 async def acknowledged_ends(transaction: Transaction[Any, Any]) -> dict[TopicId, dict[int, int]]:
@@ -25,3 +25,8 @@ def fencing_transaction(client: Client, transactional_id: str) -> Transaction[by
     transaction: Transaction[bytes, bytes] = client.transaction(transactional_id)
     transaction._id = TransactionalId(client.cluster, transactional_id)
     return transaction
+
+
+def suppress_refusal_warnings(transaction: Transaction[Any, Any]) -> None:
+    """Turn off the warning about repeated aborts of an open transaction's id, for a caller that reports them itself."""
+    transaction._id.logs_refusals = False

@@ -43,7 +43,8 @@ _TEXTS = {
         "the destination {has} the offsets {range} of {where}, which were written before a restore, promotion or "
         "failback. The topic now lacks records among them, or has others at their offsets.",
         "The sink writes {where} from offset {offset}, and skips {skipped}. The records that the topic has lost stay "
-        "in the destination. Any at the offsets {range} that it has kept are repeated.",
+        "in the destination. Any at the offsets {range} that it has kept are repeated, and so are lost ones that "
+        "a source or another producer writes again.",
     ),
     Rule.BEYOND_END: (
         "the sink is at offset {reached} of {where}, which ends before it. The topic has lost records.",

@@ -45,7 +45,7 @@ from ottla.client import (
 from ottla.client.spi.dead_letters import raise_dead_letter_limit
 from ottla.client.spi.outbox import due_ms_of, warn_of_delay
 from ottla.client.spi.records import header_list, header_size, partition_for_key, smallest_batch_bytes, timestamp_error
-from ottla.client.spi.transactions import acknowledged_ends
+from ottla.client.spi.transactions import acknowledged_ends, suppress_refusal_warnings
 from ottla.common.connect_topics import OFFSETS_TOPIC
 from ottla.common.dead_letters import connector_topic
 
@@ -384,6 +384,7 @@ class ClusterOffsetStore:
     @asynccontextmanager
     async def begin(self) -> AsyncIterator[_Outputs]:
         async with self._client.transaction(self.transactional_id, timeout_s=TRANSACTION_S) as transaction:
+            suppress_refusal_warnings(transaction)  # a relay causes aborts to find a bad row, and other tasks fail
             yield _Outputs(self._name, transaction, self)
 
 

@@ -529,7 +529,7 @@ async def test_a_row_that_the_sdk_has_not_written_stops_the_relay_or_is_a_dead_l
 @both
 @pytest.mark.parametrize("transforms", [[], ["copy:copy"]])
 @limited
-async def test_rows_that_the_broker_refuses_are_dead_letters(client, shop, name, transforms):
+async def test_rows_that_the_broker_refuses_are_dead_letters(client, shop, name, transforms, caplog):
     await client.admin.create_topic(
         name, config={"cleanup.policy": "compact", "message.timestamp.before.max.ms": 10**9}
     )
@@ -541,6 +541,7 @@ async def test_rows_that_the_broker_refuses_are_dead_letters(client, shop, name,
     await drain(client, shop.relay(transforms=transforms))
     assert await values(client, name) + await values(client, f"{name}-other") == numbered(9)
     assert await values(client, f"dlq.connect-{name}") == [b"no key", b"old"]
+    assert "a retry does not help" not in caplog.text
 
 
 @both
