@@ -22,6 +22,7 @@ from .tasks.sink.group_inputs import group_inputs
 from .tasks.sink.subscription import SinkSubscription
 from .tasks.sink.task import SinkTask
 from .tasks.source.offset_store import ClusterOffsetStore
+from .tasks.source.output_topics import routing_checksum
 from .tasks.source.task import SourceTask
 from .tasks.source.unit_origins import settings_checksum
 from .tasks.supervisor import ConnectorStatus, Supervisor, code_of, has_recovered
@@ -107,9 +108,10 @@ class _Run:
         try:
             await task.run()
         except Fenced as error:  # all further attempts of this process would be fenced, too
-            raise ConfigError(
-                "another process runs this source now, or its offsets were reset.", hint="Start this process again."
-            ) from error
+            cause = "another process runs this source now, or its offsets were reset."
+            if issubclass(self.connector.kind, RelaySource):
+                cause = f"another relay has taken over a batch that this one did not finish in time, {cause}"
+            raise ConfigError(cause, hint="Start this process again.") from error
         finally:
             self._task = None
             self._records += task.records
@@ -169,10 +171,18 @@ def make_task(
         if isinstance(connector, RelaySource):
             connector.worker_group = offset_store.group, offset_store.group_offsets
         origin = settings_checksum(each.unresolved) if isinstance(each.unresolved, Source) else 0
+        routing = routing_checksum((origin, each.transform_settings), [each.kind, *each.transforms])
         form = SchemaForm(client).written if each.use_schema else None
         write_dead_letter = partial(write_dead_letter_in_transaction, each.name)
         return SourceTask(
-            connector, offset_store, write_dead_letter, transform, form=form, progress=progress, origin_settings=origin
+            connector,
+            offset_store,
+            write_dead_letter,
+            transform,
+            form=form,
+            progress=progress,
+            origin_settings=origin,
+            routing=routing,
         )
     assert isinstance(connector, Sink)
     connector.connector_name = each.name

@@ -29,6 +29,7 @@ class Output(msgspec.Struct, frozen=True, omit_defaults=True):
     units: frozenset[str] | None = None  # the keys of the units that have written it; None stands for all
     tables: frozenset[str] = frozenset()  # the topics, before transforms, of the captured tables in it
     former_ids: tuple[str, ...] = ()  # of topics from which it has inherited all of the source's records
+    routing: int = 0  # the ``routing_checksum`` with which it was last written
 
 
 class UnitOrigin(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -37,7 +38,10 @@ class UnitOrigin(msgspec.Struct, frozen=True, omit_defaults=True):
     settings: int = 0  # of ``Source.origin_settings``
     position: int = 0  # to which ``fingerprint`` belongs
     fingerprint: int | None = None
-    first_records: tuple[int, ...] = ()
+    first_records: tuple[int, ...] | None = None  # None if they are unknown, and empty if it has had none
+    first_fields: frozenset[int] = frozenset()  # of the first record
+    last_fields: frozenset[int] = frozenset()  # of the last record that the source has read
+    is_unstable: bool = False  # whether the first records have ever changed under equal settings
 
 
 class Recopies(msgspec.Struct, frozen=True):

@@ -132,14 +132,23 @@ def lost_offsets(output: Output, topic: TopicState) -> dict[int, range]:
     return {number: range(kept[number], end) for number, end in enumerate(output.ends) if kept.get(number, end) < end}
 
 
-def origin_change(stored: UnitOrigin, found: UnitOrigin) -> Change:
-    """Compare the origin in which a position was stored with the present one."""
+def origin_change(stored: UnitOrigin, found: UnitOrigin, *, has_known_record: bool = False) -> Change:
+    """Compare the origin in which a position was stored with the present one.
+
+    ``has_known_record`` means that it still has the first or the last record that was read, apart from volatile fields.
+    """
     if stored.position == found.position and None not in (stored.fingerprint, found.fingerprint):
         return Change.NONE if stored.fingerprint == found.fingerprint else Change.OTHER_ORIGIN
     has_moved = stored.settings != found.settings
-    if not (stored.first_records and found.first_records):
-        return Change.DOUBTFUL_ORIGIN if has_moved else Change.NONE
+    inconclusive = Change.DOUBTFUL_ORIGIN if has_moved else Change.NONE
+    if stored.first_records is None or found.first_records is None or has_known_record:
+        return inconclusive
     if set(stored.first_records) & set(found.first_records):
         return Change.NONE
+    if not found.first_records:
+        # A change feed without a position begins at the present, so starting over could skip records.
+        return Change.DOUBTFUL_ORIGIN if stored.first_records and not stored.is_unstable else inconclusive
+    if not stored.first_records:  # nothing was read, so starting over repeats nothing
+        return Change.OTHER_ORIGIN if has_moved else Change.NONE
     # At the same address, updates and retention change the first records too.
-    return Change.OTHER_ORIGIN if has_moved else Change.DOUBTFUL_ORIGIN
+    return Change.OTHER_ORIGIN if has_moved and not stored.is_unstable else Change.DOUBTFUL_ORIGIN

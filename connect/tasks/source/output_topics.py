@@ -10,9 +10,11 @@ Invariants:
 * ``_outputs`` is what is stored plus ``changes``, which the next transaction stores.
 """
 
+import inspect
 import logging
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
 from itertools import islice, zip_longest
 from typing import Any
 
@@ -23,7 +25,7 @@ from ottla.client import OttlaError
 from ottla.client.spi.outbox import topic_error
 
 from ...connector import Source, TransientSource, recovery_of, topic_setting
-from .annotations import AnnotationChanges, Output, Recopies, UnitOrigin, annotation_unit, of_kind
+from .annotations import AnnotationChanges, Output, Recopies, UnitOrigin, annotation_unit, checksum, of_kind
 from .decision import Action, Change, TopicState, decide, is_same_cut, lost_offsets, topic_change
 from .offset_store import OffsetStore, Written
 from .resolution import PositionStop
@@ -36,17 +38,27 @@ FORMER_IDS_MAX = 4
 RESET = "To write again all that its origin still has: ottla connect offsets {} --reset"
 
 
+def routing_checksum(settings: object, code: Iterable[Any]) -> int:
+    """Return a checksum of what chooses a record's topic: settings, and the modules of custom classes and functions."""
+    texts = []
+    for module in map(inspect.getmodule, code):
+        if module is not None and not module.__name__.startswith("ottla."):
+            with suppress(OSError, TypeError):  # it has no source file
+                texts.append(inspect.getsource(module))
+    return checksum([msgspec.to_builtins(settings, enc_hook=str), texts])
+
+
 class OutputTopics:
     """The output topics of one run of a source task."""
 
-    def __init__(self, source: Source, store: OffsetStore, name: str, *, has_transforms: bool) -> None:
+    def __init__(self, source: Source, store: OffsetStore, name: str, *, has_transforms: bool, routing: int) -> None:
         self._source, self._store, self._name, self._has_transforms = source, store, name, has_transforms
         self._setting, self._recovery = topic_setting(source), recovery_of(source)
         # Files inherit each other's positions, and transforms may route by time, so their units are not independent.
         self.tracks_units = not has_transforms and not isinstance(source, TransientSource)
         self._outputs: dict[str, Output] = {}
         self._offsets = TopicState()
-        self._has_written = False
+        self._has_written, self._routing = False, routing
         self.changes: AnnotationChanges = {}
 
     async def start(self, positions: Mapping[bytes, Any]) -> list[Any]:
@@ -178,7 +190,9 @@ class OutputTopics:
             self._outputs[topic] = output
 
     def _new(self, state: TopicState, ends: tuple[int, ...], units: frozenset[str] | None) -> Output:
-        return Output(state.topic_id, ends, state.replaced, self._offsets.topic_id, self._setting, units)
+        return Output(
+            state.topic_id, ends, state.replaced, self._offsets.topic_id, self._setting, units, routing=self._routing
+        )
 
     # --- positions without annotations --------------------------------------------------------------------------------
 
@@ -241,7 +255,9 @@ class OutputTopics:
             return  # a new topic is that of a new table
         writers = {key.decode() for keys in units.values() for key in keys}
         earlier = sorted(name for name, it in self._outputs.items() if not (it.units and writers) or it.units & writers)
-        if earlier and decide(Change.OTHER_TOPIC, self._recovery) is Action.WARN:
+        if any(self._outputs[name].routing == self._routing for name in earlier):  # it routes by content or time
+            log.info("%s writes to the new topic %s.", self._name, min(topics))
+        elif earlier and decide(Change.OTHER_TOPIC, self._recovery) is Action.WARN:
             self._warn(f"it writes to {min(topics)} now, and the earlier records went to {', '.join(earlier):.500}")
 
     def _extended(self, topic: str, state: TopicState, ends: tuple[int, ...], keys: Collection[bytes]) -> Output:
@@ -254,6 +270,7 @@ class OutputTopics:
             units=units if units and len(units) <= UNITS_MAX else None,
             tables=output.tables.union(() if capture is None else capture.routed_to(topic)),
             former_ids=(),  # another copy of those topics would lack these records
+            routing=self._routing,
         )
 
     def committed(self, changes: AnnotationChanges) -> None:

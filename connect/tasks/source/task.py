@@ -79,7 +79,7 @@ class SourceTask(BaseTask):
 
     ``write_dead_letter`` adds the dead letter of a bad record to the open transaction. ``form`` serializes records
     after ``transform``, and may fetch their schemas from the cluster. ``origin_settings`` is a
-    ``settings_checksum``.
+    ``settings_checksum``, and ``routing`` a ``routing_checksum``.
     """
 
     def __init__(
@@ -93,6 +93,7 @@ class SourceTask(BaseTask):
         form: Form | None = None,
         progress: TaskProgress | None = None,
         origin_settings: int = 0,
+        routing: int = 0,
     ) -> None:
         super().__init__(source, progress)
         self._source = source
@@ -129,7 +130,9 @@ class SourceTask(BaseTask):
         self._tolerates = source.errors_tolerance != "none"
         self.rereads = 0  # calls of ``read`` that have yielded records, but no new position
         name = self.progress.name
-        self._outputs = OutputTopics(source, offset_store, name, has_transforms=transform is not UNCHANGED)
+        self._outputs = OutputTopics(
+            source, offset_store, name, has_transforms=transform is not UNCHANGED, routing=routing
+        )
         self._origins = UnitOrigins(source, name, origin_settings, self._threads)
         self._writers: defaultdict[str, set[bytes]] = defaultdict(set)  # the units of each topic in the transaction
 

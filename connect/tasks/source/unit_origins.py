@@ -7,7 +7,7 @@ name the origin. The fingerprint is compared before each ``read``, and the other
 import asyncio
 import logging
 import zlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, suppress
 from itertools import islice
@@ -16,22 +16,23 @@ from typing import Any
 from msgspec.structs import replace
 
 from ...connector import Source, recovery_of
-from ...model import CaughtUp, Record, Records, Waiting
+from ...model import CaughtUp, Record, Waiting
 from ...secrets import Secret
 from ...settings import settings_of
 from ..calls import call, iterate
-from ..encoding import encoded
 from .annotations import AnnotationChanges, Annotations, UnitOrigin, checksum, of_kind
-from .decision import Action, decide, origin_change
+from .decision import Action, Change, decide, origin_change
 from .offset_store import position_text
 from .output_topics import RESET
+from .record_samples import field_checksums, is_same_record, last_value, values_in, volatile_fields
 
 log = logging.getLogger("ottla.connect")
 
 FIRST_RECORDS = 20
+NO_RECORDS = UnitOrigin(first_records=())
 SAMPLE_S = 60.0
 SETTLE_S = 1.0
-"""A fingerprint that changes during a run is taken again after this time: a file may be in the middle of a rewrite."""
+"""The pause before an origin that differs is read again. A rewrite of a file ends in it, and a fetch time advances."""
 
 
 def settings_checksum(source: Source) -> int:
@@ -51,7 +52,8 @@ class UnitOrigins:
     def __init__(self, source: Source, name: str, settings: int, threads: ThreadPoolExecutor) -> None:
         self._source, self._name, self._settings, self._threads = source, name, settings, threads
         self._stored: dict[str, UnitOrigin] = {}
-        self._first: dict[bytes, list[int]] = {}  # of the units that this run has read from their beginning
+        self._first: dict[bytes, UnitOrigin] = {}  # the first records of the units that this run has read from there
+        self._last: dict[bytes, Any] = {}  # each unit's last item with records, until a transaction stores it
         # The default fingerprint takes a position for a byte offset. It is one only if it grows faster than a count.
         self._is_guessed = type(source).origin_fingerprint is Source.origin_fingerprint
         self._counts: dict[bytes, int] = {}  # what the position of each unit would be as a count of records
@@ -73,22 +75,31 @@ class UnitOrigins:
         if not is_first and stored is not None and found.fingerprint not in (None, stored.fingerprint):
             await asyncio.sleep(SETTLE_S)
             found = await self._identified(unit, position, stored, is_stored=True)
+        is_known = False
         if is_first and self._source.compares_first_records:
-            found = replace(found, first_records=await self._sampled(unit))
+            found, is_known = await self._compared(unit, stored, found)
         if stored is not None:
-            action = decide(origin_change(stored, found), recovery_of(self._source))
+            action = decide(origin_change(stored, found, has_known_record=is_known), recovery_of(self._source))
             if action is Action.REREAD:
                 what = position_text(unit) or "its origin"
                 log.warning("%s reads %s from the beginning: it is not the one of its position.", self._name, what)
                 del self._stored[subject]
                 self.changes.pop((UnitOrigin, subject), None)
                 return False
-            if action is Action.WARN:
-                self._warn(has_moved=stored.settings != found.settings)
-            found = replace(stored, settings=found.settings, first_records=found.first_records or stored.first_records)
+            found = self._kept(stored, found, action)
+        if found.first_records == ():
+            self._first.setdefault(key, NO_RECORDS)
         if found != (stored or UnitOrigin()):
             self.changes[UnitOrigin, subject] = self._stored[subject] = found
         return True
+
+    def _kept(self, stored: UnitOrigin, found: UnitOrigin, action: Action) -> UnitOrigin:
+        """Return the annotation of a unit that continues at its position."""
+        if action is Action.WARN:
+            has_moved = stored.settings != found.settings
+            self._warn(has_moved=has_moved)
+            stored = replace(stored, is_unstable=stored.is_unstable or not has_moved)
+        return replace(_with_first(stored, found) if found.first_records else stored, settings=found.settings)
 
     def _warn(self, *, has_moved: bool) -> None:
         cause = "its settings have changed" if has_moved else "none of its first records is the same"
@@ -98,7 +109,7 @@ class UnitOrigins:
             log.warning(text, self._name, cause, RESET.format(self._name))
 
     async def _identified(self, unit: Any, position: Any, stored: UnitOrigin | None, *, is_stored: bool) -> UnitOrigin:
-        origin = UnitOrigin(self._settings, first_records=() if stored is None else stored.first_records)
+        origin = replace(stored or UnitOrigin(), settings=self._settings, position=0, fingerprint=None)
         if self._is_guessed and not (is_stored and stored is not None and stored.fingerprint is not None):
             return origin
         fingerprint = await call(self._source.origin_fingerprint, unit, position)
@@ -108,24 +119,62 @@ class UnitOrigins:
             return origin
         return replace(origin, position=checksum(position), fingerprint=checksum(fingerprint))
 
-    async def _sampled(self, unit: Any) -> tuple[int, ...]:
-        found: list[int] = []
+    async def _compared(self, unit: Any, stored: UnitOrigin | None, found: UnitOrigin) -> tuple[UnitOrigin, bool]:
+        """Return ``found`` with the unit's first records, and ``has_known_record`` for ``origin_change``."""
+        values = await self._sampled(unit)
+        if values is None or (stored is None and not values):  # an earlier release may have read some
+            return _with_first(found, UnitOrigin()), False
+        found = _with_first(found, _extended(NO_RECORDS, values))
+        if not values or stored is None or origin_change(stored, found) is Change.NONE:
+            return found, False
+        return found, found.fingerprint is None and await self._has_known_record(unit, stored, values[0])
+
+    async def _sampled(self, unit: Any) -> list[bytes] | None:
+        """Return the values of a unit's first records, or None if the origin does not serve them."""
+        found: list[bytes] = []
         try:
             async with asyncio.timeout(SAMPLE_S), aclosing(iterate(self._source.sample, self._threads, unit)) as items:
                 async for item in items:
-                    found += islice(_checksums(item), FIRST_RECORDS - len(found))
-                    if len(found) == FIRST_RECORDS or isinstance(item, CaughtUp | Waiting):
+                    found += islice(values_in(item), FIRST_RECORDS - len(found))
+                    if isinstance(item, Waiting):
+                        return found or None
+                    if len(found) == FIRST_RECORDS or isinstance(item, CaughtUp):
                         break
         except Exception as error:  # an origin may refuse to start over, and still serve the position
             log.warning("%s cannot check that its origin is the same: %r", self._name, error)
-        return tuple(found)
+            return found or None
+        return found
+
+    async def _has_known_record(self, unit: Any, stored: UnitOrigin, first: bytes) -> bool:
+        """Read a unit once more, and look for the first or last stored record, apart from volatile fields.
+
+        New settings may have moved the beginning, such as a start date, so all records are searched then.
+        """
+        if not stored.first_records:
+            return False
+        await asyncio.sleep(SETTLE_S)
+        volatile: set[str] | None = None
+        with suppress(Exception):  # the first sample decides then, and the caller logs the result
+            async with asyncio.timeout(SAMPLE_S), aclosing(iterate(self._source.sample, self._threads, unit)) as items:
+                async for item in items:
+                    for value in values_in(item):
+                        volatile = volatile_fields(first, value) if volatile is None else volatile
+                        fields = field_checksums(value, volatile)
+                        if is_same_record(stored.first_fields, fields) or is_same_record(stored.last_fields, fields):
+                            return True
+                        if stored.settings == self._settings:
+                            return False
+                    if isinstance(item, CaughtUp | Waiting):
+                        break
+                    await asyncio.sleep(0)
+        return False
 
     def begin(self, key: bytes) -> None:
         """Note that a unit is read from its beginning."""
         if self._is_guessed:
             self._counts[key] = 0
         if self._source.compares_first_records:
-            self._first[key] = []
+            self._first[key] = NO_RECORDS
 
     def observe(self, key: bytes, item: Any) -> None:
         """Note an item that ``read`` has yielded."""
@@ -136,8 +185,10 @@ class UnitOrigins:
                     # A count may also pass a header, whereas a line of two characters has three bytes.
                     count = self._counts.pop(key) + (not isinstance(each.value, bytes | str) or len(each.value) > 1)
                     self._is_guessed &= not (type(each.position) is int and each.position > count)
-        if (first := self._first.get(key)) is not None and len(first) < FIRST_RECORDS:
-            first += islice(_checksums(item), FIRST_RECORDS - len(first))
+        if self._source.compares_first_records:
+            self._last[key] = item
+            if key in self._first and (lacking := FIRST_RECORDS - len(self._first[key].first_records or ())):
+                self._first[key] = _extended(self._first[key], list(islice(values_in(item), lacking)))
 
     async def annotate(self, reached: Mapping[bytes, tuple[Any, Any]]) -> AnnotationChanges:
         """Return what a transaction must store with these units and positions."""
@@ -145,17 +196,20 @@ class UnitOrigins:
             stored = self._stored.get(subject := key.decode())
             origin = await self._identified(unit, position, stored, is_stored=False)
             if key in self._first:
-                origin = replace(origin, first_records=tuple(self._first[key]))
+                origin = _with_first(origin, self._first[key])
+            if (last := last_value(self._last.pop(key, None))) is not None:
+                origin = replace(origin, last_fields=field_checksums(last))
             if origin != (stored or UnitOrigin()):
                 self.changes[UnitOrigin, subject] = self._stored[subject] = origin
         changes, self.changes = self.changes, {}
         return changes
 
 
-def _checksums(item: Any) -> Iterator[int]:
-    if isinstance(item, Record):
-        with suppress(TypeError, ValueError):  # it becomes a dead letter
-            yield zlib.crc32(encoded(item.value) or b"")
-    elif isinstance(item, list | Records):
-        for entry in item:
-            yield from _checksums(entry)
+def _extended(sample: UnitOrigin, values: list[bytes]) -> UnitOrigin:
+    if values and not sample.first_records:
+        sample = replace(sample, first_fields=field_checksums(values[0]))
+    return replace(sample, first_records=(*(sample.first_records or ()), *map(zlib.crc32, values)))
+
+
+def _with_first(origin: UnitOrigin, sample: UnitOrigin) -> UnitOrigin:
+    return replace(origin, first_records=sample.first_records, first_fields=sample.first_fields)

@@ -48,6 +48,12 @@ UNDETECTABLE = (
         "only warns",
         "An API has no identity, and updates or retention change its first rows too. The warning's command must help.",
     ),
+    Undetectable(
+        {"poll", "dlt", "singer"},
+        {"other_origin"},
+        "only warns while empty",
+        "An empty origin looks like a change feed that begins at the present, which must keep its position.",
+    ),
 )
 STOPS = (
     ({"restore_topic"}, ALL - {"postgres"}),
@@ -68,6 +74,7 @@ class SourceCell(Cell):
         self.origin, self.unsent = [], []  # the rows that it has now, and those that wait for a worker
         self.sent, self.delivered, self.excused = set(), set(), set()
         self.had = Counter()  # the most often that the topic had each row when it was judged
+        self.resolved = 0  # the lines of ``said`` before the last command
 
     @property
     def named_topic(self):
@@ -95,8 +102,19 @@ class SourceCell(Cell):
             while self.unsent:
                 await asyncio.to_thread(self.system.add, self.unsent[:1], self.named_topic)
                 del self.unsent[0]
-        doubts = [line for it in self.workers for line in it.refresh().warnings if "may be another one" in line]
-        return doubts[0] if doubts else await super().outcome()
+        outcome = await super().outcome()
+        # A source warns once, so rows may be missing because of the warning of a worker that was killed since.
+        is_stuck = outcome and any(worker.is_idle for worker in self.workers)
+        lines = self.warnings()[self.resolved if is_stuck else len(self.said) :]
+        return next((line for line in lines if "may be another one" in line), outcome)
+
+    async def run(self):
+        if self.workers and "grow" in self.recent:
+            # A running source notices partitions at its next periodic check, and a starting one at once. Without the
+            # restart, the copy that they cause could fall into a later run, which has no reason for it.
+            await self.catch_up()
+            await self.stop()
+        await super().run()
 
     async def rows(self):
         site = self.story.site
@@ -135,10 +153,12 @@ class SourceCell(Cell):
         self.had |= rows
         self.delivered |= rows.keys()
         self.excused |= set(self.origin) - rows.keys()
-        self.recent, self.said = [], []
+        self.recent, self.said, self.resolved = [], [], 0
 
     async def resolve(self, cause):
         is_listed = any(self.kind in kinds and steps.intersection(self.recent) for steps, kinds in STOPS)
+        is_listed |= not self.origin and self._cannot_detect("only warns while empty")
+        self.resolved = len(self.said)
         assert is_listed or self._cannot_detect("only warns"), f"it stops without a cause: {cause}"
         if re.search("repeat|again|from the beginning", await self.follow(cause, "-y")):
             self.recent.append("reset")

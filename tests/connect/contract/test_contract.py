@@ -36,6 +36,13 @@ FEW = {"killed", "poison", "outage", "recreated", "topic_restored", "topic_delet
 """The single events for dlt, whose runs take seconds, and for the second name of the search sink."""
 FOUND = ("recreated+overtaken", "cluster_restored+overtaken", "grown idle:restart", "failback+failback")
 """Pairs in which sinks have been wrong."""
+FOUND_IN_SOURCES = {
+    "grown_while_running": ("postgres", "send run start send grow update run send run start grow run send run"),
+    "empty_other_origin": ("singer poll", "send_one run send kill run other_origin run other_origin send run"),
+    "emptied_origin": ("singer poll", "send run replace_origin run start send run replace_origin send run"),
+    "killed_after_warning": ("singer poll", "send run replace_origin send kill send kill run"),
+}
+"""Histories in which sources or their judge have been wrong."""
 ROUTED = {"restart", "killed", "zombie", "added_topic", "yesterday", "renamed", "topic_restored", "failback"}
 
 
@@ -51,6 +58,8 @@ def directed_cases():
     for side, kinds, names in QUICK:
         story, _, events = SIDES[side]
         yield case(kinds.split(), story, directed(events, *names.split()), id=f"{side}-{kinds.replace(' ', '-')}")
+    for name, (kinds, history) in FOUND_IN_SOURCES.items():
+        yield case(kinds.split(), SourceStory, history, id=f"sources-found-{name}", nightly=True)
     for side, (story, rows, events) in SIDES.items():
         histories = {name: directed(events, name) for name in events}
         histories |= {each.replace(" ", "_"): directed(events, *each.split()) for each in FOUND if side == "sinks"}

@@ -1,5 +1,6 @@
 """Each row of the sources' decision table, through the real task, and a planted bug in each."""
 
+import itertools
 import re
 from contextlib import suppress
 from pathlib import Path
@@ -11,11 +12,16 @@ from msgspec.structs import replace
 from ottla.client.spi.origins import TopicOrigin
 from ottla.connect import Record, Source
 from ottla.connect.tasks.encoding import position_of
-from ottla.connect.tasks.source import decision
+from ottla.connect.tasks.source import decision, unit_origins
 from ottla.connect.tasks.source.annotations import Output, UnitOrigin, annotation_value
 from ottla.connect.tasks.source.decision import Action, Change, TopicState, origin_change, topic_change
 from ottla.connect.tasks.source.resolution import PositionStop
 from ottla.connect.testing import MemoryOffsetStore, check_source, read_source
+
+
+@pytest.fixture(autouse=True)
+def no_pause(monkeypatch):
+    monkeypatch.setattr(unit_origins, "SETTLE_S", 0)
 
 
 class Story(Source):
@@ -151,6 +157,47 @@ def test_histories(output, topic, offsets, is_lost):
 )
 def test_origins(found, change):
     assert origin_change(UnitOrigin(1, 3, 5, (7, 8)), found) is change
+
+
+class Api(Source):
+    """Rows with the ids from ``start`` to ``end``. ``clock`` gives them a fetch time."""
+
+    compares_first_records = True
+    url, start, end, version, clock, extra = 1, 0, 50, "a", None, ()
+
+    async def read(self, unit, position):
+        for at in range(position or self.start, self.end):
+            row = {"id": at, "v": self.version, "fetched": self.clock and next(self.clock), **dict(self.extra)}
+            yield Record("t", row, position=at + 1)
+
+
+VOLATILE = {"clock": itertools.count()}
+
+
+@pytest.mark.parametrize(
+    ("first", "steps"),
+    [
+        (VOLATILE, [({}, "resumes"), ({"url": 2}, "warns"), ({}, "resumes")]),
+        (VOLATILE, [({"url": 2, "version": "b"}, "rereads"), ({"version": "c"}, "warns")]),
+        (VOLATILE, [({"url": 2, "start": 25}, "warns")]),
+        ({}, [({"url": 2, "start": 25}, "warns"), ({"url": 3, "start": 0}, "warns")]),
+        ({}, [({"url": 2, "extra": {"x": 1}}, "warns"), ({"url": 3, "extra": {}}, "warns")]),
+        ({}, [({"version": "b"}, "warns"), ({"url": 2, "version": "c"}, "warns")]),
+        ({}, [({"start": 50}, "warns"), ({}, "resumes"), ({"url": 2}, "warns")]),
+    ],
+    ids=["page size", "other origin", "volatile start", "start", "fields", "updates", "change feed"],
+)
+async def test_only_another_origin_is_read_again(first, steps, caplog, monkeypatch):
+    api, store = Api(), MemoryOffsetStore()
+    monkeypatch.setattr(
+        "ottla.connect.tasks.source.task.UnitOrigins",
+        lambda source, name, _, threads: unit_origins.UnitOrigins(source, name, api.url, threads),
+    )
+    for changes, expected in [(first, "rereads"), *steps]:
+        vars(api).update(changes)
+        caplog.clear()
+        has_read = len(store.records) < len(await read_source(api, store))
+        assert ("rereads" if has_read else "warns" if caplog.text else "resumes") == expected, changes
 
 
 def test_a_topic_from_a_later_backup_than_the_positions():

@@ -5,6 +5,7 @@ from contextlib import closing
 from dataclasses import replace
 from glob import glob
 
+import psycopg
 import pytest
 
 from ottla.cli.cluster.expiring_tables import expiring_tables
@@ -141,6 +142,18 @@ async def test_a_replaced_file_is_read_again_and_a_new_route_is_named(client, na
     assert f"although {name} was deleted" in caplog.text
 
 
+async def test_routing_by_content_causes_no_warning(client, name, file, caplog):
+    source = lines(name, file, lambda record: replace(record, topic=f"{name}-{record.value.decode()}"))
+    await drain(client, source)
+    append(file, "b\n")
+    await drain(client, source)
+    assert await values(client, f"{name}-b") == b"b"
+    assert "although" not in caplog.text
+    append(file, "c\n")
+    await drain(client, source._replace(transform_settings=["changed"]))
+    assert f"it writes to {name}-c now" in caplog.text
+
+
 async def test_only_the_table_of_a_deleted_topic_is_read_again(client, name, tmp_path):
     for table in "ab":
         lite(tmp_path / "db", f"CREATE TABLE {table} AS SELECT 1 AS n")
@@ -192,3 +205,36 @@ async def test_a_lost_slot_is_resolved_by_a_new_copy(client, name, url, database
     await accept_stops(client, name, *GROUP)
     await drain(client, source)
     assert await values(client, name) == b'{"id":1}' * 2
+
+
+@pytest.mark.parametrize("slot", ["default", "given", "foreign"])
+async def test_another_database_is_resolved_by_a_new_copy(client, name, url, database, slot):
+    table = "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES ({})"
+    slots = "SELECT slot_name FROM pg_replication_slots WHERE database = current_database() AND NOT active"
+
+    async def idle_slots():
+        return await (await database.execute(slots)).fetchone()
+
+    await database.execute(table.format(1))
+    settings = {"use": "postgres-source", "tables": "t", "topic": name} | ({"slot": "s"} if slot == "given" else {})
+    await drain(client, check_connector(name, settings | {"url": url}))
+    old = await until(idle_slots)
+    if slot == "foreign":
+        await database.execute("SELECT pg_drop_replication_slot(%s)", old)
+        await database.execute("SELECT pg_create_logical_replication_slot(%s, 'pgoutput')", old)
+    other = f"{url.rpartition('/')[0]}/moved_{slot}"
+    await database.execute(f"CREATE DATABASE moved_{slot}")
+    async with await psycopg.AsyncConnection.connect(other) as connection:
+        await connection.execute(table.format(2))
+    source = check_connector(name, settings | {"url": other})
+    with pytest.raises(PositionStop, match="another database"):
+        await drain(client, source)
+    assert await idle_slots() == old
+    await accept_stops(client, name, *GROUP)
+    for _ in range(2):
+        await drain(client, source)
+    assert sorted(record.value for record in await stored(client, name)) == [b'{"id":1}', b'{"id":2}']
+    assert await idle_slots() == (old if slot == "foreign" else None)
+    sessions = f"SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE datname = 'moved_{slot}'"
+    await database.execute(sessions)
+    await database.execute(f"DROP DATABASE moved_{slot} WITH (FORCE)")
