@@ -40,6 +40,11 @@ FOUND_IN_SOURCES = {
     "grown_while_running": ("postgres", "send run start send grow update run send run start grow run send run"),
     "empty_other_origin": ("singer poll", "send_one run send kill run other_origin run other_origin send run"),
     "emptied_origin": ("singer poll", "send run replace_origin run start send run replace_origin send run"),
+    "restored_between_copies": (
+        "sqlite postgres",
+        "send run mirror backup promote send run fail_back restore_topic backup restore_cluster run",
+    ),
+    "copied_twice": ("sqlite", "send run mirror promote mirror promote backup restore_cluster send run"),
     "killed_after_warning": ("singer poll", "send run replace_origin send kill send kill run"),
 }
 """Histories in which sources or their judge have been wrong."""

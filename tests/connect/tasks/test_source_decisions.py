@@ -127,7 +127,7 @@ def test_the_reference_has_the_table():
 
 WRITTEN, OFFSETS = Output("a", (10, 0), offsets_id="o"), TopicState("o")
 FAILBACK = TopicOrigin("c", "b", (5, 5), replaced=((5, 11), (0, 0)))
-LATER_COPY = TopicOrigin("c", "b", (5, 5), time_ms=7)
+LATER_COPY = TopicOrigin("c", "b", (10, 5), time_ms=7)
 
 
 @pytest.mark.parametrize(
@@ -137,6 +137,7 @@ LATER_COPY = TopicOrigin("c", "b", (5, 5), time_ms=7)
         (replace(WRITTEN, ends=(5, 9)), TopicState("a", 2, FAILBACK), OFFSETS, False),
         (replace(WRITTEN, replaced=FAILBACK.replaced), TopicState("a", 2, FAILBACK), OFFSETS, False),
         (WRITTEN, TopicState("x", 2, LATER_COPY), TopicState("p", 1, LATER_COPY), False),
+        (replace(WRITTEN, ends=(11, 0)), TopicState("x", 2, LATER_COPY), TopicState("p", 1, LATER_COPY), True),
         (WRITTEN, TopicState("x", 2, LATER_COPY), TopicState("o", 1, LATER_COPY), True),
         (WRITTEN, TopicState("x", 2, LATER_COPY), TopicState("p", 1, replace(LATER_COPY, time_ms=8)), True),
         (replace(WRITTEN, ends=(1, 1)), TopicState("x", 1, TopicOrigin("c", "a", (5,))), OFFSETS, True),
