@@ -57,6 +57,12 @@ class SinkCell(Cell):
         worker.resume()
         await self.end(worker)  # a worker finishes its write first
 
+    async def run(self):
+        if self.workers and not self.story.log:  # an idle worker may not have noticed yet that its topic is a new one
+            await self.catch_up()
+            await self.stop()
+        await super().run()
+
     async def faults(self):
         return self.judge.missing(self.story.log, self.rows(), self.warnings())
 
